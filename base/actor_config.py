@@ -86,6 +86,8 @@ class ActorConfig:
     watch_progress_notify_interval_seconds: float = 600.0
     max_learners: int = 1
     gateways: int = 1
+    manage_space: bool = False
+    manage_space_keep_seconds: float = 300.0
     unsafe_rejoin: bool = False
     experimental_direct_peer_links: bool = True
     enable_v2: bool = False

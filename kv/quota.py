@@ -10,6 +10,11 @@ from trouped.kv.batch import Op
 
 KV_OVERHEAD: Final = 256
 LEASE_OVERHEAD: Final = 64
+EMPTY_BYTES: Final = 32 << 10
+"""The most by which an empty trouped database, with 4 KiB pages, exceeds etcd's 20 KiB.
+
+It is added to the quota, so that this overhead does not count against the quota.
+"""
 TAKES_SPACE: Final = frozenset((Op.PUT, Op.TXN, Op.LEASE_GRANT))
 
 

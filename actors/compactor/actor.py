@@ -4,11 +4,11 @@ Compaction marks old revisions as gone. Pruning then deletes their rows, one sli
 
 Owns      the auto-compaction policy, whose revision samples survive a restart in shared memory; at
           most one pruning slice and one defragmentation slice in flight; the corruption checks,
-          which are created when first needed.
+          which are created when first needed; with --manage-space, the space manager.
 Receives  Grant, the leader lease (every member samples revisions, but only the leader proposes
-          compactions); CompactionScheduled, Pruned and Vacuumed from the applier; PeerReceived,
-          with hash requests and responses of peers. Gateways request defragmentation through shared
-          memory.
+          periodic compactions); CompactionScheduled, Pruned and Vacuumed from the applier;
+          PeerReceived, with hash requests and responses of peers. Gateways request defragmentation
+          through shared memory.
 Sends     Propose (a Compact or an alarm, both idempotent) to the raft node; Prune and Vacuum to the
           applier; PeerMessages to the transport.
 Crashes   on a message of any other type. An unfinished job resumes from the progress recorded in
@@ -18,8 +18,9 @@ Crashes   on a message of any other type. An unfinished job resumes from the pro
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
+from trouped.actors.compactor.saved_notes import SavedNotes
 from trouped.actors.messages import (
     CompactionScheduled,
     Grant,
@@ -45,10 +46,14 @@ from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.local.streams import Welcome
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.shm.table import METRIC_SLOTS, Cell
+from trouped.transport.shm.table import METRIC_SLOTS
 
 if TYPE_CHECKING:
     from trouped.actors.compactor.corruption_check import CorruptionChecks
+    from trouped.actors.compactor.space_manager import SpaceManager
+
+MANAGED_PAUSE_SHARE: Final = 0.2
+"""With --manage-space, slices of pruning are shorter, and so is the pause between them."""
 
 
 class Compactor(Actor):
@@ -60,10 +65,9 @@ class Compactor(Actor):
         super().__init__(context)
         config = context.config
         self._policy = policy(config.auto_compaction_seconds, config.auto_compaction_revisions)
-        self._notes = self.shm.block(context.name) + Cell.METRICS + CompactorMetric.NOTES
-        if self._policy is not None and (count := self.shm.slots[self._notes]):
-            first = self._notes + 1
-            self._policy.resume(self.shm.slots[first : first + count].tolist())
+        self._notes = SavedNotes(self.shm, context.name, CompactorMetric.NOTES, METRIC_SLOTS)
+        if self._policy is not None and (notes := self._notes.load()):
+            self._policy.resume(notes)
         self._rows_per_slice = config.compaction_batch_limit
         self._sleep = config.compaction_sleep_interval_seconds
         self._grant = Grant(term=0, first_index=0, deadline_ns=0)
@@ -88,6 +92,12 @@ class Compactor(Actor):
         self._corruption: CorruptionChecks | None = None
         if config.corrupt_check_time_seconds or config.has_feature("CompactHashCheck"):
             self._corruption = self._create_checks()
+        self._space: SpaceManager | None = None
+        if config.manage_space:
+            from trouped.actors.compactor import space_manager  # imported late: it is optional
+
+            self._space = space_manager.SpaceManager(self, self._propose, self._defragmentation)
+            self._sleep *= MANAGED_PAUSE_SHARE
 
     @handles(Grant)
     def granted(self, message: Grant) -> None:
@@ -191,10 +201,15 @@ class Compactor(Actor):
 
     @handles(Tick)
     def tick(self, message: Tick) -> None:
-        """Run whatever is due: pruning, defragmentation, auto-compaction and corruption checks."""
-        if self._pruning and not self._in_flight and message.now >= self._next_slice:
+        """Run whatever is due: compaction, pruning, defragmentation and corruption checks."""
+        if self._space is not None:
+            self.actor_inbox.wake_at(self._space.poll(message.now, is_pruning=self._pruning))
+            self._rows_per_slice = self._space.slice_rows
+        if self._pruning and not self._in_flight:
             compact = self._compact_revision
-            if self._has_unread_events(compact):
+            if message.now < self._next_slice:  # this tick was due for something else
+                self.actor_inbox.wake_at(self._next_slice)
+            elif self._has_unread_events(compact):
                 self._next_slice = message.now + self._sleep
                 self.actor_inbox.wake_at(self._next_slice)
             else:
@@ -211,17 +226,10 @@ class Compactor(Actor):
         """Give the policy the current revision, and propose a compaction if it asks for one."""
         revision = self._applier.revision
         target = policy.poll(now, revision, self._compact_revision, leads=self._is_leader())
-        self._save_notes(policy.notes())
+        self._notes.save(policy.notes())
         if target is not None:
             self._propose(Op.COMPACT, CompactionRequest(revision=target).SerializeToString())
             self.log.info(f"starting auto {policy.mode} compaction", revision=target)
-
-    def _save_notes(self, notes: list[int]) -> None:
-        slots, kept = self.shm.slots, notes[: METRIC_SLOTS - CompactorMetric.NOTES - 1]
-        slots[self._notes] = 0  # a crash during the update leaves no samples, not torn ones
-        for slot, note in enumerate(kept, self._notes + 1):
-            slots[slot] = note
-        slots[self._notes] = len(kept)
 
     def _has_unread_events(self, compact: int) -> bool:
         """Return whether a gateway has yet to read events that pruning to `compact` would delete.
@@ -243,6 +251,7 @@ class Compactor(Actor):
             "pruning": self._pruning,
             "pruned_keys": self._pruned,
             "defragments": self._defragmentation.running,
+            "manages_space": self._space is not None,
             "leader": self._is_leader(),
             "mode": self._policy.mode if self._policy is not None else "off",
             "next_run_seconds": None if due is None else round(max(0.0, due - time.monotonic()), 3),

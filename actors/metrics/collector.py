@@ -48,6 +48,7 @@ from trouped.actors.metrics.placeholders import placeholder_text
 from trouped.actors.metrics.process import process_families
 from trouped.actors.metrics.request import request_families
 from trouped.actors.metrics.snapshot import snapshot_families
+from trouped.actors.metrics.space import space_families
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.compactor_state import CompactorState
 from trouped.actors.shared.member_status import SharedMemberStatus
@@ -235,6 +236,7 @@ class MemberCollector:
         yield apply_family(self._shm)
         yield from self._compaction()
         yield from self._defragmentation()
+        yield from space_families(self._shm)
         yield from self._gateways()
         yield from self._histograms()
         has_v2 = bool(self._read_slot(ApplierState.v2_index))

@@ -178,10 +178,15 @@ class CompactorMetric(IntConstants):
     """The offsets of the compactor's metrics counters in shared memory."""
 
     LAST_SECONDS = 0  # Unix time of the last pruning
+    SPACE_COMPACTIONS = 1
+    SPACE_DEFRAGMENTATIONS = 2
+    SPACE_ALARMS_CLEARED = 3
+    SPACE_FULL = 4
     PAUSE = 16
     TOTAL = 32
     DEFRAG = 48
-    NOTES = 64  # a length, then kv.auto_compaction's state, saved for the next incarnation
+    SPACE_NOTES = 64  # a length, then kv.space's samples, saved for the next incarnation
+    NOTES = 144  # the same for kv.auto_compaction's state
 
 
 class SnapshotterMetric(IntConstants):

@@ -80,7 +80,7 @@ class Defragmentation:
         deleted.
         """
         if not self._running and self._is_requested():
-            self._begin(now)
+            self.begin(now)
         if not self._running or self._in_flight:
             return
         if prunes:
@@ -132,7 +132,8 @@ class Defragmentation:
         ended = self._shared.defrags_ended
         return any(gateway.defrag_awaited > ended for gateway in self._gateways)
 
-    def _begin(self, now: float) -> None:
+    def begin(self, now: float) -> None:
+        """Start a defragmentation, also if no client has requested one. None may be running."""
         self._running = True
         self._is_moved = False
         self._resume_moving()

@@ -145,6 +145,8 @@ class Config:
     gateways: int
     stopped_exit_code: int
     stuck_detection: bool
+    manage_space: bool
+    manage_space_keep_seconds: float
     unsafe_rejoin: bool
     experimental_direct_peer_links: bool
     enable_v2: bool

@@ -636,6 +636,19 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "restarts only failed processes.",
         ),
         Flag("stuck-detection", _B, "true", "Restart actors that have stopped making progress."),
+        Flag(
+            "manage-space",
+            _B,
+            "false",
+            "Compact history as the database nears its quota, return free pages to the disk, and "
+            "clear this member's NOSPACE alarm once there is room.",
+        ),
+        Flag(
+            "manage-space-keep",
+            _D,
+            "5m",
+            "History that --manage-space never compacts, even if writes are then refused.",
+        ),
         Flag("unsafe-rejoin", _B, "false", "Let a member that has lost its data vote again."),
         Flag(
             "experimental-direct-peer-links",

@@ -74,6 +74,9 @@ def validate(config: Config) -> None:
     _check_listeners(config)
     _check_peer_keys(config)
     _check_token(config.auth_token)
+    if (keep := config.manage_space_keep_seconds) < 0:
+        shown = format_duration(round(keep * SECOND))
+        raise ConfigError(f"--manage-space-keep must be >=0 (set to {shown})")
     if config.gateways > GATEWAYS_MAX:
         raise ConfigError(f"--gateways must be <={GATEWAYS_MAX} (set to {config.gateways})")
     if (code := config.stopped_exit_code) > EXIT_CODE_MAX:

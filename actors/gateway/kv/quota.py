@@ -23,16 +23,11 @@ from trouped.actors.gateway.kv.proposals import Answer
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType
 from trouped.kv.batch import Op
 from trouped.kv.errors import NO_SPACE, Status
-from trouped.kv.quota import KV_OVERHEAD, cost
+from trouped.kv.quota import EMPTY_BYTES, KV_OVERHEAD, cost
 from trouped.storage.read.reader import Reader
 
 NEAR_BYTES: Final = 1 << 20  # more than the error in the estimate for one request
 WAITING_MAX: Final = 10_000
-EMPTY_BYTES: Final = 32 << 10
-"""The most by which an empty trouped database, with 4 KiB pages, exceeds etcd's 20 KiB.
-
-It is added to the quota, so that this overhead does not count against the quota.
-"""
 
 
 class SpaceQuota:

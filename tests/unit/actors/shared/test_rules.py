@@ -43,7 +43,7 @@ OWNERS = {
     "Transport": ("actors/transport/actor.py",),
     "Peer": ("actors/transport/actor.py",),
     "Lessor": ("actors/lessor/",),
-    "Compactor": ("actors/compactor/actor.py", "actors/shared/defragmentation.py"),
+    "Compactor": ("actors/compactor/", "actors/shared/defragmentation.py"),
     "Snapshotter": ("actors/snapshotter/",),
 }
 """The code that runs in each owner's process, by the prefix of its state and counter classes."""

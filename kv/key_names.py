@@ -1,0 +1,62 @@
+"""Splits keys into prefixes, and turns keys into text, for reports on space and load.
+
+The key space is flat, but most applications name keys like paths. A *prefix* here is the start of a
+key up to and including a separator: `/registry/pods/web` has the prefixes `/registry/` and
+`/registry/pods/`. A separator at the very start of a key does not end a prefix.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+SEPARATOR: Final = b"/"
+NAME_BYTES_MAX: Final = 256
+"""Reports cut keys to this length, which bounds their memory. Keys that are then equal merge."""
+DOMINANT_SHARE: Final = 0.9
+
+
+def prefixes(key: bytes, depth: int) -> Iterator[bytes]:
+    """Yield up to `depth` prefixes of a key, shortest first."""
+    end = 1
+    for _ in range(depth):
+        end = key.find(SEPARATOR, end) + 1
+        if not end:
+            return
+        yield key[:end]
+
+
+def key_text(key: bytes) -> str:
+    r"""Return a key as one line of printable text, such as `a\nb\xff`.
+
+    Backslashes, control and format characters, and invalid UTF-8 are escaped, so different keys
+    have different texts. A key of NAME_BYTES_MAX bytes or more is cut, and ends with an ellipsis.
+    """
+    text = key[:NAME_BYTES_MAX].replace(b"\\", b"\\\\").decode(errors="backslashreplace")
+    if not text.isprintable():
+        text = "".join(map(_printable, text))
+    return text + "…" if len(key) >= NAME_BYTES_MAX else text
+
+
+def _printable(character: str) -> str:
+    if character.isprintable():
+        return character
+    if "\x80" <= character <= "\xff":  # \x80 would look like an invalid byte
+        return f"\\u{ord(character):04x}"
+    return ascii(character)[1:-1]
+
+
+def most_specific(amounts: Mapping[str, float]) -> list[str]:
+    """Return the names in `amounts`, largest amount first, without the uninformative ones.
+
+    A prefix is uninformative if one longer name accounts for nearly all of its amount.
+    """
+    return [
+        name
+        for name in sorted(amounts, key=lambda name: (-amounts[name], name))
+        if not name.endswith(SEPARATOR.decode())
+        or not any(
+            other != name and other.startswith(name) and amount >= DOMINANT_SHARE * amounts[name]
+            for other, amount in amounts.items()
+        )
+    ]

@@ -1,0 +1,53 @@
+"""Runs the measuring program (program.py) as a child process, without ever blocking on it."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import threading
+from pathlib import Path
+from typing import Final
+
+import msgpack
+
+from trouped.kv.usage import Query
+
+PROGRAM: Final = "trouped.storage.usage.program"
+_READ_BYTES: Final = 1 << 16
+
+
+class UsageProcess:
+    """One running measurement. Its output is read from the pipe `descriptor`."""
+
+    def __init__(self, directory: Path, query: Query) -> None:
+        """Start to measure the database in `directory`. Raises OSError."""
+        # The query goes through a pipe, because other users can see a command line. The program
+        # gets its own session so that its low priority takes effect (see bolt/save.py).
+        reading, writing = os.pipe()
+        with open(reading, "rb") as stdin:
+            with open(writing, "wb") as pipe:
+                pipe.write(msgpack.packb((query.prefix, query.separator, query.depth, query.limit)))
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", "-m", PROGRAM, os.fspath(directory)],
+                stdin=stdin,
+                stdout=subprocess.PIPE,
+                start_new_session=True,
+            )
+        assert self._process.stdout is not None
+        self._output = self._process.stdout
+        self.descriptor = self._output.fileno()
+        os.set_blocking(self.descriptor, False)
+
+    def read(self) -> bytes | None:
+        """Return some output; None if there is none yet, and b"" once the program has ended."""
+        try:
+            return os.read(self.descriptor, _READ_BYTES)
+        except BlockingIOError:
+            return None
+
+    def close(self) -> None:
+        """End the program if it still runs. A thread reaps it, because that can take a while."""
+        self._process.kill()
+        self._output.close()
+        threading.Thread(target=self._process.wait, name="usage-close", daemon=True).start()

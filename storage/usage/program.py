@@ -1,0 +1,47 @@
+"""The program that measures a running member's database: `program DIRECTORY < QUERY`.
+
+An actor runs it as a child process of low priority (process.py), so that a measurement delays no
+client. QUERY is the fields of a `kv.usage.Query`, as MessagePack.
+
+The output is one JSON object per line: any number of {"progress": FRACTION}, and then {"usage":
+REPORT} or {"error": TEXT}. If the actor dies, the next line ends the program with SIGPIPE.
+"""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+from pathlib import Path
+from typing import Any
+
+import msgpack
+
+from trouped.kv.usage import Query
+from trouped.storage.bolt.save import lower_priority
+from trouped.storage.db.database import DatabaseError
+from trouped.storage.usage.database import database_usage
+
+
+def _write(**line: Any) -> None:
+    sys.stdout.write(json.dumps(line, separators=(",", ":")) + "\n")
+    sys.stdout.flush()
+
+
+def main() -> None:
+    """Measure the database, and write the progress and the report to standard output."""
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    lower_priority()
+    query = Query(*msgpack.unpackb(sys.stdin.buffer.read()))
+    try:
+        report = database_usage(
+            Path(sys.argv[1]), query, lambda done: _write(progress=round(done, 3))
+        )
+    except DatabaseError as error:
+        _write(error=str(error))
+    else:
+        _write(usage=report)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""Managed space, `troupectl usage` and `troupectl hot` on real members."""

@@ -1,0 +1,199 @@
+"""--manage-space on real members."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from benchmarks.generator import Options, load
+from benchmarks.latency import LoadResult
+from tests.support.space import ODD, ODD_TEXT, actions, alarms, logged
+from tests.support.supervisor.toys import eventually
+from tests.support.timing import LONG_REQUEST_TIMEOUT, check_no_errors, timing_checks
+from tests.support.watch.streams import Watches
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import NO_SPACE
+from trouped.kv.space import RETRY_SECONDS
+from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.cluster import Cluster
+from trouped.pytest_trouped.member import Member
+
+pytestmark = pytest.mark.e2e
+MIB = 1 << 20
+NOSPACE, CORRUPT = pb.AlarmType.NOSPACE, pb.AlarmType.CORRUPT
+VALUE = bytes(20_000)
+KEYS = 100
+
+
+def flags(quota: int, keep: str) -> list[str]:
+    return ["--manage-space", f"--manage-space-keep={keep}", f"--quota-backend-bytes={quota}"]
+
+
+@contextmanager
+def managed(folder: Path, quota: int, keep: str) -> Iterator[tuple[Member, Client]]:
+    with (
+        Member(folder, flags=[*flags(quota, keep), LONG_REQUEST_TIMEOUT]) as member,
+        Client(member.endpoint) as client,
+    ):
+        yield member, client
+
+
+def fill(client: Client, key: bytes) -> int:
+    """Put `key`, in which %d is a counter, until that is refused; return how often it was not."""
+    for count in range(1000):
+        put = pb.PutRequest(key=key.replace(b"%d", b"%d" % count), value=VALUE)
+        if not (answer := client.answer(put, timeout=60)).ok:
+            assert answer.text == NO_SPACE.text
+            return count
+    raise AssertionError("no put was refused")
+
+
+def raise_alarm(client: Client, member_id: int, kind: pb.AlarmType) -> None:
+    request = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, memberID=member_id, alarm=kind)
+    client.call(request, pb.AlarmResponse)
+
+
+def status(client: Client) -> pb.StatusResponse:
+    return client.call(pb.StatusRequest(), pb.StatusResponse)
+
+
+def write_watched(endpoint: str, options: Options, watched: str = "") -> LoadResult:
+    """Run a load of puts, and check that a watcher receives every one of them in order."""
+    with Watches(watched or endpoint) as watches:
+        stream = watches.stream()
+        first = stream.watch(b"/", b"0").header.revision + 1
+        result = load(endpoint, options, errors_allowed=True)
+        expected = first
+        while expected < first + result.all_ops:
+            response = stream.next()
+            with (
+                timing_checks()
+            ):  # as in etcd, a watcher that lags by the whole window is cancelled
+                assert not response.compact_revision
+            for event in response.events:
+                assert event.kv.mod_revision == expected
+                expected += 1
+    check_no_errors(result.errors, also_timing=[NO_SPACE.text])
+    return result
+
+
+def test_live_data_that_fills_the_quota_is_named_and_kept(tmp_path: Path) -> None:
+    with managed(tmp_path, MIB, "0s") as (member, client):
+        client.put(b"/small/key", b"v")
+        count = fill(client, ODD + b"%d")
+
+        eventually(lambda: bool(logged(member, "live data fills the quota")), "the report")
+
+        largest = logged(member, "live data fills the quota")[0]["largest"]
+        assert largest[0]["prefix"] == ODD_TEXT
+        assert largest[0]["bytes"] > count * len(VALUE)
+        assert "\x1b" not in member.log
+        assert client.range(pb.RangeRequest(key=b"/", range_end=b"0")).count == count + 1
+        assert client.answer(pb.PutRequest(key=b"more")).text == NO_SPACE.text
+
+        client.call(pb.DeleteRangeRequest(key=ODD, range_end=ODD + b"z"), pb.DeleteRangeResponse)
+
+        eventually(lambda: not alarms(client), "the alarm is cleared")
+        client.put(b"more", VALUE)
+        assert min(actions(member)[name] for name in ("compact", "clear_alarm", "report_full"))
+        assert logged(member, "compacting history")
+        assert logged(member, "clearing the NOSPACE alarm")
+
+
+def test_history_within_the_window_is_kept_and_writes_are_refused(tmp_path: Path) -> None:
+    with managed(tmp_path, MIB, "1h") as (member, client):
+        fill(client, b"/busy/key")
+
+        eventually(lambda: bool(logged(member, "history within --manage-space-keep")), "the report")
+
+        assert client.range(pb.RangeRequest(key=b"/busy/key", revision=2)).kvs[0].version == 1
+        assert [kind for _, kind in alarms(client)] == [NOSPACE]
+        assert actions(member)["compact"] == 0
+
+
+@pytest.mark.long
+def test_writes_resume_when_history_has_aged_and_the_file_shrinks(tmp_path: Path) -> None:
+    with managed(tmp_path, 2 * MIB, "3s") as (member, client):
+        for _ in range(110):
+            client.answer(pb.PutRequest(key=b"/busy/key", value=VALUE))
+        os.kill(member.actors()["compactor"], signal.SIGKILL)
+
+        eventually(lambda: bool(actions(member)["compact"]) and not alarms(client), "room")
+        client.put(b"/busy/key", b"v")
+        # What was written after the first compaction may be too little for a second one.
+        client.answer(pb.CompactionRequest(revision=status(client).header.revision))
+
+        eventually(lambda: status(client).dbSize < MIB // 4, "the file shrinks")
+        assert actions(member)["defragment"] == 1
+        assert logged(member, "returning free pages to the disk")
+
+
+@pytest.mark.long
+def test_corrupt_alarm_stays_and_that_of_an_unknown_member_is_cleared(tmp_path: Path) -> None:
+    with managed(tmp_path, MIB, "0s") as (member, client):
+        own = status(client).header.member_id
+        raise_alarm(client, 42, NOSPACE)
+        eventually(lambda: not alarms(client), "the alarm is cleared")
+        before = actions(member)
+
+        raise_alarm(client, own, CORRUPT)
+        raise_alarm(client, own, NOSPACE)
+        time.sleep(3 * RETRY_SECONDS)  # nothing must happen, so there is no condition to wait for
+
+        assert alarms(client) == {(own, CORRUPT), (own, NOSPACE)}
+        assert actions(member) == before
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_follower_with_the_smallest_quota_keeps_the_cluster_writable(tmp_path: Path) -> None:
+    """Writes 20 times the quota. The other members neither manage space nor are near theirs."""
+    quota = 8 * MIB
+    cluster = Cluster(tmp_path)
+    small = cluster.members[0]
+    small.flags += flags(quota, "100ms")
+    with cluster:
+        if cluster.leader() is small:
+            target = cluster.status(cluster.members[1]).header.member_id
+            cluster.client(small).call(pb.MoveLeaderRequest(targetID=target), pb.MoveLeaderResponse)
+        count = 20 * quota // len(VALUE)
+        options = Options(op="put", in_flight=8, rate=500, count=count, keys=20, value_bytes=20_000)
+
+        write_watched(small.endpoint, options, cluster.members[2].endpoint)
+
+        assert actions(small)["compact"] >= 20
+        assert len(cluster.hashes()) == 1
+        assert cluster.client(small).range(pb.RangeRequest(key=b"/", range_end=b"0")).count == 20
+
+
+@pytest.mark.slow
+@pytest.mark.alone
+@pytest.mark.parametrize(
+    ("quota_mib", "value_bytes", "rate"), [(8, 1000, 8000), (16, 20_000, 1000), (16, 4000, None)]
+)
+def test_space_pressure_at_most_doubles_the_p99_of_writes(
+    tmp_path: Path, quota_mib: int, value_bytes: int, rate: int | None
+) -> None:
+    """Writes 20 times the quota at `rate` puts a second, or as fast as 16 clients can."""
+    count = 20 * quota_mib * MIB // value_bytes
+    options = Options(
+        op="put", in_flight=16, rate=rate, count=count, keys=KEYS, value_bytes=value_bytes
+    )
+    results = []
+    for quota in (2048 * MIB, quota_mib * MIB):
+        with managed(tmp_path / str(quota), quota, "100ms") as (member, _):
+            results.append(result := write_watched(member.endpoint, options))
+            print(  # noqa: T201
+                f"\nquota {quota // MIB} MiB: {result.ops_per_second:.0f} puts/s,"
+                f" p50 {result.p50:.2f}, p99 {result.p99:.2f}, max {result.max:.1f} ms,"
+                f" {actions(member)['compact']:.0f} compactions"
+            )
+
+    with timing_checks():
+        assert results[1].p99 <= 2 * results[0].p99
