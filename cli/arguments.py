@@ -67,7 +67,7 @@ def parser() -> argparse.ArgumentParser:
     _explain(add("explain", "show where the slowest requests spent their time"))
     command = add(
         "fault",
-        "inject a temporary fault into an actor, an edge, the disk or a peer link",
+        "inject a temporary fault into client calls, an actor, the disk or a peer link",
         epilog=VERBS_HELP,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -157,21 +157,37 @@ def _fault(command: argparse.ArgumentParser) -> None:
     """Add the arguments of `troupectl fault`."""
     command.add_argument("verb", choices=VERBS, metavar="VERB", help="one of the verbs below")
     command.add_argument(
-        "target", nargs="?", default="", metavar="TARGET", help="an actor, FROM:TO, or a peer"
+        "target",
+        nargs="?",
+        default="",
+        metavar="TARGET",
+        help="an actor, FROM:TO, a member or an ID",
     )
     command.add_argument(
         "--for",
         type=float,
-        default=10.0,
         dest="seconds",
         metavar="SECONDS",
-        help="the fault's duration (default: %(default)g; at most 3600)",
+        help="the fault's duration (default: 10; at most 3600)",
+    )
+    command.add_argument(
+        "--method",
+        action="append",
+        metavar="NAME",
+        help="affect only this RPC, such as Put, Txn or LeaseKeepAlive (repeatable)",
+    )
+    command.add_argument("--prefix", metavar="KEY", help="affect only keys with this prefix")
+    command.add_argument(
+        "--error",
+        metavar="NAME",
+        help="the error that the client gets: timeout (default), no-leader, leader-changed, "
+        "too-many-requests, or a gRPC code such as unavailable",
     )
     command.add_argument(
         "--ms",
         type=float,
         metavar="N",
-        help="delay in milliseconds, for slow, delay and fsync-slow",
+        help="delay in milliseconds, for slow, delay, fsync-slow and client faults",
     )
     command.add_argument(
         "--p99",
@@ -184,9 +200,11 @@ def _fault(command: argparse.ArgumentParser) -> None:
         "--type", default="", help="affect only this message type (edge faults and hang)"
     )
     command.add_argument(
-        "--ratio", type=float, default=1.0, help="fraction of messages to affect (default: 1.0)"
+        "--ratio", type=float, help="fraction of messages or calls to affect (default: 1.0)"
     )
-    command.add_argument("--count", type=int, metavar="N", help="number of messages, for flood")
+    command.add_argument(
+        "--count", type=int, metavar="N", help="number of messages to flood, or of calls to affect"
+    )
     command.add_argument(
         "--bytes", type=int, metavar="N", help="memory to allocate, for hog (default: 256 MiB)"
     )

@@ -217,12 +217,19 @@ def _fault(view: MemberView, arguments: argparse.Namespace) -> int:
         type=arguments.type,
         ratio=arguments.ratio,
         count=arguments.count,
+        method=arguments.method,
+        prefix=arguments.prefix,
+        error=arguments.error,
         bytes=arguments.bytes,
         at_start=arguments.at_start or None,
         **{"for": arguments.seconds},
     )
     if not _printed_json(arguments, found):
-        print(printable(fault_client.describe(arguments.verb, arguments.target, found)))
+        if arguments.verb == "list":
+            lines = list(map(fault_client.describe_rule, found["faults"]))
+        else:
+            lines = [fault_client.describe(arguments.verb, arguments.target, found)]
+        print("\n".join(map(printable, lines)) or "no client fault is active")
     silent = [
         name for name, answer in found.items() if isinstance(answer, dict) and "error" in answer
     ]

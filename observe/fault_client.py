@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from trouped.observe.fault_names import EDGES, LINKS, PEERS, SUPERVISOR
+from trouped.observe.client_faults import injection, spec
+from trouped.observe.fault_names import CLIENT_OPTIONS, CLIENTS, EDGES, LINKS, PEERS, SUPERVISOR
 from trouped.observe.fault_names import VERBS as VERBS
 from trouped.observe.fault_names import milliseconds as milliseconds
 from trouped.observe.member_view import MemberView, ObserveError
@@ -30,6 +32,11 @@ def inject(view: MemberView, verb: str, target: str, **arguments: Any) -> dict[s
     `target` is an actor, FROM:TO for an edge (an empty TO means all receivers), or a peer.
     """
     known = {key: value for key, value in arguments.items() if value is not None}
+    if verb in CLIENTS:
+        return inject_for_clients([view], verb, target, known)
+    for name in CLIENT_OPTIONS:
+        if name in known:
+            raise ObserveError(f"{verb} does not take {name}; only client faults do")
     if verb == "heal":
         return _heal(view)
     is_peer = target and ":" not in target and target not in view.shm.names
@@ -50,6 +57,20 @@ def inject(view: MemberView, verb: str, target: str, **arguments: Any) -> dict[s
     return _inject_in_actor(view, to, verb, known | {"actor": target})
 
 
+def inject_for_clients(
+    views: Sequence[MemberView], verb: str, target: str, options: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Inject a client fault into members of one cluster. Raises ObserveError if it is rejected."""
+    if not views:
+        raise ObserveError("no member is running")
+    try:
+        return injection.inject(views, spec.parse(verb, target, options))
+    except spec.ClientFaultError as error:
+        raise ObserveError(str(error)) from None
+    except OSError as error:
+        raise ObserveError(f"cannot store the fault in the run directory: {error}") from None
+
+
 def describe(verb: str, target: str, found: dict[str, Any]) -> str:
     """Describe an injected fault, as in `slow applier for 10 s, ms 5`."""
     if verb == "heal":
@@ -57,8 +78,23 @@ def describe(verb: str, target: str, found: dict[str, Any]) -> str:
     text = f"{verb} {target}".rstrip()
     if "for" in found:
         text += f" for {found['for']:g} s"
+    if verb in CLIENTS:
+        found = {key: _plain(value) for key, value in found.items()}
     details = [f"{key} {value}" for key, value in found.items() if key not in ("for", "in")]
     return ", ".join([text, *details])
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, list):
+        return " ".join(value)
+    return f"{value:.10g}" if isinstance(value, float) else value
+
+
+def describe_rule(listed: Mapping[str, Any]) -> str:
+    """Describe one of the active client faults that the verb `list` returned."""
+    rule = dict(listed)
+    name, verb, left = rule.pop("id"), rule.pop("verb"), rule.pop("seconds_left")
+    return f"{name}  {describe(verb, '', rule)}, {left:g} s left"
 
 
 def _heal(view: MemberView) -> dict[str, Any]:
@@ -76,6 +112,10 @@ def _heal(view: MemberView) -> dict[str, Any]:
                 _inject_on_link(view, "mend")
         except ObserveError as error:
             found[name] = {"error": str(error)}
+    try:
+        inject_for_clients([view], "clear", "", {})
+    except ObserveError as error:
+        found[injection.QUOTA_GATEWAY] = {"error": str(error)}
     return found
 
 

@@ -11,11 +11,31 @@ EDGES: Final = ("drop", "duplicate", "delay", "reorder", "flood")
 LINKS: Final = ("drop", "duplicate", "delay")
 """The edge faults that also apply to the link to a peer."""
 PEERS: Final = ("cut", "pause", "mend")
-VERBS: Final = (*SUPERVISOR, *ACTORS, *EDGES, *PEERS, "heal")
+CLIENTS: Final = (
+    "lose-response", "fail-calls", "delay-calls", "stall-watch", "no-leader", "fill-quota",
+    "cancel-watch", "compact", "expire-lease", "change-leader", "list", "clear",
+)  # fmt: skip
+CLIENT_OPTIONS: Final = ("method", "prefix", "error")
+"""The options that only client faults take."""
+VERBS: Final = (*CLIENTS, *SUPERVISOR, *ACTORS, *EDGES, *PEERS, "heal")
 _DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)(us|µs|ms|s|)")
 _MILLISECONDS: Final = {"us": 0.001, "µs": 0.001, "ms": 1.0, "": 1.0, "s": 1000.0}
 
 VERBS_HELP: Final = """\
+faults aimed at clients:
+  lose-response       apply writes, but answer with an error
+  fail-calls          fail calls without executing them
+  delay-calls         hold calls before executing them
+                      (these three take --method, --prefix, --count, --ratio
+                      and --ms; the first two also --error)
+  stall-watch         withhold the events of watchers (--prefix)
+  cancel-watch        cancel watchers (--prefix)
+  compact             compact now, and cancel watchers as compacted (--prefix)
+  expire-lease [ID]   expire a lease now, or those of the keys with --prefix
+  no-leader           report "no leader" and fail the calls that need one
+  fill-quota          raise the NOSPACE alarm
+  change-leader [MEMBER]    transfer leadership
+  list, clear [ID]    show or end the active client faults
 faults in an actor:
   kill ACTOR          send SIGKILL
   crash ACTOR         raise an exception (--at-start: at every start)

@@ -17,6 +17,7 @@ from typing import Any, Final, Protocol
 
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import TIMEOUT_SECONDS, Client
+from trouped.pytest_trouped.client_faults import ClientFaults
 from trouped.pytest_trouped.member import Member, distro_binary, freeze_all, signal_all
 from trouped.supervisor.local.cluster import POLL_SECONDS, LocalCluster, LocalClusterMember
 from trouped.supervisor.local.cluster import ClusterError as ClusterError
@@ -86,6 +87,11 @@ class Cluster(LocalCluster[ClusterMember]):
         self._inside = network is not None
         self._flags = list(flags)
         self._clients: dict[str, Client] = {}
+
+    @property
+    def faults(self) -> ClientFaults:
+        """Injects client faults into all running members. They need --enable-faults."""
+        return ClientFaults(lambda: [member.view for member in self.members if member.running])
 
     def add(self, name: str, through: ClusterMember, *, learner: bool = False) -> ClusterMember:
         """Add a member by calling MemberAdd on `through`, and return it without starting it.

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from trouped.observe.fault_client import inject
 from trouped.observe.member_view import MemberView
+from trouped.pytest_trouped.client_faults import ClientFaults
 from trouped.transport.shm.table import Cell
 
 SECONDS: Final = 10.0
@@ -20,10 +21,11 @@ AGAIN_SECONDS: Final = 60.0
 POLL_SECONDS: Final = 0.005
 
 
-class Faults:
+class Faults(ClientFaults):
     """Injects faults into one member. Actors are named as in `troupectl tree`."""
 
     def __init__(self, view: MemberView) -> None:
+        super().__init__(lambda: [view])
         self._view = view
 
     # --- actors -----------------------------------------------------------------------------------
@@ -154,7 +156,7 @@ class Faults:
         self._inject("cut", peer, seconds)
 
     def heal(self) -> None:
-        """End every injected fault, including network cuts, freezes and hangs.
+        """End every injected fault, including client faults, network cuts, freezes and hangs.
 
         An actor that does not answer the request to end its faults is skipped, because it is dead
         or about to be replaced.

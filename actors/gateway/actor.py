@@ -35,6 +35,7 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.base import handles, run
+from trouped.actors.runtime.faults import REFUSED
 from trouped.actors.runtime.loop_actor import LoopActor
 from trouped.actors.wire import WATCHED_REQUESTS_MAX
 from trouped.kv.errors import STOPPED
@@ -255,8 +256,17 @@ class Gateway(LoopActor):
     # --- the control mailbox ----------------------------------------------------------------------
 
     def control_verbs(self) -> dict[str, Handler]:
-        """Add the control command `slow`, which returns timing breakdowns of slow requests."""
-        return {"slow": lambda _: dict(self._resources.slow_requests.to_list())}
+        """Add the control commands `slow` (timings of slow requests) and `client-fault`."""
+        return {
+            "slow": lambda _: dict(self._resources.slow_requests.to_list()),
+            "client-fault": self._order_client_fault,
+        }
+
+    def _order_client_fault(self, request: dict[str, Any]) -> dict[str, Any]:
+        if self._serving is None:
+            return {}  # the caller asks again
+        faults = self._serving.client_faults
+        return {"error": REFUSED} if faults is None else faults.order(request)
 
     def stats(self) -> dict[str, Any]:
         """Summarise the session and, once the gateway serves, its requests and watchers."""

@@ -37,6 +37,10 @@ class Resources:
         self.directory = context.data_dir / "member" / "db"
         self.shared = GatewayStateWriter(shm, name)
         self.status = SharedMemberStatus(shm, config.quota_backend_bytes)
+        if config.enable_faults:
+            from trouped.actors.gateway.faults.status import FaultyStatus
+
+            self.status = FaultyStatus(shm, context)
         self.timeouts = Timeouts(self.status, config.election_timeout_ms / 1000)
         self.guard = Authenticator(
             tokens_of(config.auth_token, config.auth_token_ttl_seconds),

@@ -43,6 +43,7 @@ from trouped.storage.read.key_count import KeyCount
 from trouped.storage.read.reader import Reader
 
 if TYPE_CHECKING:
+    from trouped.actors.gateway.faults.injector import ClientFaults
     from trouped.actors.gateway.http.debug_actors import DebugRoutes
     from trouped.actors.metrics.collector import MemberCollector
 
@@ -58,6 +59,7 @@ class Components:
     subscription: CommitSubscription
     token_upkeep: TokenUpkeep | None
     call_counts: CallCounts
+    client_faults: ClientFaults | None
     refresh_metrics: Callable[[], None]
     """Updates the metrics for database size and request latency, which may lag by a second."""
 
@@ -112,6 +114,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
         subscription=CommitSubscription(resources.shared, backend.reads, watches.hub),
         token_upkeep=_token_upkeep(resources, backend, has_run=is_published),
         call_counts=CallCounts(actor.shm, actor.name, router),
+        client_faults=_client_faults(resources, backend, watches, router),
         refresh_metrics=refresh_metrics,
     )
     endpoints = _http_endpoints(resources, components, passwords)
@@ -147,6 +150,19 @@ def _grpc_router(
     for path, operation in OPERATIONS.items():
         router[path].operation = int(operation)
     return router
+
+
+def _client_faults(
+    resources: Resources,
+    backend: GatewayBackend,
+    watches: WatchServices,
+    router: dict[bytes, Method],
+) -> ClientFaults | None:
+    if not resources.actor.context.config.enable_faults:
+        return None
+    from trouped.actors.gateway.faults.injector import ClientFaults
+
+    return ClientFaults(resources, backend, watches.watch, router)
 
 
 def _token_upkeep(

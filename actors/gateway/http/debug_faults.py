@@ -1,7 +1,7 @@
 """Fault injection over HTTP: `POST /debug/actors/faults`, only with --enable-faults.
 
 The body is JSON, such as {"verb": "suspend", "target": "applier", "for": 5}. It may also have the
-options of `troupectl fault`: ms, p99_ms, type, ratio, count and bytes.
+options of `troupectl fault`: ms, p99_ms, type, ratio, count, bytes, method, prefix and error.
 
 Only the owner of the member's run directory (which holds its sockets and shared memory) may inject
 faults. The client proves ownership by sending a secret key from that directory as `Authorization:
@@ -20,6 +20,8 @@ from typing import Any, Final
 from trouped.actors.runtime.faults import REFUSED
 from trouped.net.http.messages import Request
 from trouped.observe import fault_client
+from trouped.observe.client_faults import spec
+from trouped.observe.fault_names import CLIENTS
 from trouped.observe.member_view import MemberView, ObserveError
 
 NUMBERS: Final = ("for", "ms", "p99_ms", "ratio", "count", "bytes")
@@ -59,6 +61,15 @@ def parse_fault(body: bytes) -> tuple[str, str, dict[str, Any]]:
     if not isinstance(fault, dict) or fault.get("verb") not in fault_client.VERBS:
         raise InvalidFaultError(f"verb must be one of {', '.join(fault_client.VERBS)}")
     target = fault.get("target", "")
+    if not isinstance(target, str):
+        raise InvalidFaultError("target must be a string")
+    if fault["verb"] in CLIENTS:
+        options = {name: fault[name] for name in fault.keys() - {"verb", "target"}}
+        try:
+            spec.parse(fault["verb"], target, options)
+        except spec.ClientFaultError as error:
+            raise InvalidFaultError(str(error)) from None
+        return fault["verb"], target, options
     arguments = {name: fault[name] for name in (*NUMBERS, "type") if name in fault}
     unknown = fault.keys() - {"verb", "target", *NUMBERS, "type"}
     if unknown:
@@ -67,8 +78,6 @@ def parse_fault(body: bytes) -> tuple[str, str, dict[str, Any]]:
         wanted = str if name == "type" else int | float
         if isinstance(value, bool) or not isinstance(value, wanted):
             raise InvalidFaultError(f"{name} must be a {'string' if name == 'type' else 'number'}")
-    if not isinstance(target, str):
-        raise InvalidFaultError("target must be a string")
     return fault["verb"], target, arguments
 
 

@@ -37,7 +37,7 @@ class WatchServices:
             users_changed=backend.guard.refresh,
             hold_pruning=self._hold_pruning,
         )
-        self._watch = WatchService(
+        self.watch = WatchService(
             backend,
             hub,
             max_request_bytes=config.max_request_bytes,
@@ -45,26 +45,26 @@ class WatchServices:
         )
         self._lock = LockService(backend, hub)
         self._election = ElectionService(backend, hub)
-        backend.guard.changed = self._watch.recheck_permissions
+        backend.guard.changed = self.watch.recheck_permissions
 
     def _answer_progress_requests(self) -> None:
-        self._watch.after_read()
+        self.watch.after_read()
 
     def _hold_pruning(self, revision: int) -> None:
         self._shared.unread_revision = revision
 
     def methods(self) -> dict[bytes, Method]:
         """Return the gRPC methods of the three services, by path."""
-        return self._watch.methods() | self._lock.methods() | self._election.methods()
+        return self.watch.methods() | self._lock.methods() | self._election.methods()
 
     def tick(self, now: float) -> None:
         """Poll shared memory for new revisions, send due progress notifications, update metrics."""
         hub = self.hub
         if self._status.revision > hub.revision:
             hub.notice()
-        self._watch.tick(now)
+        self.watch.tick(now)
         metric = self._metric
         metric(GatewayMetric.WATCHERS, len(hub))
-        metric(GatewayMetric.WATCH_STREAMS, len(self._watch.streams))
+        metric(GatewayMetric.WATCH_STREAMS, len(self.watch.streams))
         metric(GatewayMetric.SLOW_WATCHERS, hub.slow)
         metric(GatewayMetric.WATCH_EVENTS, self._events_before + hub.events)

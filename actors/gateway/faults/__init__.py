@@ -1,0 +1,4 @@
+"""Carries out the faults aimed at clients (observe/client_faults). Used only with --enable-faults.
+
+Without that flag this package is not imported, and no request passes through it.
+"""

@@ -1,0 +1,184 @@
+"""The client faults that change the cluster's real state, through Raft.
+
+They compact the history, expire leases, raise the NOSPACE alarm and transfer leadership. Each is a
+coroutine on the gateway's event loop, and raises ActionError or EtcdError if it fails.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Any, Final, TypeVar, cast
+
+from trouped.actors.gateway.backend import GatewayBackend
+from trouped.actors.gateway.faults.matching import holds_prefix
+from trouped.actors.gateway.resources import Resources
+from trouped.actors.messages import TransferLeader
+from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
+from trouped.kv.batch import Op
+from trouped.kv.errors import COMPACTED, LEASE_NOT_FOUND, EtcdError, Status
+from trouped.kv.lease_ops import encode_expiry
+from trouped.kv.store import Lease
+from trouped.net.grpc.call import Call
+from trouped.observe.client_faults.rules import Rules
+
+T = TypeVar("T")
+POLL_SECONDS: Final = 0.01
+LEASES_MAX: Final = 10_000
+"""The most leases that `expire-lease` searches for a prefix. The search blocks the gateway."""
+EXPIRY_ATTEMPTS: Final = 3
+
+
+class ActionError(Exception):
+    """A fault cannot be injected. The text gives the reason."""
+
+
+class _Pending:
+    """Takes the place of a client's call in the queues of reads and proposals."""
+
+    def __init__(self) -> None:
+        self.future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        self.closed = False
+
+    def resolve(self, result: object) -> None:
+        if not self.closed:
+            self.closed = True
+            self.future.set_result(result)
+
+    def answered(self, revision: int, body: bytes) -> None:
+        self.resolve(revision)
+
+    def fail(self, status: Status) -> None:
+        if not self.closed:
+            self.closed = True
+            self.future.set_exception(EtcdError(status))
+
+
+class Actions:
+    """Carries out the faults that need Raft."""
+
+    def __init__(self, resources: Resources, backend: GatewayBackend, rules: Rules) -> None:
+        self._actor = resources.actor
+        self._status = resources.status
+        self._backend = backend
+        self._rules = rules
+        # In the data directory, because the alarm also survives a restart of the member.
+        self._alarm_marker = self._actor.context.data_dir / "member" / "injected-alarm"
+        self.has_raised_alarm = self._alarm_marker.exists()
+        self._alarm_lock = asyncio.Lock()
+
+    async def compact(self, **_: object) -> dict[str, Any]:
+        """Compact the history at the current revision."""
+        revision = await self._read(lambda view: view.revision)
+        try:
+            await self._propose(
+                Op.COMPACT, CompactionRequest(revision=revision).SerializeToString()
+            )
+        except EtcdError as error:
+            if error.status != COMPACTED:  # otherwise the history is gone already
+                raise
+        return {"revision": revision}
+
+    async def expire_lease(self, target: str, prefix: bytes | None) -> dict[str, Any]:
+        """Expire the lease `target`, or all leases that have a key with the prefix."""
+
+        def find(view: Any) -> list[Lease] | None:
+            ids = [int(target, 16)] if target else view.lease_ids()
+            if len(ids) > LEASES_MAX:
+                return None
+            ids = [each for each in ids if each.bit_length() < 64]
+            ids = [each for each in ids if prefix is None or holds_prefix(view, each, prefix)]
+            return [lease for each in ids if (lease := view.lease(each)) is not None]
+
+        leases = await self._read(find)
+        if leases is None:
+            raise ActionError(f"there are more than {LEASES_MAX} leases; name one by its ID")
+        if not leases:
+            raise ActionError(
+                LEASE_NOT_FOUND.text if target else "no key with that prefix has a lease"
+            )
+        await asyncio.gather(*map(self._expire, leases))
+        return {"leases": [f"{lease.id:x}" for lease in leases]}
+
+    async def _expire(self, lease: Lease) -> None:
+        for _ in range(EXPIRY_ATTEMPTS):  # an expiry is ignored if the term changes meanwhile
+            expiry = encode_expiry(self._status.term, lease.id, lease.granted_index)
+            await self._propose(Op.LEASE_EXPIRE, expiry)
+            left = await self._read(lambda view: view.lease(lease.id))
+            if left is None or left.granted_index != lease.granted_index:
+                return
+        raise ActionError("the leader keeps changing; try again")
+
+    async def raise_alarm(self) -> dict[str, Any]:
+        """Raise this member's NOSPACE alarm, as a full quota does."""
+        async with self._alarm_lock:
+            own = (self._status.member_id, AlarmType.NOSPACE)
+            if not self.has_raised_alarm and await self._read(lambda view: own in view.alarms()):
+                raise ActionError("this member has a real NOSPACE alarm")
+            self._alarm_marker.touch()
+            self.has_raised_alarm = True
+            await self._set_alarm(AlarmRequest.ACTIVATE)
+        return {}
+
+    async def disarm_alarm(self) -> dict[str, Any]:
+        """Disarm the alarm that `raise_alarm` raised, unless a `fill-quota` rule is active."""
+        async with self._alarm_lock:
+            if self.has_raised_alarm and not self._rules.has("fill-quota"):
+                await self._set_alarm(AlarmRequest.DEACTIVATE)
+                self._alarm_marker.unlink(missing_ok=True)
+                self.has_raised_alarm = False
+        return {}
+
+    async def _set_alarm(self, action: AlarmRequest.AlarmAction) -> None:
+        alarm = AlarmRequest(
+            action=action, memberID=self._status.member_id, alarm=AlarmType.NOSPACE
+        )
+        await self._propose(Op.ALARM, alarm.SerializeToString())
+
+    async def change_leader(self, target: str, **_: object) -> dict[str, Any]:
+        """Transfer leadership to the member `target`, or to any other voter."""
+        members = await self._read(lambda view: view.members())
+        voters = {member.id: member.name for member in members if not member.is_learner}
+        raft, own = self._status.raft, self._status.member_id
+        old = raft.leader
+        others = [each for each in voters if each != old]
+        if target:
+            others = [each for each in others if target in (voters[each], f"{each:x}")]
+            if not others:
+                raise ActionError(f"{target!r:.40} is not a voting follower")
+        active = self._status.peers.active_since()
+        others = [each for each in others if each == own or active.get(each)]
+        if not others:
+            raise ActionError("no voting follower is connected that could become the leader")
+        new = own if own in others else others[0]
+        if own not in (old, new):  # a follower can request leadership only for itself
+            await self._transfer(own)
+        await self._transfer(new)
+        return {"from": voters.get(old, ""), "to": voters[new]}
+
+    async def _transfer(self, new: int) -> None:
+        config = self._actor.context.config
+        deadline = time.monotonic() + config.request_timeout_seconds
+        again = 0.0
+        while self._status.raft.leader != new:
+            now = time.monotonic()
+            if now > deadline:
+                raise ActionError("the leadership transfer timed out")
+            if now >= again:  # Raft abandons a transfer after one election timeout
+                again = now + config.election_timeout_ms / 1000
+                self._actor.send("raft-node", TransferLeader(new))
+            await asyncio.sleep(POLL_SECONDS)
+
+    async def _read(self, query: Callable[[Any], T]) -> T:
+        """Return the result of `query` on a linearizable view."""
+        pending = _Pending()
+        self._backend.read(
+            cast(Call, pending), lambda view, _: pending.resolve(query(view)), serializable=False
+        )
+        return cast(T, await pending.future)
+
+    async def _propose(self, op: Op, request: bytes) -> None:
+        pending = _Pending()
+        self._backend.propose(op, request, pending)
+        await pending.future

@@ -1,0 +1,231 @@
+"""Applies the rules that fail or delay calls, or lose their responses.
+
+It wraps the handlers in the gateway's routing table. gRPC, JSON and WebSocket share that table, so
+a rule affects them alike. A rule applies to a unary call, or to one request message of a stream.
+The oldest rule that matches wins.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+from trouped.actors.gateway.faults.matching import ClientRequest
+from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, Status
+from trouped.net.containment import guarded
+from trouped.net.grpc.call import Call, Method, Payload, StreamHandler
+from trouped.observe.client_faults.rules import Rule, Rules
+from trouped.observe.client_faults.spec import DATA_METHODS, ERRORS, METHODS
+from trouped.storage.read.reader import Reader
+
+HELD_BYTES_MAX: Final = 64 << 20
+"""The most memory that delayed requests may occupy. Further ones get `too many requests`."""
+CALL_BYTES: Final = 1024
+POLL_SECONDS: Final = 0.1
+"""How often a delayed request checks whether its rule was cleared or its client has gone."""
+_CALL_VERBS: Final = ("lose-response", "fail-calls", "delay-calls")
+
+Step = Callable[[], None]
+
+
+class CallFaults:
+    """Passes the calls of one gateway through the active rules."""
+
+    def __init__(self, rules: Rules, reader: Reader, later: Callable[[float, Step], None]) -> None:
+        self._rules = rules
+        self._reader = reader
+        self._later = later
+        self._held_bytes = 0
+
+    def wrap(self, router: Mapping[bytes, Method]) -> None:
+        """Replace the handlers of all methods that a rule can name."""
+        for path, method in router.items():
+            name = path.rpartition(b"/")[2].decode()
+            if name not in METHODS:
+                continue
+            if method.message is not None:
+                method.message = partial(self._handle, name, method.message)
+            elif method.opened is not None:
+                method.opened = partial(self._open, name, method.opened)
+
+    def _open(
+        self, name: str, opened: Callable[[Call], StreamHandler], call: Call
+    ) -> StreamHandler:
+        return _Stream(self, name, call, opened(call))
+
+    def _handle(
+        self, name: str, handler: Callable[[Call, bytes], None], call: Call, data: bytes
+    ) -> None:
+        rule = self.choose(name, data)
+        if rule is None:
+            handler(call, data)
+        elif rule.fault.verb == "lose-response":
+            handler(_InterceptedCall(call, partial(self._lose, rule, call)), data)
+        else:
+            self.apply(rule, call, len(data), partial(handler, call, data))
+
+    def _lose(self, rule: Rule, call: Call, response: Payload) -> None:
+        if rule.claim():
+            self.apply(rule, call, 0, partial(call.fail, ERRORS[rule.fault.error]))
+        else:
+            call.reply(response)
+
+    def choose(self, name: str, data: bytes) -> Rule | None:
+        """Return the rule that affects a request, if any.
+
+        The request counts as one of the rule's hits, except that `lose-response` counts responses.
+        """
+        for rule in self._rules.active():
+            fault, request = rule.fault, ClientRequest(name, data, self._reader)
+            if fault.verb == "no-leader":
+                if request.needs_leader and rule.claim():
+                    return rule
+            elif fault.verb in _CALL_VERBS and _matches(rule, request):
+                if fault.verb != "lose-response":
+                    if rule.claim():
+                        return rule
+                elif not fault.count or rule.hits < fault.count:
+                    return rule
+        return None
+
+    def apply(self, rule: Rule, call: Call, size: int, proceed: Step) -> None:
+        """Wait for the rule's delay, then fail the call or call `proceed`, as the rule says."""
+        fault = rule.fault
+        if fault.verb == "no-leader":
+            proceed = partial(call.cut_off, NO_LEADER)
+        elif fault.verb == "fail-calls":
+            proceed = partial(call.cut_off, ERRORS[fault.error])
+        if not fault.ms:
+            proceed()
+        elif self._held_bytes + size > HELD_BYTES_MAX:
+            is_applied = fault.verb == "lose-response"
+            call.cut_off(ERRORS[fault.error] if is_applied else REQUEST_TOO_MANY_REQUESTS)
+        else:
+            self._held_bytes += size + CALL_BYTES
+            self._wait(rule, call, time.monotonic() + fault.ms / 1000, size, proceed)
+
+    def _wait(self, rule: Rule, call: Call, until: float, size: int, proceed: Step) -> None:
+        left = until - time.monotonic()
+        if left > 0 and not call.closed and any(r.id == rule.id for r in self._rules.active()):
+            again = partial(self._wait, rule, call, until, size, proceed)
+            self._later(max(0.001, min(left, POLL_SECONDS)), again)
+            return
+        self._held_bytes -= size + CALL_BYTES
+        if not call.closed:
+            guarded(call, proceed)()
+
+
+def _matches(rule: Rule, request: ClientRequest) -> bool:
+    fault = rule.fault
+    if fault.methods:
+        is_chosen = request.method in fault.methods
+    elif fault.verb == "lose-response":
+        is_chosen = request.writes
+    else:
+        is_chosen = request.method in DATA_METHODS
+    return (
+        is_chosen
+        and (fault.prefix is None or request.concerns(fault.prefix))
+        and random.random() < fault.ratio
+    )
+
+
+class _InterceptedCall(Call):
+    """Stands in for a unary call. Errors reach the client; a response goes to `on_response`."""
+
+    __slots__ = ("_on_response", "_real")
+
+    def __init__(self, real: Call, on_response: Callable[[Payload], None]) -> None:
+        super().__init__(real.connection, real.stream_id, real.method, real.path, None)
+        self.identity, self.deadline = real.identity, real.deadline
+        self._real = real
+        self._on_response = on_response
+        real.on_close = self._client_left
+
+    def _client_left(self) -> None:
+        if not self.closed:
+            self.closed = True
+            self._notify_cancelled()
+        self.forget()
+
+    @property
+    def unread_bytes(self) -> int:
+        return self._real.unread_bytes
+
+    def reserve_capacity(self, size: int) -> bool:
+        self._real.on_drain = self.resume
+        return self._real.reserve_capacity(size)
+
+    def reply(self, message: Payload) -> None:
+        if not self.closed:
+            self.closed = True
+            self.forget()
+            self._on_response(message)
+
+    def finish(self, code: int = 0, text: str = "") -> None:
+        self.closed = True
+        self.forget()
+        self._real.finish(code, text)
+
+    def fail(self, status: Status) -> None:
+        self.closed = True
+        self.forget()
+        self._real.fail(status)
+
+    def abort(self) -> None:
+        self._real.abort()
+
+
+class _Stream:
+    """Passes a stream's request messages through the rules, and keeps them in order."""
+
+    QUEUED_BYTES_MAX: Final = 4 << 20
+
+    def __init__(self, faults: CallFaults, name: str, call: Call, inner: StreamHandler) -> None:
+        self._faults = faults
+        self._name = name
+        self._call = call
+        self._inner = inner
+        self._is_delayed = False
+        self._queued: deque[bytes | None] = deque()  # behind a delayed message; None: half-close
+        self._queued_bytes = 0
+
+    def on_message(self, message: bytes) -> None:
+        if self._is_delayed:
+            self._queued.append(message)
+            self._queued_bytes += len(message) + CALL_BYTES
+            if self._queued_bytes > self.QUEUED_BYTES_MAX:
+                self._call.cut_off(REQUEST_TOO_MANY_REQUESTS)
+        elif (rule := self._faults.choose(self._name, message)) is None:
+            self._inner.on_message(message)
+        else:
+            self._is_delayed = True
+            self._faults.apply(rule, self._call, len(message), partial(self._release, message))
+
+    def _release(self, message: bytes) -> None:
+        """Deliver a delayed message, and without further delay those that waited behind it."""
+        self._is_delayed, self._queued_bytes = False, 0
+        self._queued.appendleft(message)
+        while self._queued and not self._call.closed:
+            following = self._queued.popleft()
+            if following is None:
+                self._inner.on_half_close()
+            else:
+                self._inner.on_message(following)
+
+    def on_half_close(self) -> None:
+        if self._is_delayed:
+            self._queued.append(None)
+        else:
+            self._inner.on_half_close()
+
+    def on_cancel(self) -> None:
+        self._queued.clear()
+        self._inner.on_cancel()
+
+    def on_drain(self) -> None:
+        self._inner.on_drain()

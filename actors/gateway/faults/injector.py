@@ -1,0 +1,98 @@
+"""Installs the client faults in a gateway, and runs the actions that its control socket orders."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Coroutine, Mapping
+from concurrent.futures import Future
+from typing import Any, Final
+
+from trouped.actors.gateway.backend import GatewayBackend
+from trouped.actors.gateway.faults.actions import ActionError, Actions
+from trouped.actors.gateway.faults.calls import CallFaults
+from trouped.actors.gateway.faults.watches import WatchFaults
+from trouped.actors.gateway.resources import Resources
+from trouped.api.v3.watch import WatchService
+from trouped.kv.errors import EtcdError
+from trouped.net.containment import contain
+from trouped.net.grpc.call import Method
+from trouped.observe.client_faults.injection import QUOTA_GATEWAY
+from trouped.observe.client_faults.rules import Rules
+
+TICK_SECONDS: Final = 0.1
+JOBS_KEPT: Final = 256
+Answer = dict[str, Any]
+
+
+class ClientFaults:
+    """The client faults of one gateway. Creating it replaces handlers in `router`."""
+
+    def __init__(
+        self,
+        resources: Resources,
+        backend: GatewayBackend,
+        watch: WatchService,
+        router: Mapping[bytes, Method],
+    ) -> None:
+        actor = self._actor = resources.actor
+        self._rules = Rules(actor.context.run_dir)
+        self._watches = WatchFaults(self._rules, watch)
+        self._actions = Actions(resources, backend, self._rules)
+        self._by_name: dict[str, Callable[..., Coroutine[None, None, Answer]]] = {
+            "cancel-watch": self._cancel_watch,
+            "compact": self._actions.compact,
+            "expire-lease": self._actions.expire_lease,
+            "change-leader": self._actions.change_leader,
+            "raise-alarm": self._actions.raise_alarm,
+            "disarm-alarm": self._actions.disarm_alarm,
+        }
+        self._jobs: dict[str, Future[Answer]] = {}  # used by the control thread only
+        self._disarming: asyncio.Task[Answer] | None = None
+        router[b"/etcdserverpb.Watch/Watch"].opened = self._watches.open
+        CallFaults(self._rules, backend.reader, actor.later).wrap(router)
+        actor.loop.call_later(TICK_SECONDS, self._tick)
+
+    def order(self, request: dict[str, Any]) -> Answer:
+        """Start {action, arguments}, or poll {job}. Runs on the control thread.
+
+        Returns {job} while the action runs, and then {result} or {error}.
+        """
+        if "job" not in request:
+            if len(self._jobs) >= JOBS_KEPT:
+                del self._jobs[next(iter(self._jobs))]
+            name = os.urandom(8).hex()
+            action = self._run(request["action"], request["arguments"])
+            self._jobs[name] = asyncio.run_coroutine_threadsafe(action, self._actor.loop)
+            return {"job": name}
+        job = self._jobs.get(request["job"])
+        if job is None:
+            return {"error": f"{self._actor.name} restarted; the fault may have been injected"}
+        return self._jobs.pop(request["job"]).result() if job.done() else {"job": request["job"]}
+
+    async def _run(self, action: str, arguments: dict[str, Any]) -> Answer:
+        try:
+            result = await self._by_name[action](**arguments)
+        except (ActionError, EtcdError, OSError) as error:
+            self._actor.log.warning("client fault failed", action=action, error=str(error))
+            return {"error": str(error)}
+        except Exception as error:  # noqa: BLE001
+            contain(error)
+            return {"error": "internal error; see the member's log"}
+        self._actor.log.info("client fault injected", action=action)
+        return {"result": result}
+
+    async def _cancel_watch(self, prefix: bytes | None, compacted: int) -> Answer:
+        return {"watchers": self._watches.cancel(prefix, compacted)}
+
+    def _tick(self) -> None:
+        """Undo the effects of rules that have ended."""
+        self._actor.loop.call_later(TICK_SECONDS, self._tick)
+        self._watches.tick()
+        if (
+            self._actor.name == QUOTA_GATEWAY
+            and self._actions.has_raised_alarm
+            and not self._rules.has("fill-quota")
+            and (self._disarming is None or self._disarming.done())
+        ):
+            self._disarming = self._actor.loop.create_task(self._run("disarm-alarm", {}))

@@ -1,0 +1,82 @@
+"""Stalls and cancels the watchers of clients."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from trouped.actors.gateway.faults.matching import overlaps
+from trouped.api.v3.watch import WatchService, WatchStream
+from trouped.etcdpb.rpc_pb2 import WatchResponse
+from trouped.kv.errors import WATCH_CANCELED
+from trouped.kv.watch import Watcher
+from trouped.net.grpc.call import Call
+from trouped.observe.client_faults.rules import Rules
+
+
+class WatchFaults:
+    """Opens the watch streams of one gateway, and injects faults into them."""
+
+    def __init__(self, rules: Rules, service: WatchService) -> None:
+        self._rules = rules
+        self._service = service
+
+    def open(self, call: Call) -> WatchStream:
+        """Create and register the handler of a new stream, like `WatchService.open`."""
+        stream = _FaultyStream(self._service, call, self._rules)
+        self._service.streams[stream] = None
+        return stream
+
+    def cancel(self, prefix: bytes | None, compacted: int) -> int:
+        """Cancel the watchers of a prefix, as compacted at that revision unless it is 0.
+
+        Returns their number.
+        """
+        return sum(stream.cancel(prefix, compacted) for stream in self._streams())
+
+    def tick(self) -> None:
+        """Let the watchers continue whose stall has ended."""
+        for stream in self._streams():
+            stream.end_stalls()
+
+    def _streams(self) -> Iterator[_FaultyStream]:
+        return (each for each in list(self._service.streams) if isinstance(each, _FaultyStream))
+
+
+def _watches(watcher: Watcher, prefix: bytes | None) -> bool:
+    return prefix is None or overlaps(prefix, watcher.key, watcher.end)
+
+
+class _FaultyStream(WatchStream):
+    """A stream that stalls a watcher by refusing its events, as if the client did not read."""
+
+    def __init__(self, service: WatchService, call: Call, rules: Rules) -> None:
+        super().__init__(service, call)
+        self._rules = rules
+        self._stalled_by: set[str] = set()
+
+    def take(self, watcher: Watcher, revision: int, events: list[bytes], size: int) -> bool:
+        for rule in self._rules.active():
+            fault = rule.fault
+            if fault.verb == "stall-watch" and _watches(watcher, fault.prefix) and rule.claim():
+                self._stalled_by.add(rule.id)
+                return False
+        return super().take(watcher, revision, events, size)
+
+    def end_stalls(self) -> None:
+        if self._stalled_by and self._stalled_by - {rule.id for rule in self._rules.active()}:
+            self._stalled_by.clear()
+            self.on_drain()
+
+    def cancel(self, prefix: bytes | None, compacted: int) -> int:
+        chosen = [w for w in self._watchers.values() if w is not None and _watches(w, prefix)]
+        for watcher in chosen:
+            self._hub.remove(watcher)
+            if compacted:
+                self.compacted(watcher, compacted)
+                continue
+            del self._watchers[watcher.id]
+            self._live -= 1
+            reason = WATCH_CANCELED.text
+            ended = WatchResponse(watch_id=watcher.id, canceled=True, cancel_reason=reason)
+            self._send_control(self._hub.revision_now(), ended)
+        return len(chosen)

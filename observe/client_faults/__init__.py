@@ -1,0 +1,1 @@
+"""Injects faults that are aimed at a member's clients. actors/gateway/faults carries them out."""
