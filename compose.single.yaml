@@ -22,5 +22,5 @@ services:
 
 volumes:
   m1-run:
-    driver_opts: {type: tmpfs, device: tmpfs, o: "mode=1777,size=16m"}
+    driver_opts: {type: tmpfs, device: tmpfs, o: mode=1777}
   m1:

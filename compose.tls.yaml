@@ -79,7 +79,7 @@ services:
 
 volumes:
   m1-run:
-    driver_opts: {type: tmpfs, device: tmpfs, o: "mode=1777,size=16m"}
+    driver_opts: {type: tmpfs, device: tmpfs, o: mode=1777}
   m1:
   m2:
   m3:

@@ -7,22 +7,29 @@ import asyncio
 import gc
 import os
 import signal
+import socket
 import sys
 import tempfile
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from trouped.base.page_address import PATH
-from trouped.cli.demo import members as demo_members
 from trouped.cli.demo.load import PREFIX, is_serving, plaintext_config, run_load
-from trouped.cli.demo.members import POLL_SECONDS, DemoMember
 from trouped.cli.etcdctl.config import DEFAULT_PORT, ClientConfig
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.etcdctl.terminal import escaped
 from trouped.observe import fault_client
+from trouped.supervisor.local.cluster import ClusterError, LocalClusterMember, local_cluster
+from trouped.supervisor.local.member import MemberError
 from trouped.transport.local.run_directory import RunDirectoryError, find_run_directory
 
+MEMBERS: Final = 3
+FLAGS: Final = ("--enable-faults", "--auto-compaction-retention=10m")
+RESTART_SECONDS: Final = 10.0
+"""How long a member that has failed stays down: long enough to see the cluster without it."""
+POLL_SECONDS: Final = 0.2
 STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 DESCRIPTION: Final = (
     "Start three members on loopback, with temporary data, fault injection and a light load. "
@@ -34,16 +41,27 @@ def run(argv: Sequence[str]) -> int:
     """Run the demo until it is interrupted, and return the exit code."""
     arguments = _parser().parse_args(argv)
     gc.enable()
+    for number in STOP_SIGNALS:
+        signal.signal(number, _interrupt)
     try:
         if arguments.endpoints is None:
             _run_own_cluster(_first_port(arguments.port))
         else:
             configs = [plaintext_config(text.strip()) for text in arguments.endpoints.split(",")]
-            asyncio.run(_until_signal(_load_given_cluster(configs)))
-    except (CommandError, OSError) as error:
+            asyncio.run(_load_given_cluster(configs))
+    except (CommandError, ClusterError, MemberError, RunDirectoryError, OSError) as error:
         print("Error: " + escaped(str(error), keep="\n"), file=sys.stderr)
         return 1
+    except KeyboardInterrupt:
+        print("\nThe demo has stopped.")
     return 0
+
+
+def _interrupt(*_: object) -> None:
+    """End the demo. Further signals are ignored, so that none of them interrupts the cleanup."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+    raise KeyboardInterrupt
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -52,7 +70,7 @@ def _parser() -> argparse.ArgumentParser:
     choice.add_argument(
         "--port",
         type=_port,
-        help=f"m1's client port; 0 is any free port (default: {DEFAULT_PORT} if free)",
+        help=f"m1's client port; 0 is any free port (default: {DEFAULT_PORT} if it is free)",
     )
     choice.add_argument(
         "--endpoints",
@@ -70,70 +88,72 @@ def _port(text: str) -> int:
 
 def _first_port(given: int | None) -> int:
     """Return the first member's client port, or 0 for any. Raises CommandError."""
-    if given is None:
-        return DEFAULT_PORT if demo_members.is_free(DEFAULT_PORT) else 0
-    if not demo_members.is_free(given):
-        raise CommandError(f"cannot listen on port {given}; choose another with --port")
-    return given
+    port = DEFAULT_PORT if given is None else given
+    try:
+        socket.create_server(("127.0.0.1", port)).close()
+    except OSError:
+        if given is not None:
+            raise CommandError(
+                f"cannot listen on port {port}; choose another with --port"
+            ) from None
+        return 0
+    return port
 
 
 def _run_own_cluster(first_port: int) -> None:
-    # From here on, signals are delivered only while `_until_signal` waits, so that none of them
-    # interrupts the cleanup.
-    signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+    print(f"Starting {MEMBERS} members...", flush=True)
     with tempfile.TemporaryDirectory(prefix="trouped-demo-") as folder:
-        members = demo_members.plan(Path(folder), first_port)
+        cluster = local_cluster(Path(folder), MEMBERS, FLAGS)
+        cluster.members[0].client_port = first_port
+        for member in cluster.members:
+            member.dies_with_parent = True
         try:
-            asyncio.run(_until_signal(_serve(members)))
+            cluster.start()
+            _print_instructions(cluster.members, folder)
+            asyncio.run(_serve(cluster.members))
         finally:
-            demo_members.stop(members)
-    print("\nStopped the members and deleted their data.")
+            for member in cluster.members:
+                if member.running:
+                    with suppress(MemberError):  # it has then been killed instead
+                        member.terminate()
+            cluster.stop()
 
 
-async def _until_signal(work: Coroutine[Any, Any, None]) -> None:
-    """Run `work` until a stop signal arrives. Further stop signals are then blocked."""
-    task = asyncio.create_task(work)
-    for number in STOP_SIGNALS:
-        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
-    await asyncio.wait([task])
-    signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
-    if not task.cancelled():
-        task.result()
-
-
-async def _serve(members: list[DemoMember]) -> None:
-    print("Starting three members...", flush=True)
-    for member in members:
-        member.start()
-    configs = [plaintext_config(member.client_url) for member in members]
-    for config in configs:
-        while not await is_serving(config):
-            _check_running(members)
-            await asyncio.sleep(POLL_SECONDS)
+def _print_instructions(members: list[LocalClusterMember], folder: str) -> None:
     first = members[0]
     key = fault_client.key(find_run_directory(str(first.data_dir), {}))
-    endpoints = ",".join(member.client_url for member in members)
     print(
-        f"\nStatus page:  {first.client_url}{PATH}#key={key}\n"
-        f"Endpoints:    {endpoints}\n"
-        f"Data, logs:   {first.folder}\n\n"
+        f"\nStatus page:  {first.url}{PATH}#key={key}\n"
+        f"Endpoints:    {','.join(member.url for member in members)}\n"
+        f"Data, logs:   {folder}\n\n"
         "Try these in another terminal:\n"
-        f"  troupectl put greeting hello --endpoints {first.client_url}\n"
+        f"  troupectl put greeting hello --endpoints {first.url}\n"
         f"  troupectl top --data-dir {first.data_dir}\n"
         f"  troupectl fault kill raft-node --data-dir {first.data_dir}\n\n"
         "Press Ctrl-C to stop the members and delete their data.",
         flush=True,
     )
-    await asyncio.gather(*map(run_load, configs), *(m.restart_after_failures() for m in members))
 
 
-def _check_running(members: list[DemoMember]) -> None:
-    """Raise CommandError, with the end of its log, if a member has exited."""
-    for member in members:
-        if member.exit_code is not None:
-            last_lines = member.log_path.read_text(errors="replace").splitlines()[-3:]
-            raise CommandError("\n".join([f"{member.name} could not start:", *last_lines]))
+async def _serve(members: list[LocalClusterMember]) -> None:
+    loads = (run_load(plaintext_config(member.url)) for member in members)
+    await asyncio.gather(*loads, *map(_restart_after_failures, members))
+
+
+async def _restart_after_failures(member: LocalClusterMember) -> None:
+    """Restart a member whenever it fails. Return if it exits with 0, as when it is removed."""
+    while True:
+        await asyncio.sleep(POLL_SECONDS)
+        assert member.process is not None
+        code = member.process.poll()
+        if code == 0:
+            print(f"{member.name} has stopped.", flush=True)
+            return
+        if code is not None:
+            text = f"{member.name} exited with {code}, and restarts in {RESTART_SECONDS:g} s."
+            print(text, flush=True)
+            await asyncio.sleep(RESTART_SECONDS)
+            member.spawn()
 
 
 async def _load_given_cluster(configs: list[ClientConfig]) -> None:
@@ -145,7 +165,7 @@ async def _load_given_cluster(configs: list[ClientConfig]) -> None:
 
 
 def _page_of(config: ClientConfig) -> str:
-    """Return the address of a given member's status page.
+    """Return the address of a given member's status page. Raises RunDirectoryError.
 
     In compose.yaml the demo shares that member's run directory, and ETCD_RUN_DIR names it. The
     address is then the one that `troupectl page` prints, with the key for fault injection.
@@ -153,8 +173,5 @@ def _page_of(config: ClientConfig) -> str:
     endpoint = config.endpoints[0]
     if not os.environ.get("ETCD_RUN_DIR"):
         return escaped(f"http://{endpoint.authority}{PATH}")
-    try:
-        key = fault_client.key(find_run_directory(None, os.environ))
-    except RunDirectoryError as error:
-        raise CommandError(str(error)) from None
+    key = fault_client.key(find_run_directory(None, os.environ))
     return f"http://localhost:{endpoint.port}{PATH}" + (f"#key={key}" if key else "")

@@ -14,6 +14,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
@@ -23,6 +24,7 @@ from trouped.observe.member_view import MemberView, ObserveError
 from trouped.supervisor.isolate.running import Running
 from trouped.supervisor.local.ports import free_port
 from trouped.supervisor.local.processes import alive, process_tree, signal_all, title
+from trouped.supervisor.spawn.child import die_with
 from trouped.transport.local.run_directory import RunDirectoryError, find_run_directory
 
 READY_SECONDS: Final = 180.0
@@ -70,6 +72,8 @@ class LocalMember(Running):
         self.log_path = folder / f"{name}.log"
         self.client_port = self.peer_port = 0
         self.process: subprocess.Popen[bytes] | None = None
+        self.dies_with_parent = False
+        """Whether the kernel kills the member when the thread that spawned it exits."""
         self._environ = environ or {}
         folder.mkdir(parents=True, exist_ok=True)
 
@@ -135,6 +139,7 @@ class LocalMember(Running):
                 stderr=log,
                 cwd=self.folder,
                 env=environ | self._environ,
+                preexec_fn=partial(die_with, os.getpid()) if self.dies_with_parent else None,
             )
         return self.process
 

@@ -55,7 +55,7 @@ def fetch(compose: Compose, name: str, path: str) -> Any:
 
 def test_an_offline_build_has_no_etcdctl(compose: Compose) -> None:
     with pytest.raises(EngineError, match="not found"):
-        docker("run", "--rm", compose.image, "etcdctl", "version")
+        docker("exec", compose.container("m1"), "sh", "-c", "etcdctl version")
 
 
 def test_troupectl_page_prints_an_address_that_a_browser_can_open(compose: Compose) -> None:
@@ -164,7 +164,7 @@ def test_cluster_fails_over_when_the_leader_is_partitioned_and_it_catches_up(
 
 
 def test_a_container_stops_in_order_within_its_grace(compose: Compose) -> None:
-    docker("stop", compose.container("m1"))
+    docker("stop", "-t", "10", compose.container("m1"))
 
     state = compose.state("m1")["State"]
     docker("start", compose.container("m1"))

@@ -69,7 +69,7 @@ def test_a_member_starts_as_pid_1_and_stops_cleanly(
     container = serving(start(*program, "--name", "x", options=options))
 
     assert json.loads(docker("exec", container, "troupectl", "tree", "--json"))["member"] == "x"
-    docker("stop", container)
+    docker("stop", "-t", "10", container)
     assert docker("wait", container) == "0"
 
 
