@@ -135,8 +135,13 @@ class JsonCall(Call):
         """Send the response of a unary call."""
         if self.closed:
             return
-        self.method.sent += 1
-        self._close(0)
+        self.closed = True
+        method = self.method
+        method.handled[0] += 1
+        method.sent += 1
+        if method.on_reply is not None:
+            method.on_reply(self, message)
+        self._release()
         data = message if isinstance(message, bytes) else b"".join(message)
         answer = parse_trusted(self._response_type, data)
         if len(data) <= UNSLICED_BYTES_MAX:
@@ -147,12 +152,11 @@ class JsonCall(Call):
     def finish(self, code: int = 0, text: str = "") -> None:
         """End the call with a gRPC status code and message."""
         if not self.closed:
-            self._close(code)
+            self._mark_finished(code, text)
+            self._release()
             self.request.reply(failure(code, text))
 
-    def _close(self, code: int) -> None:
-        self.closed = True
-        self.method.handled[code] += 1
+    def _release(self) -> None:
         request = self.request
         request.on_close = request.on_writable = request.on_drain = None
         if self.timer is not None:
@@ -202,7 +206,8 @@ class StreamCall(JsonCall):
         """End the stream. Messages that were already sent are still delivered."""
         if self.closed:
             return
-        self._close(code)
+        self._mark_finished(code, text)
+        self._release()
         request = self.request
         if not request.begun:
             request.begin(stream_failure(code, text) if code else Response(content_type=""))

@@ -248,8 +248,11 @@ class KeysService:
         index, code, rest = decode_result(result)
         is_text = code == DONE and rest.startswith(b"{")
         answer = request.connection.answer_as
-        if not (is_text and answer(request, _CHANGED, self._headers(index), rest)):
+        lines = self._headers(index)
+        if not (is_text and answer(request, _CHANGED, lines, rest)):
             self.done(request, result)
+        elif request.on_end is not None:
+            request.on_end(request, 200, lines, rest)
 
     def done(self, request: Request, result: bytes) -> None:
         """Send the response for a write that the state machine has applied."""

@@ -18,7 +18,7 @@ from trouped.net.http.messages import Request
 
 if TYPE_CHECKING:
     from trouped.api.v2.keys import KeysService
-    from trouped.net.http.header_cache import HeaderCache
+    from trouped.net.http.routes import HttpRoutes
 
 _REQUEST_START: Final = b"PUT /v2/keys/"
 _LINE_END: Final = b" HTTP/1.1\r\n"
@@ -57,9 +57,10 @@ class Put(Request):
 class PutFastPath:
     """Recognises simple v2 PUT requests in raw bytes and proposes them without HTTP parsing."""
 
-    def __init__(self, service: KeysService, heads: HeaderCache) -> None:
+    def __init__(self, service: KeysService, routes: HttpRoutes) -> None:
         self._service = service
-        self._heads = heads.known
+        self._heads = routes.heads.known
+        self._observe = routes.observe
 
     def take(self, connection: Http1Connection, data: bytes) -> bool:
         """Propose the put in `data`. If it is not a simple put, do nothing and return False."""
@@ -82,6 +83,9 @@ class PutFastPath:
         ):
             return False
         put = Put(connection, known[0], self._service)
+        if self._observe is not None:
+            put.raw_path = data[len(b"PUT ") : line_end]
+            self._observe(put)
         connection.take(put)
         self._service.propose(path, body[len(_VALUE) :], put)
         return True

@@ -17,6 +17,7 @@ from __future__ import annotations
 import heapq
 import random
 import weakref
+from collections.abc import Callable
 from sys import getsizeof
 from typing import Any, Final, Protocol, cast
 
@@ -109,6 +110,8 @@ class WatchService:
         self.fragment_bytes = max_request_bytes + OVERHEAD_BYTES
         self.streams: dict[WatchStream, None] = {}
         self.waiting: dict[WatchStream, None] = {}  # streams with a pending progress request
+        self.on_denied: Callable[[Call, tuple[bytes, bytes], Status], None] = lambda *_: None
+        """Called with the key and range end of a watcher that lacks or loses its permission."""
         self._progress_seconds = progress_seconds
         self._due: list[tuple[float, int, weakref.ref[WatchStream]]] = []
         self._serial = 0
@@ -280,12 +283,15 @@ class WatchStream:
     def recheck_permissions(self) -> None:
         """Cancel the watchers whose key range the stream's user may no longer read."""
         state = self._service.backend.guard.state
-        reason = _reason(PERMISSION_DENIED if self._user else USER_EMPTY)
+        status = PERMISSION_DENIED if self._user else USER_EMPTY
+        reason = _reason(status)
         for watch_id, watcher in list(self._watchers.items()):
             if watcher is not None and not state.may_read(self._user, watcher.key, watcher.end):
                 del self._watchers[watch_id]
                 self._live -= 1
                 self._hub.remove(watcher)
+                range_end = b"" if watcher.end == watcher.key + b"\0" else watcher.end or b"\0"
+                self._service.on_denied(self.call, (watcher.key, range_end), status)
                 ended = WatchResponse(watch_id=watch_id, canceled=True, cancel_reason=reason)
                 self._send_control(self._hub.revision, ended)
 
@@ -296,6 +302,7 @@ class WatchStream:
         try:
             self._check_permission(request)
         except EtcdError as error:
+            self._service.on_denied(self.call, (request.key, request.range_end), error.status)
             self._refuse(_reason(error.status))
             return
         try:

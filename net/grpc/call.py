@@ -77,6 +77,9 @@ class Method:
     `operation` is the number that identifies the RPC to observability tools (kv.operations). `ends`
     is True if the RPC's calls finish by themselves, unlike a watch. A graceful shutdown waits for
     calls of that kind.
+
+    An observer, such as the audit log, may set two callbacks. One of them is called when a call
+    ends: `on_reply(call, response)` for a unary response, and else `on_finish(call, code, text)`.
     """
 
     __slots__ = (
@@ -86,6 +89,8 @@ class Method:
         "is_unary",
         "kind",
         "message",
+        "on_finish",
+        "on_reply",
         "opened",
         "operation",
         "received",
@@ -106,6 +111,8 @@ class Method:
         self.ends = self.is_unary
         self.message = message
         self.opened = opened
+        self.on_reply: Callable[[Call, Payload], None] | None = None
+        self.on_finish: Callable[[Call, int, str], None] | None = None
         self.operation = 0
         self.started = 0
         self.expired = 0
@@ -157,7 +164,8 @@ class Call:
     """One gRPC call in progress on the server.
 
     `deadline` is in seconds on the connection's clock, or None. `identity` is the caller, derived
-    from the credentials in the headers. `context` is free for the handler's use.
+    from the credentials in the headers. `context` is free for the handler's use, and
+    `request_bytes` for the use of the method's observer.
 
     A handler that is not a StreamHandler may set two callbacks. `on_close()` is called once if
     anything other than the handler ends the call; `cancelled` is then True. `on_drain()` is called
@@ -186,6 +194,7 @@ class Call:
         "on_drain",
         "path",
         "reader",
+        "request_bytes",
         "stream_id",
     )
 
@@ -207,6 +216,7 @@ class Call:
         self.closed = False
         self.cancelled = False
         self.context: object = None
+        self.request_bytes: bytes | None = None
         self.identity: object = None
         self.on_close: Callable[[], None] | None = None
         self.on_drain: Callable[[], None] | None = None
@@ -243,6 +253,8 @@ class Call:
         method = self.method
         method.handled[0] += 1
         method.sent += 1
+        if method.on_reply is not None:
+            method.on_reply(self, message)
         connection = self._connection
         http2 = connection.http2
         http2.sent = True
@@ -330,8 +342,7 @@ class Call:
         """End the call with a gRPC status. Messages sent earlier are still delivered."""
         if self.closed:
             return
-        self.closed = True
-        self.method.handled[code] += 1
+        self._mark_finished(code, text)
         connection = self._connection
         connection.http2.sent = True
         trailers = status_trailers(code, text)
@@ -362,9 +373,15 @@ class Call:
             self.method.expired += 1
             self.finish(code, "context deadline exceeded")
         else:
-            self.closed = True
-            self.method.handled[code] += 1
+            self._mark_finished(code, "")
         self._notify_cancelled()
+
+    def _mark_finished(self, code: int, text: str) -> None:
+        self.closed = True
+        method = self.method
+        method.handled[code] += 1
+        if method.on_finish is not None:
+            method.on_finish(self, code, text)
 
     def cut_off(self, status: Status) -> None:
         """End the call with an etcd error from outside its handler, and notify the handler."""

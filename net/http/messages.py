@@ -127,6 +127,9 @@ class Request:
     A handler may set three callbacks. `on_close()` is called once if the client disconnects before
     the response is complete. `on_drain()` is called when the server shuts down; an endless response
     should finish then. `on_writable()` is called whenever the queued output has been sent.
+
+    An observer, such as the audit log, may set `on_end(request, status, header lines, body)`. It is
+    called for a complete response, or with the status 0 if the client disconnects first.
     """
 
     # Class-level defaults, because most requests never change them and __init__ is a hot path.
@@ -141,6 +144,7 @@ class Request:
     on_close: Callable[[], None] | None = None
     on_drain: Callable[[], None] | None = None
     on_writable: Callable[[], None] | None = None
+    on_end: Callable[[Request, int, bytes, bytes], None] | None = None
 
     def __init__(
         self,
@@ -197,6 +201,8 @@ class Request:
         if self.closed or self.begun:
             return
         self.closed = True
+        if self.on_end is not None:
+            self.on_end(self, response.status, response.lines, response.body)
         self._connection.answer(self, response)
 
     @property
@@ -235,6 +241,8 @@ class Request:
         """Notify the handler that the client has gone, unless the response is complete."""
         if not self.closed:
             self.closed = True
+            if self.on_end is not None:
+                self.on_end(self, 0, b"", b"")
             self._notify(self.on_close)
 
     def _notify(self, callback: Callable[[], None] | None) -> None:

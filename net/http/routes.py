@@ -94,6 +94,8 @@ class HttpRoutes:
     The function returns whether it has taken over the request (`Http1Connection.take`). It skips
     the Host and CORS checks, so it is used only if `allows_any_client` is True.
     """
+    observe: Callable[[Request], None] | None = None
+    """Called with each request before it is handled. The `quick` function must call it too."""
     _exact: dict[str, tuple[Handler, frozenset[str]]] = field(default_factory=dict)
     _prefixes: dict[str, tuple[Handler, frozenset[str]]] = field(default_factory=dict)
     _prefix_pattern: re.Pattern[str] | None = None  # matches the prefixes, longest first
@@ -144,6 +146,8 @@ class HttpRoutes:
         The router itself answers a disallowed Host (421), a CORS preflight, a path that is not
         normalized (a redirect, as in Go), an unknown path (404) and an unsupported method (405).
         """
+        if self.observe is not None:
+            self.observe(request)
         if self.is_secure:
             request.is_secure = True
         if self.hosts and "*" not in self.hosts:

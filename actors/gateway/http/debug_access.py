@@ -72,7 +72,7 @@ class _Client:
         self.request = request
         self.on_metrics_url = on_metrics_url
         self.certificate_name = request.connection.peer_common_name
-        self.login = _basic_credentials(request.headers.get("authorization", ""))
+        self.login = basic_credentials(request.headers.get("authorization", ""))
         self.verified_hash: bytes | None = None
         """The stored hash that the password in `login` has matched."""
         tokens = {
@@ -213,7 +213,7 @@ class DebugAccess:
             raise EtcdError(PERMISSION_DENIED)
 
 
-def _basic_credentials(header: str) -> tuple[str, str] | None:
+def basic_credentials(header: str) -> tuple[str, str] | None:
     """Return the user and password of a Basic header (RFC 7617); None for any other header."""
     scheme, _, encoded = header.partition(" ")
     if scheme.lower() != "basic":

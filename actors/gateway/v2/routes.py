@@ -87,7 +87,7 @@ class V2Routes:
         It receives paths that are not normalised, so that `handle` can redirect them as etcd does.
         """
         routes.add_unclean("/v2/", self.handle, *VERBS)
-        routes.quick = PutFastPath(self._keys, routes.heads).take
+        routes.quick = PutFastPath(self._keys, routes).take
 
     def handle(self, request: Request) -> None:
         """Dispatch a request to its handler, which may respond later."""
