@@ -16,6 +16,7 @@ from typing import Any, Final
 from trouped.actors.gateway.admin.backups import Backups
 from trouped.actors.gateway.admin.leader_transfer import Transfers
 from trouped.actors.gateway.admin.member_changes import MemberChanges
+from trouped.actors.gateway.kv.heap_reserve import HeapReserve
 from trouped.actors.gateway.kv.lease_calls import LeaseCalls
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.quota import SpaceQuota
@@ -104,6 +105,7 @@ class GatewayBackend:
             on_view=self.guard.refresh,
         )
         self.scans = Scans(reader, self.header, slice_scheduler(self, reader))
+        self.scans.responded = HeapReserve(self.later).responded
         self.quota = SpaceQuota(
             status.quota_bytes, reader, self.propose, member_id=status.member_id
         )

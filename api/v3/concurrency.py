@@ -39,6 +39,7 @@ from trouped.kv.batch import Op
 from trouped.kv.errors import PERMISSION_DENIED, Code, EtcdError, Status
 from trouped.kv.watch import Watcher, watched_range
 from trouped.net.containment import fail_request
+from trouped.net.grpc.call import Payload
 from trouped.net.grpc.connection import Call
 
 SESSION_SECONDS: Final = 60  # etcd's session TTL when the caller provides no lease
@@ -207,11 +208,12 @@ class _StepAnswer:
             self.closed = True
             self._runner.step_done((revision, body))
 
-    def reply(self, message: bytes) -> None:
+    def reply(self, message: Payload) -> None:
         """Resume the recipe with the response to a read."""
         if not self.closed:
             self.closed = True
-            self._runner.step_done(RangeResponse.FromString(message))
+            data = message if isinstance(message, bytes) else b"".join(message)
+            self._runner.step_done(RangeResponse.FromString(data))
 
     def fail(self, status: Status) -> None:
         """Raise the step's error inside the recipe."""

@@ -1,21 +1,22 @@
 """SQL reads of keys, shared by the writer and all readers.
 
 The `history` table has one row per change of a key, and the `key` table points to each key's newest
-history row. An older version is found by following the rows' `prev` links backwards, with one
-recursive statement per `WALK_ROWS` rows. Every method fetches all rows of its statements before it
-returns, because an open cursor would keep its read transaction open.
+history row. row_search.py finds a key's older rows. Every method fetches all rows of its statements
+before it returns, because an open cursor would keep its read transaction open.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import cache
+from itertools import islice
 from typing import Any, Final
 
 import apsw
 
-from trouped.kv.store import KV, SUB_BITS, Latest, row_id
+from trouped.kv.store import KV, SUB_BITS, Latest
+from trouped.storage.db.row_search import RowSearch, row_array
 
-WALK_ROWS: Final = 2000
 SLICE_KEYS: Final = 256
 
 # A subquery does the same two lookups as a join, but takes 3 microseconds instead of 7.
@@ -28,20 +29,10 @@ _SCAN = (
     "FROM key k {join} WHERE k.key >= ? {bound} AND k.version > 0 ORDER BY k.key LIMIT ?"
 )
 _JOIN = "CROSS JOIN history h ON h.id = k.id"
-_ROW = (
-    f"SELECT key, value, create_revision, id >> {SUB_BITS}, version, lease "
-    "FROM history WHERE id = ? AND version > 0"
+_ROWS = (
+    f"SELECT h.key, {{value}}, h.create_revision, h.id >> {SUB_BITS}, h.version, h.lease "
+    "FROM carray(?) wanted CROSS JOIN history h ON h.id = wanted.value WHERE h.version > 0"
 )
-# Follows a key's rows back from `id`. Returns the first id below the bound or, at the row limit,
-# the id to continue from.
-_WALK = """
-WITH RECURSIVE walk(id) AS (
-    VALUES (?1)
-    UNION ALL
-    SELECT h.prev FROM walk w CROSS JOIN history h ON h.id = w.id WHERE w.id >= ?2 LIMIT ?3
-)
-SELECT min(id) FROM walk
-"""
 _LATEST_ONE = "SELECT id, create_revision, version, lease FROM key WHERE key = ?"
 _LATEST_MANY = (
     "SELECT k.key, k.id, k.create_revision, k.version, k.lease "
@@ -49,6 +40,7 @@ _LATEST_MANY = (
 )
 
 
+@cache
 def scan_statement(*, bounded: bool, values: bool) -> str:
     """Return the SQL that reads a key range at the newest revision.
 
@@ -59,6 +51,15 @@ def scan_statement(*, bounded: bool, values: bool) -> str:
         join=_JOIN if values else "",
         bound="AND k.key < ?" if bounded else "",
     )
+
+
+@cache
+def rows_statement(*, values: bool) -> str:
+    """Return the SQL that reads history rows as key-value pairs, omitting tombstones.
+
+    The statement's parameter is a `row_array`, whose order the result keeps.
+    """
+    return _ROWS.format(value="h.value" if values else "x''")
 
 
 def bindings(key: bytes, end: bytes | None, *more: int) -> tuple[Any, ...]:
@@ -79,8 +80,7 @@ class Queries:
     def get(self, key: bytes, revision: int = 0) -> KV | None:
         """Implement `Reads.get`."""
         if revision:
-            newest = self.execute(_LATEST_ONE, (key,)).fetchall()
-            return self.row(self.walk_all(newest[0][0], revision), key) if newest else None
+            return next(self._scan_old(key, key + b"\0", revision), None)
         found: list[tuple[bytes, int, int, int, int]] = self.execute(NEWEST, (key,)).fetchall()
         return (key, *found[0]) if found else None
 
@@ -89,91 +89,30 @@ class Queries:
     ) -> Sequence[KV]:
         """Implement `Reads.scan`."""
         if revision:
-            return list(self._scan_old(key, end, revision, limit))
+            return list(islice(self._scan_old(key, end, revision), limit or None))
         statement = scan_statement(bounded=end is not None, values=True)
         kvs: Sequence[KV] = self.execute(statement, bindings(key, end, limit or -1)).fetchall()
         return kvs
 
-    def _scan_old(self, key: bytes, end: bytes | None, revision: int, limit: int) -> Iterator[KV]:
-        found = 0
-        for name, row in self.rows(key, end):
-            kv = self.row(self.walk_all(row, revision), name)
-            if kv is not None:
-                yield kv
-                found += 1
-                if found == limit:
-                    return
-
     def count(self, key: bytes, end: bytes | None, revision: int = 0) -> int:
         """Implement `Reads.count`."""
         if revision:
-            return sum(self.exists(self.walk_all(row, revision)) for _, row in self.rows(key, end))
+            return sum(1 for _ in self._scan_old(key, end, revision, values=False))
         bound = "" if end is None else "AND key < ?"
         counting = f"SELECT count(*) FROM key WHERE key >= ? {bound} AND version > 0"
         found: int = self.execute(counting, bindings(key, end)).get
         return found
 
-    # --- old revisions ----------------------------------------------------------------------------
-
-    def slice(self, key: bytes, end: bytes | None, keys: int) -> list[tuple[bytes, int]]:
-        """Return (key, id of its newest history row) for up to `keys` keys of a range.
-
-        Deleted keys are included.
-        """
+    def _scan_old(
+        self, key: bytes, end: bytes | None, revision: int, *, values: bool = True
+    ) -> Iterator[KV]:
         bound = "" if end is None else "AND key < ?"
         statement = f"SELECT key, id FROM key WHERE key >= ? {bound} ORDER BY key LIMIT ?"
-        part: list[tuple[bytes, int]] = self.execute(statement, bindings(key, end, keys)).fetchall()
-        return part
-
-    def rows(self, key: bytes, end: bytes | None) -> Iterator[tuple[bytes, int]]:
-        """Yield (key, id of its newest history row) for a whole range, a few keys per query."""
-        part = self.slice(key, end, SLICE_KEYS)
-        while part:
-            yield from part
-            if len(part) < SLICE_KEYS:
-                return
-            part = self.slice(part[-1][0] + b"\0", end, SLICE_KEYS)
-
-    def walk(self, row: int, revision: int, rows: int = WALK_ROWS) -> tuple[int, bool]:
-        """Follow a key's history back from row id `row`, for at most `rows` rows.
-
-        Returns (row id, done). If done, the id is that of the key's row at `revision`, or 0 if the
-        key has none. Otherwise the id is where the next call should continue.
-        """
-        bound = row_id(revision + 1)
-        if row < bound:
-            return row, True
-        reached: int = self.execute(_WALK, (row, bound, rows)).get
-        assert reached < row, f"row {row} is not in the history"
-        return reached, reached < bound
-
-    def walk_all(self, row: int, revision: int) -> int:
-        """Return the id of a key's history row at `revision`, or 0 if there is none.
-
-        The search starts at row id `row` and, unlike `walk`, has no limit on its length.
-        """
-        done = False
-        while not done:
-            row, done = self.walk(row, revision)
-        return row
-
-    def row(self, row: int, key: bytes) -> KV | None:
-        """Return the key-value pair in a history row; None for a tombstone or a missing row."""
-        found = self.execute(_ROW, (row,)).fetchall() if row else []
-        if not found:
-            return None
-        kv: KV = found[0]
-        assert kv[0] == key, f"row {row} is of another key"
-        return kv
-
-    def exists(self, row: int) -> bool:
-        """Return whether a history row exists and is not a tombstone."""
-        return bool(
-            row
-            and self.execute(
-                "SELECT 1 FROM history WHERE id = ? AND version > 0", (row,)
-            ).fetchall()
-        )
+        read_row = rows_statement(values=values)
+        while newest := self.execute(statement, bindings(key, end, SLICE_KEYS)).fetchall():
+            for row in RowSearch(newest, revision).finish(self.execute).values():
+                yield from self.execute(read_row, (row_array([row]),)).fetchall()
+            key = newest[-1][0] + b"\0"
 
     # --- for the writer ---------------------------------------------------------------------------
 

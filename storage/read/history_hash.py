@@ -17,6 +17,7 @@ import msgpack
 
 from trouped.kv.store import SUB_BITS, row_id
 from trouped.storage.bolt.records import KEY, Change, encode_change, revision_key
+from trouped.storage.db.row_search import RowSearch
 from trouped.storage.read.scan import SlicedHash
 
 BLANKS: Final = "etcd_blanks"
@@ -69,7 +70,7 @@ class HistoryHash(SlicedHash):
                     if key not in kept:
                         if len(kept) == KEYS_KEPT:
                             kept.clear()
-                        kept[key] = yield from self._row_at(kept_at, newest, compact)
+                        kept[key] = yield from self._row_at(kept_at, key, newest, compact)
                     newest = kept[key]
                 if row >> SUB_BITS > compact or (version and newest == row):
                     pieces += encode_change(_change(change))
@@ -82,22 +83,24 @@ class HistoryHash(SlicedHash):
             crc = google_crc32c.extend(crc, b"".join(_blank(blank, last_blank, compact)))
         self.hash = crc
 
-    def _row_at(self, revision: int, row: int, compact: int) -> Generator[None, None, int]:
+    def _row_at(
+        self, revision: int, key: bytes, row: int, compact: int
+    ) -> Generator[None, None, int]:
         """Return the id of a key's history row at `revision`, searching back from `row`.
 
         If a compaction interrupts the search, the result is the id of a newer row.
         """
-        done = False
-        while not done and compact == self.compact_revision:
-            row, done = self._queries.walk(row, revision)
+        search = RowSearch([(key, row)], revision)
+        while not search.done and compact == self.compact_revision:
+            search.step(self.queries.execute)
             yield
-        return row
+        return search.rows[key]
 
     def _rows(self, last_row: int) -> list[Any]:
         """Return the next batch of history rows after a row id."""
         rows: list[Any] = []
         size = 0
-        cursor = self._queries.execute(_ROWS, (last_row, row_id(self.at + 1)))
+        cursor = self.queries.execute(_ROWS, (last_row, row_id(self.at + 1)))
         for row in cursor:
             rows.append(row)
             size += len(row[1]) + len(row[5])
@@ -108,7 +111,7 @@ class HistoryHash(SlicedHash):
 
     def _blanks(self) -> list[int]:
         statement = "SELECT value FROM meta WHERE name = ?"
-        found = self._queries.execute(statement, (BLANKS,)).fetchall()
+        found = self.queries.execute(statement, (BLANKS,)).fetchall()
         return msgpack.unpackb(found[0][0]) if found else []
 
 

@@ -18,41 +18,34 @@ Each step takes about a millisecond. Rules:
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
+from weakref import proxy
 from zlib import crc32
 
 import apsw
 
-from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
+from trouped.etcdpb.rpc_pb2 import RangeRequest
 from trouped.kv.errors import AUTH_OLD_REVISION, COMPACTED, EtcdError
-from trouped.kv.range import (
-    add_kvs,
-    arrange,
-    check_revision,
-    fetch_limit,
-    has_filters,
-    merged,
-    range_bounds,
-)
-from trouped.kv.range import sort_key as order_of
+from trouped.kv.range import check_revision
 from trouped.kv.store import KV
 from trouped.raft.varint import varint
 from trouped.storage.db.database import DatabaseError, no_descriptor_left, open_reader
-from trouped.storage.db.queries import SLICE_KEYS, Queries, bindings, scan_statement
+from trouped.storage.db.queries import Queries
+from trouped.storage.read.piece_cache import PieceCache
+from trouped.storage.read.range_counts import RangeCounts
+from trouped.storage.read.range_pieces import RangePieces
+from trouped.storage.read.windows import RangeCursor, list_kvs
 
 SECONDS_MAX: Final = 2.0
 STEP_SECONDS: Final = 0.001
 POOL_MAX: Final = 4
 SHARE_SECONDS: Final = 0.1
 """The minimum time that a scan keeps its connection before it can be preempted."""
-COUNT_KEYS: Final = 4000
-RUN_KEYS: Final = 2000
 RESTARTS_MAX: Final = 20
-PIECE_ROWS: Final = 500
-PIECE_BYTES: Final = 256 << 10
+CACHE_KIB: Final = 8192
+"""The page cache of each connection. SQLite empties it after every write anyway."""
 
 _PROGRESS: Final = (
     "SELECT applied_index, revision, compact_revision, "
@@ -77,6 +70,8 @@ class ScanPool:
         self._idle: list[apsw.Connection] = []
         self._lent = 0
         self.running: set[SlicedRead] = set()
+        self.counts = RangeCounts()
+        self.pieces = PieceCache()
 
     def take(self, *, whole: bool = False) -> apsw.Connection | None:
         """Lend a connection; return None if none is available or file descriptors have run out.
@@ -107,7 +102,9 @@ class ScanPool:
 
     def open_one(self) -> None:
         """Open one more connection."""
-        self._idle.append(open_reader(self._path))
+        connection = open_reader(self._path)
+        connection.pragma("cache_size", -CACHE_KIB)
+        self._idle.append(connection)
 
     def give_back(self, connection: apsw.Connection) -> None:
         """Take a connection back; it must not be in a transaction."""
@@ -126,6 +123,8 @@ class ScanPool:
         had_connections = bool(self._lent or self._idle)
         self.close()
         self._path = path
+        self.counts = RangeCounts()
+        self.pieces = PieceCache()
         if had_connections:
             self.open_one()
 
@@ -143,7 +142,8 @@ class SlicedRead:
 
     `revision` is the store's revision when the read started, which goes into the response header.
     `at` is the revision being read. The read may span several SQLite transactions;
-    `compact_revision` and `applied_index` come from the current one.
+    `newest` (the store's revision), `compact_revision` and `applied_index` come from the current
+    one.
     """
 
     restartable = True
@@ -154,15 +154,14 @@ class SlicedRead:
         self._pool = pool
         self._floor = floor
         self._connection: apsw.Connection | None = None
-        self._queries: Queries
-        self._cursor: apsw.Cursor | None = None
+        self.queries: Queries
         self.began = 0.0
         self._in_transaction = False
-        self._newest = True  # the open transaction is still the one the read began in
         self._steps: Iterator[None] | None = None
         self._restarts = 0
         self.auth: int | None = None  # the auth state under which the read was authorized
         self.revision = 0
+        self.newest = 0
         self.compact_revision = -1
         self.applied_index = 0
         self.at = 0
@@ -181,10 +180,6 @@ class SlicedRead:
         Raises EtcdError if the revision is compacted or in the future.
         """
         self.at = check_revision(asked, self.revision, self.compact_revision) or self.revision
-
-    @property
-    def _fresh(self) -> bool:
-        return self._newest and self.at == self.revision
 
     # --- steps ------------------------------------------------------------------------------------
 
@@ -223,31 +218,29 @@ class SlicedRead:
             self._connection = self._pool.take(whole=self.whole)
             if self._connection is None:
                 return False
-            self._queries = Queries(self._connection)
+            self.queries = Queries(self._connection)
             self._pool.running.add(self)
         self.rest(now)
         return self._in_transaction or (not self._pool.rests() and self._begin(now))
 
     def _begin(self, now: float) -> bool:
         assert self._connection is not None
-        execute = self._queries.execute
+        execute = self.queries.execute
         execute("BEGIN")
         self._in_transaction = True
         self.began = now
         ((applied_index, revision, compact_revision, auth),) = execute(_PROGRESS).fetchall()
         self.compact_revision = compact_revision
         self.applied_index = applied_index
+        self.newest = revision
         if auth != self.auth and auth & 1 and self.guarded:
             raise EtcdError(AUTH_OLD_REVISION)
         if self._steps is not None and compact_revision > self.at:
             self._restart()
-        if self._steps is not None:
-            self._newest = False
-        elif applied_index < self._floor:
-            self._end()
-            return False
-        else:
-            self._newest = True
+        if self._steps is None:
+            if applied_index < self._floor:
+                self._end()
+                return False
             self.revision = revision
             self.read_at(self.asked_revision())
         return True
@@ -260,160 +253,25 @@ class SlicedRead:
         self._steps = None
 
     def _end(self) -> None:
-        if self._cursor is not None:
-            self._cursor.close(True)
-            self._cursor = None
         if self._in_transaction:
             assert self._connection is not None
             self._connection.execute("COMMIT")
             self._in_transaction = False
-
-    # --- rows -------------------------------------------------------------------------------------
 
     def kvs(self, key: bytes, end: bytes | None, *, values: bool = True) -> Iterator[KV | None]:
         """Yield the key-value pairs of a range at revision `at`.
 
         None is yielded after work that found no key, so that the caller can check its deadline.
         """
-        if self._fresh:
-            statement = scan_statement(bounded=end is not None, values=values)
-            cursor = self._cursor = self._queries.execute(statement, bindings(key, end, -1))
-            for kv in cursor:
-                yield kv
-                if self._cursor is not cursor:  # the transaction has ended; resume after this key
-                    key = kv[0] + b"\0"
-                    break
-            else:
-                self._cursor = None
-                return
-        yield from self._old_kvs(key, end)
+        cursor = RangeCursor(self, key, end, values=values)
+        while not cursor.done:
+            batch = yield from cursor.read(list_kvs)
+            yield from batch or (None,)
 
-    def _old_kvs(self, key: bytes, end: bytes | None) -> Iterator[KV | None]:
-        while True:  # the connection may change at each yield
-            part = self._queries.slice(key, end, SLICE_KEYS)
-            for name, newest in part:
-                row, done = self._queries.walk(newest, self.at)
-                while not done:
-                    yield None
-                    row, done = self._queries.walk(row, self.at)
-                yield self._queries.row(row, name)
-            if len(part) < SLICE_KEYS:
-                return
-            key = part[-1][0] + b"\0"
-
-    def counts(self, key: bytes, end: bytes | None) -> Iterator[int]:
-        """Yield partial counts that add up to the number of keys in a range at revision `at`."""
-        bound = "" if end is None else "AND key < ?"
-        statement = (
-            "SELECT count(*), max(key) FROM (SELECT key FROM key "
-            f"WHERE key >= ? {bound} AND version > 0 ORDER BY key LIMIT ?)"
-        )
-        while self._fresh:
-            ((found, last),) = self._queries.execute(
-                statement, bindings(key, end, COUNT_KEYS)
-            ).fetchall()
-            yield found
-            if found < COUNT_KEYS:
-                return
-            key = last + b"\0"
-        for kv in self._old_kvs(key, end):
-            yield kv is not None
-
-
-class RangePieces:
-    """Builds the response to a RangeRequest in steps.
-
-    The response is a list of byte strings, `pieces`. Followed by `tail()`, they concatenate to a
-    serialized RangeResponse without a header.
-    """
-
-    def __init__(self, read: SlicedRead, request: RangeRequest) -> None:
-        self._read = read
-        self._request = request
-        self._rows: list[KV] = []
-        self._rows_bytes = 0
-        self._count = 0
-        self._more = False
-        self.pieces: list[bytes] = []
-
-    def work(self) -> Iterator[None]:
-        """Read the range into `pieces`, yielding often."""
-        request = self._request
-        key = request.key
-        end = range_bounds(request.range_end) if request.range_end else key + b"\0"
-        if request.count_only:
-            yield from self._count_rest(key, end)
-        elif order_of(request) is not None or has_filters(request):
-            yield from self._arranged(key, end)
-        else:
-            yield from self._in_order(key, end)
-
-    def _in_order(self, key: bytes, end: bytes | None) -> Iterator[None]:
-        limit = fetch_limit(self._request)
-        for kv in self._read.kvs(key, end, values=not self._request.keys_only):
-            if kv is not None:
-                if limit and self._count == limit - 1:
-                    self._more = True
-                    yield from self._count_rest(kv[0], end)
-                    break
-                self._count += 1
-                self._add(kv)
-            yield
-        self._cut()
-
-    def _arranged(self, key: bytes, end: bytes | None) -> Iterator[None]:
-        """Read a filtered or sorted range: sort it in small parts, then merge the parts.
-
-        This keeps every step short.
-        """
-        limit = fetch_limit(self._request)
-        runs: list[Sequence[KV]] = []
-        run: list[KV] = []
-        for kv in self._read.kvs(key, end):
-            if kv is not None:
-                if limit and self._count == limit:
-                    yield from self._count_rest(kv[0], end)
-                    break
-                self._count += 1
-                run.append(kv)
-                if len(run) == RUN_KEYS:
-                    runs.append(self._arrange(run))
-                    run = []
-            yield
-        runs.append(self._arrange(run))
-        cut = self._request.limit if self._request.limit > 0 else None
-        for kv in islice(merged(self._request, runs), cut):
-            self._add(kv)
-            yield
-        self._more = self._more or (cut is not None and sum(map(len, runs)) > cut)
-        self._cut()
-
-    def _arrange(self, run: list[KV]) -> Sequence[KV]:
-        found, more = arrange(self._request, run)
-        self._more |= more
-        return found
-
-    def _count_rest(self, key: bytes, end: bytes | None) -> Iterator[None]:
-        for found in self._read.counts(key, end):
-            self._count += found
-            yield
-
-    def _add(self, kv: KV) -> None:
-        self._rows.append(kv)
-        self._rows_bytes += len(kv[0]) + len(kv[1])
-        if len(self._rows) >= PIECE_ROWS or self._rows_bytes >= PIECE_BYTES:
-            self._cut()
-
-    def _cut(self) -> None:
-        if self._rows:
-            response = RangeResponse()
-            add_kvs(response.kvs, self._rows, keys_only=self._request.keys_only)
-            self.pieces.append(response.SerializeToString())
-            self._rows, self._rows_bytes = [], 0
-
-    def tail(self) -> bytes:
-        """Return the serialized `more` and `count` fields, which end the finished response."""
-        return RangeResponse(more=self._more, count=self._count).SerializeToString()
+    def answer(self, request: RangeRequest) -> RangePieces:
+        """Return the builder of the response to a range, which reads at revision `at`."""
+        # A reference cycle would keep the response in memory until the next garbage collection.
+        return RangePieces(proxy(self), self._pool.counts, self._pool.pieces, request)
 
 
 class Scan(SlicedRead):
@@ -425,7 +283,7 @@ class Scan(SlicedRead):
         super().__init__(pool, floor)
         self.restartable = not stream
         self._request = request
-        self._answer = RangePieces(self, request)
+        self._answer = self.answer(request)
         self._done = False
 
     def asked_revision(self) -> int:
@@ -434,7 +292,7 @@ class Scan(SlicedRead):
 
     def work(self) -> Iterator[None]:
         """Implement `SlicedRead.work`."""
-        self._answer = RangePieces(self, self._request)
+        self._answer = self.answer(self._request)
         yield from self._answer.work()
         self._done = True
 

@@ -41,11 +41,11 @@ class StateHash(HashScan):
         """Implement `SlicedRead.work`."""
         rest = crc32(b"%d %d" % (self.at, self.compact_revision))
         for statement in _SMALL:
-            rest = crc32(repr(self._queries.execute(statement).fetchall()).encode(), rest)
-        if self._queries.execute(V2_EXISTS).fetchall():
+            rest = crc32(repr(self.queries.execute(statement).fetchall()).encode(), rest)
+        if self.queries.execute(V2_EXISTS).fetchall():
             rest = self._of_tree(rest)
         last = -(1 << 63)
-        while rows := self._queries.execute(_LEASES, (last, _ROWS)).fetchall():
+        while rows := self.queries.execute(_LEASES, (last, _ROWS)).fetchall():
             rest = crc32(repr(rows).encode(), rest)
             last = rows[-1][0]
             yield
@@ -61,7 +61,7 @@ class StateHash(HashScan):
         """
         from trouped.storage.db.v2_tree import TreeReads  # most members never need it
 
-        reads = TreeReads(self._queries)
+        reads = TreeReads(self.queries)
         index = reads.index()
         found = [(*event, reads.event_bytes(event[0])) for event in reads.events(0, index)]
         rest = crc32(repr((index, reads.counts(), found)).encode(), rest)

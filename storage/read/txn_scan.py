@@ -8,7 +8,8 @@ from trouped.etcdpb.rpc_pb2 import Compare, RangeResponse, ResponseHeader, TxnRe
 from trouped.kv.range import range_bounds
 from trouped.kv.txn import chosen_ranges, holds, holds_for_none
 from trouped.raft.varint import varint
-from trouped.storage.read.scan import RangePieces, ScanPool, SlicedRead
+from trouped.storage.read.range_pieces import RangePieces
+from trouped.storage.read.scan import ScanPool, SlicedRead
 
 
 class TxnScan(SlicedRead):
@@ -40,7 +41,7 @@ class TxnScan(SlicedRead):
             self._request, self._succeeded, self.revision, self.compact_revision
         ):
             self.read_at(asked.revision)
-            answer = RangePieces(self, asked)
+            answer = self.answer(asked)
             self._answers.append(answer)
             yield from answer.work()
         self._done = True

@@ -43,7 +43,7 @@ class TreeScan(SlicedRead):
 
     def work(self) -> Iterator[None]:
         """Implement `SlicedRead.work`."""
-        reads = tree_reads(self._queries)
+        reads = tree_reads(self.queries)
         self.index = reads.index()
         self.body.clear()
         for text in self._write(reads):

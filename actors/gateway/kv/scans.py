@@ -35,6 +35,8 @@ SCANS_MAX: Final = 1000
 """The most jobs that run at once, not counting those that have stalled on their clients."""
 BACKLOG_MAX: Final = 100_000
 """The most jobs that may wait to start, and the most stalled jobs of one connection."""
+JOIN_BYTES_MAX: Final = 16 << 10
+"""A larger response is sent in the pieces in which it was read, which saves copying it."""
 PAUSE_POLL_SECONDS: Final = 0.005
 Finished = Callable[[int, int, int, int], None]
 
@@ -92,6 +94,8 @@ class Scans:
         self._began: dict[Call, float] = {}
         self.took: Callable[[bytes, float], None] = lambda path, seconds: None
         """Called with a call's method path and the seconds from its start to its last slice."""
+        self.responded: Callable[[int], None] = lambda size: None
+        """Called with the size of each unary response."""
 
     def __len__(self) -> int:
         return len(self._jobs) + self._stalled + len(self._backlog)
@@ -101,13 +105,15 @@ class Scans:
         scan = self._reader.scan(request, view.applied_index, view.auth, stream=stream)
         self.start(
             call,
-            _StreamJob(scan, self._header, call) if stream else _UnaryJob(scan, self._header, call),
+            _StreamJob(scan, self._header, call)
+            if stream
+            else _UnaryJob(scan, self._header, call, self.responded),
         )
 
     def start_txn(self, call: Call, request: TxnRequest, view: View) -> None:
         """Start a read-only txn over a state that is at least as new as `view`."""
         scan = self._reader.scan_txn(request, view.applied_index, view.auth)
-        self.start(call, _UnaryJob(scan, self._header, call))
+        self.start(call, _UnaryJob(scan, self._header, call, self.responded))
 
     def start_hash(self, call: Call, revision: int, view: View, finished: Finished) -> None:
         """Hash the history up to `revision` (0 for the newest), and call `finished`."""
@@ -194,7 +200,14 @@ class Scans:
 class _UnaryJob:
     """A scan with a single response. It runs only while the connection can buffer a response."""
 
-    def __init__(self, scan: Scan | TxnScan, header: HeaderWriter, call: Call) -> None:
+    def __init__(
+        self,
+        scan: Scan | TxnScan,
+        header: HeaderWriter,
+        call: Call,
+        responded: Callable[[int], None],
+    ) -> None:
+        self._responded = responded
         self._scan = scan
         self._header = header
         self._call = call
@@ -205,9 +218,11 @@ class _UnaryJob:
         return self._call.reserve_capacity(0)
 
     def finish(self, call: Call) -> None:
-        answer = b"".join([self._header(self._scan.revision), *self._scan.body()])
-        call.reserve_capacity(len(answer))
-        call.reply(answer)
+        pieces = [self._header(self._scan.revision), *self._scan.body()]
+        size = sum(map(len, pieces))
+        call.reserve_capacity(size)
+        call.reply(b"".join(pieces) if size <= JOIN_BYTES_MAX else pieces)
+        self._responded(size)
 
 
 class _HashJob:

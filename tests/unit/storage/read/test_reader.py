@@ -22,9 +22,9 @@ from trouped.etcdpb.rpc_pb2 import (
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import COMPACTED, FUTURE_REV, EtcdError
 from trouped.storage.db.database import set_current
-from trouped.storage.db.queries import Queries
+from trouped.storage.db.row_search import RowSearch
 from trouped.storage.maintenance.compaction import prune_slice
-from trouped.storage.read import history_hash
+from trouped.storage.read import history_hash, range_counts, range_pieces, windows
 from trouped.storage.read import scan as scan_module
 from trouped.storage.read.reader import Reader, is_small
 from trouped.storage.read.scan import POOL_MAX, RESTARTS_MAX, Scan
@@ -46,13 +46,14 @@ def numbered(count: int) -> list[str]:
 def tiny_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every step does the least it can."""
     monkeypatch.setattr(scan_module, "STEP_SECONDS", 0.0)
+    monkeypatch.setattr(windows, "WINDOW_KEYS", 1)
 
 
 @pytest.fixture
 def short_transactions(monkeypatch: pytest.MonkeyPatch, tiny_steps: None) -> None:
     """Every step has a transaction of its own."""
     monkeypatch.setattr(scan_module, "SECONDS_MAX", 0.0)
-    monkeypatch.setattr(scan_module, "COUNT_KEYS", 7)
+    monkeypatch.setattr(range_counts, "BLOCK_KEYS", 3)
 
 
 def test_only_one_key_as_it_is_now_is_small() -> None:
@@ -185,7 +186,7 @@ def test_a_scan_in_the_smallest_steps_gives_the_same(tmp_path: Path) -> None:
     got = RangeResponse.FromString(b"".join(scan.body()))
     assert (len(got.kvs), got.count, got.more) == (600, 700, True)
     assert [kv.value for kv in got.kvs[299:301]] == [b"w", b"v"]
-    assert steps > 600
+    assert steps >= 600
     driver.close()
 
 
@@ -291,14 +292,13 @@ def test_hash_yields_per_row_and_walks_back_once_per_key(
     revision = driver.machine.revision
     driver.put(*("a", "b") * 10)
     driver.compact(revision - 1)
-    walks: list[int] = []
-    walk = Queries.walk
+    walks: list[RowSearch] = []
 
-    def counted(queries: Queries, row: int, *more: int) -> tuple[int, bool]:
-        walks.append(row)
-        return walk(queries, row, *more)
+    def counted(newest: list[tuple[bytes, int]], revision: int) -> RowSearch:
+        walks.append(RowSearch(newest, revision))
+        return walks[-1]
 
-    monkeypatch.setattr(Queries, "walk", counted)
+    monkeypatch.setattr(history_hash, "RowSearch", counted)
 
     hashes = []
     for kept in (1000, 1):
@@ -349,7 +349,7 @@ def test_a_range_that_is_sorted_and_filtered_in_runs_comes_out_as_one(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(scan_module, "RUN_KEYS", 7)
+    monkeypatch.setattr(range_pieces, "RUN_KEYS", 7)
     driver = filled(tmp_path)
     driver.put(*numbered(60), value=b"w")
     driver.put(*numbered(60)[::-3], value=b"v")
@@ -397,23 +397,6 @@ def test_scans_pause_on_request_and_then_resume(tmp_path: Path) -> None:
     rests = False
     assert (response(scan).count, response(other).count) == (50, 51)
     reader.close()
-    driver.close()
-
-
-def test_a_walk_past_many_versions_is_cut_in_slices(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tiny_steps: None
-) -> None:
-    driver = filled(tmp_path)
-    driver.put(*["hot"] * 5000)
-    scan = driver.reader.scan(RangeRequest(key=b"hot", revision=2))
-    steps = 1
-
-    while not scan.step():
-        steps += 1
-
-    (kv,) = RangeResponse.FromString(b"".join(scan.body())).kvs
-    assert (kv.mod_revision, kv.version) == (2, 1)
-    assert steps >= 3
     driver.close()
 
 

@@ -11,6 +11,7 @@ from tests.support.storage.database_driver import Filled, filled
 from trouped.etcdpb.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest, TxnResponse
 from trouped.kv.errors import COMPACTED, EtcdError
 from trouped.storage.read import scan as scan_module
+from trouped.storage.read import windows
 
 KEYS = [f"key{i:03}" for i in range(60)]
 EVERYTHING = RequestOp(request_range=RangeRequest(key=b"\0", range_end=b"\0"))
@@ -24,6 +25,7 @@ def driver(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Filled:
     """Sixty keys; every step of a scan does the least it can, in a transaction of its own."""
     monkeypatch.setattr(scan_module, "STEP_SECONDS", 0.0)
     monkeypatch.setattr(scan_module, "SECONDS_MAX", 0.0)
+    monkeypatch.setattr(windows, "WINDOW_KEYS", 1)
     driver = filled(tmp_path)
     driver.put(*KEYS)
     return driver

@@ -15,6 +15,7 @@ from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
 from trouped.kv.errors import COMPACTED, REQUEST_TOO_MANY_REQUESTS, EtcdError, Status
 from trouped.storage.read import scan as scan_module
+from trouped.storage.read import windows
 
 
 class Loop:
@@ -262,6 +263,7 @@ def test_the_loop_keeps_running_while_a_txn_reads_everything(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(scan_module, "STEP_SECONDS", 0.0)
+    monkeypatch.setattr(windows, "WINDOW_KEYS", 1)
     driver = filled(tmp_path)
     driver.put(*(f"key{number}" for number in range(500)))
     loop, caller = Loop(), Caller()

@@ -1,0 +1,94 @@
+"""An optimisation: serializes key-value pairs without building a protobuf message for each.
+
+The bytes are exactly those that the protobuf library would produce, in a fraction of the time. The
+gain comes from looking up the encoded form of each number instead of computing it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from trouped.kv.store import KV
+from trouped.raft.varint import varint
+
+NUMBERS_KEPT: Final = 8192
+"""The most encoded numbers that are kept for one field."""
+
+# Each table maps a number to the field's tag followed by the number's varint.
+_KEY_LENGTH: Final[dict[int, bytes]] = {}
+_VERSION: Final[dict[int, bytes]] = {}
+_VALUE_LENGTH: Final[dict[int, bytes]] = {}
+_LEASE: Final[dict[int, bytes]] = {}
+_KV_LENGTH: Final[dict[int, bytes]] = {}  # the field RangeResponse.kvs
+# Revisions rarely repeat, so their lowest seven bits and the rest are looked up separately.
+_CREATE_LOW: Final = [bytes((0x10, 0x80 | low)) for low in range(128)]
+_MOD_LOW: Final = [bytes((0x18, 0x80 | low)) for low in range(128)]
+_HIGH: Final[dict[int, bytes]] = {}  # never has 0: a revision below 128 is a single byte
+
+
+def encode_kvs(kvs: Iterable[KV], bytes_max: int) -> tuple[bytes, int, bytes, bool]:
+    """Serialize pairs as a RangeResponse's `kvs`, and stop after the one that exceeds `bytes_max`.
+
+    Returns the bytes, the number of pairs, the last key, and whether the size was exceeded.
+    """
+    join = b"".join
+    parts: list[bytes] = []
+    key = b""
+    for key, value, create, mod, version, lease in kvs:
+        try:
+            encoded = join(
+                (
+                    _KEY_LENGTH[len(key)],
+                    key,
+                    _CREATE_LOW[create & 127],
+                    _HIGH[create >> 7],
+                    _MOD_LOW[mod & 127],
+                    _HIGH[mod >> 7],
+                    _VERSION[version],
+                    _VALUE_LENGTH[len(value)],
+                    value,
+                    _LEASE[lease],
+                )
+            )
+        except KeyError:
+            encoded = _encode_and_keep((key, value, create, mod, version, lease))
+        size = len(encoded)
+        parts.append(_KV_LENGTH.get(size) or _field(_KV_LENGTH, b"\x12", size))
+        parts.append(encoded)
+        bytes_max -= size
+        if bytes_max < 0:
+            break
+    return join(parts), len(parts) // 2, key, bytes_max < 0
+
+
+def _encode_and_keep(kv: KV) -> bytes:
+    """Serialize a KeyValue, and add its numbers to the tables."""
+    key, value, create, mod, version, lease = kv
+    return b"".join(
+        (
+            _field(_KEY_LENGTH, b"\x0a", len(key)),
+            key,
+            _revision(_CREATE_LOW, create),
+            _revision(_MOD_LOW, mod),
+            _field(_VERSION, b"\x20", version),
+            _field(_VALUE_LENGTH, b"\x2a", len(value)),
+            value,
+            _field(_LEASE, b"\x30", lease),
+        )
+    )
+
+
+def _revision(lows: list[bytes], revision: int) -> bytes:
+    if revision < 128:
+        return bytes((lows[0][0], revision)) if revision else b""
+    return lows[revision & 127] + _field(_HIGH, b"", revision >> 7)
+
+
+def _field(table: dict[int, bytes], tag: bytes, number: int) -> bytes:
+    encoded = table.get(number)
+    if encoded is None:
+        if len(table) >= NUMBERS_KEPT:
+            table.clear()
+        encoded = table[number] = tag + varint(number) if number else b""  # protobuf omits 0
+    return encoded

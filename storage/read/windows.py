@@ -1,0 +1,161 @@
+"""Reads and counts a key range at one revision, a few hundred keys at a time.
+
+A *window* is an interval of keys that has a bounded number of rows in the key table, counting those
+of deleted keys. The work for one window is therefore bounded too. The key table describes the
+newest revision, so it is used directly only for keys that have not changed since the revision being
+read. The others are looked up in the history (db/row_search.py).
+
+The generators here yield after every bounded piece of work. No cursor is open at a yield, and the
+read may continue in another transaction or on another connection.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Iterable
+from itertools import islice
+from typing import Any, Final, Protocol, TypeVar
+
+from trouped.kv.range import LIMIT_MAX
+from trouped.kv.store import KV, row_id
+from trouped.storage.db.queries import Queries, bindings, rows_statement, scan_statement
+from trouped.storage.db.row_search import RowSearch, row_array
+
+WINDOW_KEYS: Final = 512
+BATCH_BYTES: Final = 256 << 10
+"""A batch of key-value pairs ends with the pair that takes it beyond this size."""
+
+T = TypeVar("T")
+Take = Callable[[Iterable[KV], int], tuple[T, int, bytes, bool]]
+"""Consumes pairs until they exceed a size in bytes, and makes a batch of them.
+
+Returns the batch, the number of pairs, the last key, and whether the size was exceeded.
+"""
+
+_EDGE: Final = "SELECT key FROM key WHERE key >= ? AND key < ? ORDER BY key LIMIT 1 OFFSET ?"
+_EDGE_UNBOUNDED: Final = "SELECT key FROM key WHERE key >= ? ORDER BY key LIMIT 1 OFFSET ?"
+_LAST_KEY: Final = "SELECT max(key) FROM key"
+_WINDOW: Final = "FROM key WHERE key >= ?1 AND key < ?2"
+_CHANGED: Final = f"SELECT 1 {_WINDOW} AND id >= ?3 LIMIT 1"
+_NEWEST: Final = f"SELECT key, id {_WINDOW} AND (version > 0 OR id >= ?3) ORDER BY key"
+# A key that exists today has existed ever since its create revision.
+_CERTAIN: Final = f"SELECT count(*) {_WINDOW} AND version > 0 AND create_revision <= ?3"
+_DOUBTFUL: Final = (
+    f"SELECT key, id {_WINDOW} AND id >= ?3 AND (version = 0 OR create_revision > ?4)"
+)
+_COUNT_ROWS: Final = f"SELECT count(*) FROM ({rows_statement(values=False)})"
+
+
+class Source(Protocol):
+    """A read of the revision `at`. The other attributes describe its current transaction.
+
+    That transaction sees the revisions from `compact_revision` through `newest`. Another read's
+    transaction may see later ones.
+    """
+
+    at: int
+    queries: Queries
+    compact_revision: int
+    newest: int
+
+
+def window_end(source: Source, key: bytes, end: bytes | None, keys: int) -> tuple[bytes, bool]:
+    """Return the end of the window of `keys` keys from `key`, and whether the range ends there."""
+    execute = source.queries.execute
+    edge = execute(_EDGE_UNBOUNDED if end is None else _EDGE, bindings(key, end, keys)).get
+    if edge is not None:
+        return edge, False
+    return (execute(_LAST_KEY).get or b"") + b"\0" if end is None else end, True
+
+
+def has_changed(source: Source, key: bytes, stop: bytes, revision: int) -> bool:
+    """Return whether a key in [key, stop) has changed since a revision that is not compacted."""
+    return bool(source.queries.execute(_CHANGED, (key, stop, row_id(revision + 1))).get)
+
+
+class RangeCursor:
+    """Reads a range in key order, one batch at a time, until it is `done`.
+
+    `count` keys have been read, and the rest of the range starts at `key`. Without `values`, every
+    value is empty. A `limit` of 0 means no limit.
+    """
+
+    __slots__ = ("_at_end", "_keys", "count", "end", "key", "left", "source", "values")
+
+    def __init__(
+        self, source: Source, key: bytes, end: bytes | None, *, values: bool, limit: int = 0
+    ) -> None:
+        self.source = source
+        self.key = key
+        self.end = end
+        self.values = values
+        self.left = limit or LIMIT_MAX
+        self.count = 0
+        self._keys = min(self.left, WINDOW_KEYS)
+        self._at_end = False
+
+    @property
+    def done(self) -> bool:
+        """Whether the end of the range or the limit has been reached."""
+        return self._at_end or not self.left
+
+    def advance(self, stop: bytes, count: int) -> None:
+        """Move on to `stop`, past `count` keys."""
+        self.key = stop
+        self.count += count
+        self.left -= count
+        self._at_end = stop == self.end
+
+    def read(self, take: Take[T], until: bytes | None = None) -> Generator[None, None, T]:
+        """Return the next batch, which may be empty. It ends at `until` if that is near."""
+        source, key = self.source, self.key
+        stop, last = window_end(source, key, self.end, self._keys)
+        if until is not None and window_end(source, key, until, 2 * self._keys)[1]:
+            stop, last = until, False
+        if source.at == source.newest or not has_changed(source, key, stop, source.at):
+            statement = scan_statement(bounded=True, values=self.values)
+            rows = source.queries.execute(statement, (key, stop, -1))
+        else:
+            ids = yield from _search(source, _NEWEST, (key, stop, row_id(source.at + 1)))
+            statement = rows_statement(values=self.values)
+            rows = source.queries.execute(statement, (row_array(ids),))
+        batch, count, last_key, full = take(islice(rows, self.left), BATCH_BYTES)
+        rows.close()
+        if full or count == self.left:
+            stop, last = last_key + b"\0", False
+        self._keys = count if full else min(2 * self._keys, WINDOW_KEYS)
+        self.advance(stop, count)
+        self._at_end |= last
+        return batch
+
+
+def list_kvs(kvs: Iterable[KV], bytes_max: int) -> tuple[list[KV], int, bytes, bool]:
+    """A `Take` that returns the pairs as a list."""
+    batch: list[KV] = []
+    for kv in kvs:
+        batch.append(kv)
+        bytes_max -= len(kv[0]) + len(kv[1])
+        if bytes_max < 0:
+            break
+    return batch, len(batch), batch[-1][0] if batch else b"", bytes_max < 0
+
+
+def count_window(source: Source, key: bytes, stop: bytes) -> Generator[None, None, int]:
+    """Return how many keys a window has."""
+    at = source.at
+    count: int = source.queries.execute(_CERTAIN, (key, stop, at)).get
+    if at < source.newest:
+        ids = yield from _search(source, _DOUBTFUL, (key, stop, row_id(at + 1), at))
+        if ids:
+            count += source.queries.execute(_COUNT_ROWS, (row_array(ids),)).get
+    return count
+
+
+def _search(
+    source: Source, statement: str, parameters: tuple[Any, ...]
+) -> Generator[None, None, Collection[int]]:
+    """Return the row ids, at revision `source.at`, of the keys that a statement selects."""
+    search = RowSearch(source.queries.execute(statement, parameters), source.at)
+    while not search.done:
+        search.step(source.queries.execute)
+        yield
+    return search.rows.values()
