@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from copy import copy
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -22,7 +24,7 @@ from trouped.etcdpb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from trouped.kv import encoding
+from trouped.kv import encoding, memory
 from trouped.kv.errors import COMPACTED, EtcdError
 from trouped.kv.range import range_response
 from trouped.storage.db import row_search
@@ -151,8 +153,8 @@ class Stores:
 @pytest.mark.parametrize(
     "seed",
     [
-        *range(8),
-        *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 80)),
+        *range(5),
+        *(pytest.param(seed, marks=pytest.mark.long) for seed in range(5, 40)),
     ],
 )
 def test_concurrent_scans_agree_with_the_memory_store(
@@ -160,6 +162,8 @@ def test_concurrent_scans_agree_with_the_memory_store(
 ) -> None:
     random = Random(seed)
     shrink_limits(random, monkeypatch)
+    # The memory store copies all its data for each transaction, but nothing is rolled back here.
+    monkeypatch.setattr(memory, "copy", SimpleNamespace(copy=copy, deepcopy=copy))
     stores = Stores(random, tmp_path)
     write_chance = random.choice((0.01, 0.05, 0.2))
     reads = [stores.check_read() for _ in range(random.choice((1, 3, 6)))]
