@@ -22,6 +22,8 @@ from trouped.raft.varint import varint
 PREV_KV: Final = 1
 NO_PUT: Final = 2
 NO_DELETE: Final = 4
+SEGMENT_GROUPS_MAX: Final = 16
+"""The longest result of `WatcherIndex.match` that is cached, which keeps the cache linear."""
 
 EMPTY_RANGE: Final = "mvcc: watcher range is empty"
 DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -59,7 +61,7 @@ class Event:
     `previous` is the id of the key's preceding row in the history table, or 0 if there is none.
     """
 
-    __slots__ = ("_kv", "_plain", "_previous_kv", "is_delete", "previous", "revision")
+    __slots__ = ("_kv", "_previous_kv", "is_delete", "previous", "revision")
 
     def __init__(self, row: HistoryRow) -> None:
         identity, key, self.previous, create_revision, version, lease, value = row
@@ -78,14 +80,13 @@ class Event:
             kv = KeyValue(key=key, mod_revision=revision)
         body = kv.SerializeToString()
         self._kv = (_DELETE if self.is_delete else b"") + _KV_TAG + varint(len(body)) + body
-        self._plain = _EVENTS_TAG + varint(len(self._kv)) + self._kv
         self._previous_kv = b""
 
     def follows(self, key: bytes, row: HistoryRow) -> None:
         """Set the event's `prev_kv` from the key's previous history row; ignore a tombstone."""
         _, _, _, create_revision, version, lease, value = row
         if version:
-            self._previous_kv = KeyValue(
+            body = KeyValue(
                 key=key,
                 create_revision=create_revision,
                 mod_revision=row[0] >> SUB_BITS,
@@ -93,16 +94,14 @@ class Event:
                 value=value,
                 lease=lease,
             ).SerializeToString()
+            self._previous_kv = _PREV_TAG + varint(len(body)) + body
 
     def encoded(self, options: int) -> bytes:
         """Return the event as a field of WatchResponse; empty when the options filter it out."""
         if options & (NO_DELETE if self.is_delete else NO_PUT):
             return b""
-        if options & PREV_KV and self._previous_kv:
-            previous = self._previous_kv
-            body = self._kv + _PREV_TAG + varint(len(previous)) + previous
-            return _EVENTS_TAG + varint(len(body)) + body
-        return self._plain
+        kv, previous = self._kv, self._previous_kv if options & PREV_KV else b""
+        return b"".join((_EVENTS_TAG, varint(len(kv) + len(previous)), kv, previous))
 
 
 class Sink(Protocol):
@@ -173,24 +172,19 @@ class Group:
     """All watchers of one key interval.
 
     `members` groups the watchers by their options (filters and `prev_kv`), because watchers with
-    equal options can share the same encoded events.
+    equal options can share the same encoded events. `size` counts the watchers, and
+    `wants_previous` those that ask for `prev_kv`.
     """
 
-    __slots__ = ("begin", "end", "events", "members")
+    __slots__ = ("begin", "end", "events", "members", "size", "wants_previous")
 
     def __init__(self, begin: bytes, end: bytes | None) -> None:
         self.begin = begin
         self.end = end
         self.members: dict[int, dict[Watcher, None]] = {}
         self.events: list[Event] = []  # collected by the history scan in progress
-
-    def size(self) -> int:
-        """Return how many watchers there are."""
-        return sum(map(len, self.members.values()))
-
-    def wants_previous(self) -> bool:
-        """Return whether any watcher in the group wants `prev_kv`."""
-        return any(options & PREV_KV for options in self.members)
+        self.size = 0
+        self.wants_previous = 0
 
 
 class WatcherIndex:
@@ -200,9 +194,23 @@ class WatcherIndex:
     list. Groups with a bounded range are in a static interval tree: it is sorted by range start,
     and each node stores the highest range end in its subtree. New ranges wait in a short list until
     there are enough of them to justify rebuilding the tree.
+
+    The starts and ends of all ranges divide the keys into *segments*. All keys of a segment match
+    the same ranges, so a search's result is cached for its segment until the ranges change.
     """
 
-    __slots__ = ("_dead", "_highest", "_open", "_ranges", "_recent", "_singles", "_size", "_tree")
+    __slots__ = (
+        "_dead",
+        "_edges",
+        "_highest",
+        "_open",
+        "_ranges",
+        "_recent",
+        "_segments",
+        "_singles",
+        "_size",
+        "_tree",
+    )
 
     def __init__(self) -> None:
         self._singles: dict[bytes, Group] = {}
@@ -211,6 +219,8 @@ class WatcherIndex:
         self._tree: list[Group] = []
         self._highest: list[bytes] = []
         self._recent: list[Group] = []
+        self._edges: list[bytes] = []  # sorted, with duplicates
+        self._segments: dict[int, list[Group]] = {}  # by position in `_edges`
         self._dead = 0
         self._size = 0
 
@@ -230,6 +240,8 @@ class WatcherIndex:
         self._size += 1
         group = self._find(watcher.key, watcher.end) or self._new(watcher.key, watcher.end)
         group.members.setdefault(watcher.options, {})[watcher] = None
+        group.size += 1
+        group.wants_previous += watcher.options & PREV_KV
 
     def remove(self, watcher: Watcher) -> None:
         """Remove a watcher from the index."""
@@ -240,6 +252,8 @@ class WatcherIndex:
         assert group is not None, "the watcher's group is gone"
         members = group.members[watcher.options]
         del members[watcher]
+        group.size -= 1
+        group.wants_previous -= watcher.options & PREV_KV
         if not members:
             del group.members[watcher.options]
             if not group.members:
@@ -256,11 +270,15 @@ class WatcherIndex:
 
     def _new(self, key: bytes, end: bytes | None) -> Group:
         group = Group(key, end)
+        if end == key + b"\0":
+            self._singles[key] = group
+            return group
+        self._segments.clear()
+        insort(self._edges, key)
         if end is None:
             insort(self._open, group, key=_begin)
-        elif end == key + b"\0":
-            self._singles[key] = group
         else:
+            insort(self._edges, end)
             self._ranges[key, end] = group
             self._recent.append(group)
             if len(self._recent) ** 2 > 256 + len(self._tree):
@@ -268,11 +286,15 @@ class WatcherIndex:
         return group
 
     def _drop(self, group: Group) -> None:
+        if group.end == group.begin + b"\0":
+            del self._singles[group.begin]
+            return
+        self._segments.clear()
+        del self._edges[bisect_left(self._edges, group.begin)]
         if group.end is None:
             del self._open[bisect_left(self._open, group.begin, key=_begin)]
-        elif group.end == group.begin + b"\0":
-            del self._singles[group.begin]
         else:
+            del self._edges[bisect_left(self._edges, group.end)]
             del self._ranges[group.begin, group.end]
             self._dead += 1
             if self._dead > 16 + len(self._ranges):
@@ -304,15 +326,17 @@ class WatcherIndex:
         return [row for row in rows if row[1] in singles]
 
     def match(self, key: bytes) -> list[Group]:
-        """Return the groups that watch a key."""
-        single = self._singles.get(key)
-        found = [] if single is None else [single]
-        if self._open:
-            found += self._open[: bisect_right(self._open, key, key=_begin)]
-        if self._ranges:
+        """Return the groups that watch a key. The caller must not change the list."""
+        segment = bisect_right(self._edges, key)
+        found = self._segments.get(segment)
+        if found is None:
+            found = self._open[: bisect_right(self._open, key, key=_begin)]
             found += [group for group in self._recent if _holds(group, key)]
             self._stab(key, found)
-        return found
+            if len(found) <= SEGMENT_GROUPS_MAX:
+                self._segments[segment] = found
+        single = self._singles.get(key)
+        return found if single is None else [single, *found]
 
     def _stab(self, key: bytes, found: list[Group]) -> None:
         tree, highest = self._tree, self._highest

@@ -138,8 +138,8 @@ class HistoryScan:
                         taken += 1
                     group.events.append(event)
                     touched[group] = None
-                    size += group.size() * (len(key) + len(row[6]))
-                    if event.previous and revision > compact and group.wants_previous():
+                    size += group.size * (len(key) + len(row[6]))
+                    if event.previous and revision > compact and group.wants_previous:
                         wanted[row[0]] = event, key
         if wanted:
             _add_previous(part, wanted)
@@ -169,7 +169,7 @@ class HistoryScan:
                 pieces = encode_all(events, options)
                 if not pieces:
                     continue
-                size = sum(len(piece) for piece in pieces)
+                size = sum(map(len, pieces))
                 joined = [b"".join(pieces)] if size <= SLICE_BYTES else pieces
                 for watcher in members:
                     sink = watcher.sink
