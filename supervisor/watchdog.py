@@ -6,7 +6,7 @@ An actor is stuck in either of two cases:
   type in `Cell.TAG` and the start time in `Cell.SINCE_NS`. The time limits per type are the
   `allowances` of its ChildSpec.
 - It has neither completed an event-loop iteration nor handled a message for `stuck_after` seconds.
-  Even an idle actor iterates ten times a second.
+  Even an idle actor iterates at least once a second.
 
 Pinging the actor would not work, because a separate thread answers control commands even while the
 actor's main thread spins forever.

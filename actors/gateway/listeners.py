@@ -144,6 +144,12 @@ class Listeners:
         """The number of connections on the client URLs."""
         return self._clients.connections
 
+    @property
+    def usage(self) -> tuple[int, int]:
+        """The number of connections on all URLs that are open, and that were ever accepted."""
+        servers = (self._clients, *self._http_servers.values())
+        return sum(each.connections for each in servers), sum(each.accepted for each in servers)
+
     def flush(self) -> None:
         """Write the responses that this event-loop iteration has produced."""
         self._clients.flush()

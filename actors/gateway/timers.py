@@ -3,6 +3,9 @@
 The work runs ten times a second, and each pass is called a *tick*. A tick also polls for the
 progress that other actors normally announce by message, such as newly applied entries. If such a
 message is lost, a client is therefore delayed by at most one tick.
+
+A gateway without clients, such as a standby, *rests*: most of its ticks only send the heartbeat by
+which the other gateways know that it is alive.
 """
 
 from __future__ import annotations
@@ -16,6 +19,9 @@ from trouped.actors.runtime.boottime import boottime_ns
 
 SIZES_SECONDS: Final = 1.0
 """The interval between measurements of the database size."""
+REST_AFTER_SECONDS: Final = 3.0
+RESTING_TICK_SECONDS: Final = 1.0
+"""The interval between the complete ticks of a resting gateway."""
 
 
 class Timers:
@@ -24,10 +30,16 @@ class Timers:
     def __init__(self, resources: Resources, components: Components) -> None:
         self._resources = resources
         self._components = components
-        self._next_sizes = 0.0
+        self._next_sizes = self._next_complete = self._rests_from = 0.0
+        self._accepted = -1
 
     def tick(self, now: float) -> None:
         """Run one round of the gateway's periodic work: retries, timeouts, watches and metrics."""
+        if self._rests(now) and now < self._next_complete:
+            self._resources.guard.now = boottime_ns() / 1e9
+            self._resources.listeners.tick(now, leaderless=False)
+            return
+        self._next_complete = now + RESTING_TICK_SECONDS
         backend = self._components.backend
         backend.check_member()
         backend.check_log_stall()
@@ -38,6 +50,15 @@ class Timers:
         self._measure_database(now)
         self._resources.actor.schedule_flush()
         self.tick_tokens()
+
+    def _rests(self, now: float) -> bool:
+        """Return whether the gateway has had a leader, and nothing to do, for some time."""
+        connections, accepted = self._resources.listeners.usage
+        proposals, status = self._components.backend.proposals, self._resources.status
+        is_busy = connections or accepted != self._accepted or len(proposals)
+        if is_busy or not proposals.open or not status.leader or status.is_learner:
+            self._accepted, self._rests_from = accepted, now + REST_AFTER_SECONDS
+        return now >= self._rests_from
 
     def tick_tokens(self) -> None:
         """Advance the authenticator's clock, and renew and expire simple tokens."""

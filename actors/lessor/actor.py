@@ -60,6 +60,8 @@ from trouped.transport.local.streams import Welcome
 from trouped.transport.peers.lanes import Lane
 
 EXPIRIES_SHOWN: Final = 5
+LEADER_TICK_SECONDS: Final = 0.1
+"""The tick interval while the member leads. On a follower the lessor has no clocks to run."""
 STALL_NS: Final = SECOND_NS // 2
 V2_RELEASE: Final = 2
 """The number of the first trouped release that supports etcd's v2 API (`kv.version.RELEASE`)."""
@@ -68,8 +70,6 @@ MISSED_NS: Final = SECOND_NS // 4
 
 class LessorActor(Actor):
     """The actor that renews leases and proposes their expiry while this member is the leader."""
-
-    tick_seconds = 0.1
 
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
@@ -147,6 +147,7 @@ class LessorActor(Actor):
         self._core.promote(leases, now, self._extension_ns, kept)
         self._term, self._synced = grant.term, index
         self._must_read = False
+        self._last_tick = now  # the longer pauses of a follower are not stalls
         if kept:
             self._compensate_stall(now, now - worked_at)
         self.log.info("lessor is primary", term=grant.term, leases=len(leases), kept=len(kept))
@@ -328,6 +329,8 @@ class LessorActor(Actor):
             if self.links.is_open(gateway):
                 self.send(gateway, LeaseTold(ids, seconds), len(ids))
         self._propose_due(boottime_ns())
+        if self._grant.deadline_ns:
+            self.actor_inbox.wake_at(time.monotonic() + LEADER_TICK_SECONDS)
 
     @handles(Tick)
     def tick(self, _: Tick) -> None:

@@ -101,9 +101,12 @@ class Transport(Actor):
     def __init__(self, context: ActorContext) -> None:
         config = context.config
         self._timing = Timing(
-            config.heartbeat_interval_ms / 1000, config.election_timeout_ms / 1000
+            config.heartbeat_interval_ms / 1000,
+            config.election_timeout_ms / 1000,
+            has_direct_links=config.experimental_direct_peer_links
+            and bool(context.sockets.get("peer"))
+            and not config.peer_curve_secret_file,
         )
-        self.tick_seconds = self._timing.heartbeat_seconds  # type: ignore[misc]  # per member
         super().__init__(context)
         self._database_path = context.data_dir / "member" / "db"
         self._reader: Reader | None = None
@@ -115,7 +118,8 @@ class Transport(Actor):
         self._shared = TransportStateWriter(self.shm)
         self._raft = RaftState(self.shm)
         self._applier = ApplierState(self.shm)
-        self._next_members = 0.0
+        self._next_members = self._ticked_at = 0.0
+        self._was_settled = False  # ever since the last tick, which has published that state
         self._direct_addresses: list[PeerAddress] = []
         self._next_warning = time.monotonic() + UNHEALTHY_SECONDS
         self._round_trips = round_trips(self.shm)
@@ -181,6 +185,9 @@ class Transport(Actor):
         Peers whose process is gone are reported to the raft node here too, without waiting for the
         next tick.
         """
+        if not self._may_rest():
+            self._was_settled = False
+            self.actor_inbox.wake_at(self._ticked_at + self._timing.heartbeat_seconds)
         if self._peers is None:
             return
         received = self._peers.take()
@@ -188,6 +195,19 @@ class Transport(Actor):
             self._deliver(received)
         if self._peers.lost:
             self._report_links([], self._peers.take_lost())
+
+    def _may_rest(self) -> bool:
+        """Return whether the next tick can wait for the next round of pings.
+
+        A Flush follows every tick and every event on a socket, so any change ends the rest.
+        """
+        return (
+            self._timing.has_direct_links
+            and not self.context.config.enable_faults  # the control thread injects them unnoticed
+            and self._peers is not None
+            and self._peers.is_settled
+            and self._was_settled
+        )
 
     def _deliver(self, received: Received) -> None:
         if max(received.lanes) <= Lane.APPEND:
@@ -222,6 +242,7 @@ class Transport(Actor):
         """
         if receiver == "raft-node":
             self._direct_addresses = []
+            self.actor_inbox.wake_at(0.0)
         return []
 
     def _send_direct_addresses(self) -> None:
@@ -257,7 +278,7 @@ class Transport(Actor):
     @handles(Tick)
     def tick(self, message: Tick) -> None:
         """Refresh the member list, run the connection timers, and publish the status of peers."""
-        now = message.now
+        now = self._ticked_at = message.now
         if now >= self._next_members or (self._peers is not None and self._peers.needs_member_list):
             self._read_members(now)
         if self._peers is None:
@@ -273,6 +294,8 @@ class Transport(Actor):
             self._next_warning = now + UNHEALTHY_SECONDS
             self._log_unhealthy()
         self._publish()
+        self._was_settled = self._peers.is_settled
+        self.actor_inbox.wake_at(self._peers.next_round)
 
     def _log_unhealthy(self) -> None:
         """Log the peers that do not answer pings, with the message of etcd's prober."""
@@ -324,6 +347,7 @@ class Transport(Actor):
                 self._limit_plaintext(release)
                 if index >= self._wanted_index:
                     self._next_members = now + MEMBERS_SECONDS
+                    return
         self.actor_inbox.wake_at(self._next_members)
 
     def _accepted_unknown_peers(
@@ -395,7 +419,6 @@ class Transport(Actor):
     ) -> PeerSettings:
         config = self.context.config
         secret, allowed = config.peer_curve_secret_file, config.peer_curve_allow_dir
-        is_direct = config.experimental_direct_peer_links and descriptors and not secret
         return PeerSettings(
             member_id=member_id,
             cluster_id=cluster_id,
@@ -403,7 +426,7 @@ class Transport(Actor):
             descriptors=descriptors,
             timing=self._timing,
             keys=Keys(Path(secret), Path(allowed)) if secret and allowed else None,
-            run_dir=self.context.run_dir if is_direct else None,
+            run_dir=self.context.run_dir if self._timing.has_direct_links else None,
             http_handler=self._http_response,
         )
 

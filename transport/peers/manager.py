@@ -138,6 +138,8 @@ class Peers:
         self._removed: Mapping[int, tuple[str, ...]] = {}
         self._list_requested = False
         self._log = log
+        self.next_round = 0.0
+        """When all peers are to be pinged next. They share one time, to save wake-ups."""
         self._next_ping = self._next_dial = self._next_log = self._status_deadline = 0.0
         self._context: Context = zmq.Context()
         self._tunnel = open_tunnel(settings)
@@ -530,7 +532,6 @@ class Peers:
     # ---- liveness ----
 
     def _ping(self, link: Link, now: float) -> None:
-        link.ping_at = now + (PING_HEARTBEATS - 0.5) * self.settings.timing.heartbeat_seconds
         if link.active_since is None and self._announcement:
             self._send_control(link, INTRODUCE, self._announcement, now)
         self._probe(link, PING, time.monotonic_ns(), now)
@@ -595,12 +596,29 @@ class Peers:
         elif len(reports) == len(self.links) or now >= self._status_deadline:
             self.membership_status = MembershipStatus.NEW
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether `tick` has nothing to do before `next_round`."""
+        status = self.membership_status
+        return (
+            status != MembershipStatus.REMOVED
+            and (status != MembershipStatus.UNKNOWN or not self.links)
+            and not (self.needs_member_list or self._one_shots.is_busy)
+            and all(link.is_settled for link in self.links.values())
+        )
+
     def tick(self, now: float) -> None:
-        """Run the timers: ping, expire queued payloads, redial and log. Call this frequently."""
+        """Run the timers: ping, expire queued payloads, redial and log.
+
+        Call this at `next_round`, and once per heartbeat interval unless `is_settled`.
+        """
         timing = self.settings.timing
         ping = now >= self._next_ping
         if ping:
             self._next_ping = now + timing.heartbeat_seconds
+        ping_all = now >= self.next_round
+        if ping_all:
+            self.next_round = now + PING_HEARTBEATS * timing.heartbeat_seconds
         timeout = ACTIVE_HEARTBEATS * max(timing.heartbeat_seconds, 0.1)
         for member_id, link in self.links.items():
             for connection in link.connections:
@@ -615,7 +633,7 @@ class Peers:
                         self._poll.wake_at(due)
             if link.active_since is not None and now - link.answered > timeout:
                 link.forget()
-            if ping and (link.active_since is None or now >= link.ping_at):
+            if ping_all or (ping and link.active_since is None):
                 self._ping(link, now)
                 if link.active_since is None:  # the host name may have a new address
                     for host, _ in split_urls(link.member.urls):

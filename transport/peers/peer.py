@@ -93,7 +93,6 @@ class Link:
         self.incoming = [Incoming() for _ in CHANNELS]
         self.heard = 0.0
         self.answered = 0.0
-        self.ping_at = 0.0
         self.active_since: float | None = None
         self.closed_at: float | None = None
         self.unreachable = False
@@ -137,6 +136,12 @@ class Link:
             return None  # the link still uses the plaintext fallback
         address = urlsplit(target.endpoint).hostname or ""
         return PeerAddress(self.member.id, target.host, address, target.port, target.is_secure)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the peer answers on working connections, and nothing waits to be sent."""
+        is_healthy = self.active_since is not None and not self.unreachable
+        return is_healthy and all(each.up and not each.outbox for each in self.connections)
 
     def answer(self, now: float, seconds: float) -> None:
         """Record a ping response with a round-trip time of `seconds`."""

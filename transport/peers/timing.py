@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from trouped.base.records import frozen
+
+DIRECT_LINKS_FACTOR: Final = 10
 
 
 @frozen
@@ -11,11 +15,22 @@ class Timing:
 
     heartbeat_seconds: float = 0.1
     election_seconds: float = 1.0
+    has_direct_links: bool = False
+    """Whether Raft normally bypasses the ZeroMQ connections."""
 
     @property
     def unit_ms(self) -> int:
         """The base of all connection timeouts: the heartbeat interval, but at least 100 ms."""
         return max(100, int(self.heartbeat_seconds * 1000))
+
+    @property
+    def liveness_ms(self) -> int:
+        """The base of ZeroMQ's liveness checks, which are most of an idle member's peer traffic.
+
+        With direct links the checks are rare, because failover does not depend on them. A broken
+        network still closes a connection quickly, by the TCP user timeout of the next ping.
+        """
+        return self.unit_ms * (DIRECT_LINKS_FACTOR if self.has_direct_links else 1)
 
     @property
     def silence_seconds(self) -> float:

@@ -34,6 +34,8 @@ from trouped.kv.errors import Status
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.log import Logger
 
+EMPTY_SCAN_SECONDS: Final = 1.0
+"""The interval between scans while authentication is off and there are no tokens."""
 SCAN_ROWS: Final = 256
 RENEW_SECONDS_MIN: Final = 0.5
 
@@ -122,7 +124,7 @@ class TokenUpkeep:
         self._proposals = proposals
         self._file = file
         self._saved: set[int] = set()
-        self._next_renewal = 0.0
+        self._next_renewal = self._next_scan = 0.0
         self._deletion: _Outcome | None = None
         self._cursor = ""  # the last row of this pass; empty between passes
         self._unseen: set[int] = set()  # known stamps that this pass has not found yet
@@ -144,7 +146,10 @@ class TokenUpkeep:
         Called once per tick. With `deletes`, it also proposes to delete expired tokens.
         """
         now, ages = self._guard.now, self._ages
+        if now < self._next_scan and not self._guard.on:
+            return
         stamps = self._scan(now)
+        self._next_scan = 0.0 if stamps or ages.first_seen else now + EMPTY_SCAN_SECONDS
         if ages.first_seen.keys() != self._saved and not self._file.busy:
             self._saved = set(ages.first_seen)
             to_wall_clock = ages.wall_clock() - now

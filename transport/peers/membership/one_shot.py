@@ -89,6 +89,11 @@ class OneShotSender:
         delivery.advance(self._resolver, now)
         return True
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether any delivery is in flight."""
+        return bool(self._in_flight)
+
     def tick(self, now: float) -> None:
         """Expire old deliveries, and let the others redial or send a postponed message."""
         for recipient, delivery in list(self._in_flight.items()):

@@ -46,8 +46,8 @@ LASTING_SECONDS: Final = 10.0
 SLACK_MAX: Final = 16
 """The largest factor by which a TLS connection's liveness timeout grows after repeated drops.
 
-With the default heartbeat interval, the control connection's timeout then reaches 4.8 s, which is
-close to etcd's 5 s.
+With the default heartbeat interval and without direct links, the control connection's timeout then
+reaches 4.8 s, which is close to etcd's 5 s.
 """
 _NO_TLS: Final = "the peer requires TLS, but this member has no certificate (set --peer-cert-file)"
 _MONITORED: Final = struct.Struct("=Hi")  # event and value; the endpoint is a separate part
@@ -194,14 +194,15 @@ class Connection:
 
     def _set_options(self, socket: zmq.Socket[bytes], target: Target) -> None:
         unit, timeout_factor = self._timing.unit_ms, self.channel.timeout_factor
+        liveness = self._timing.liveness_ms
         for option, value in (
             (zmq.LINGER, 0),
             (zmq.IMMEDIATE, 1),
             (zmq.SNDHWM, self.channel.messages_max),
             (zmq.IPV6, int("[" in target.endpoint)),
-            (zmq.HEARTBEAT_IVL, unit * timeout_factor),
-            (zmq.HEARTBEAT_TIMEOUT, 3 * unit * max(timeout_factor, self._slack)),
-            (zmq.CONNECT_TIMEOUT, 3 * unit),  # the same as the liveness timeout
+            (zmq.HEARTBEAT_IVL, liveness * timeout_factor),
+            (zmq.HEARTBEAT_TIMEOUT, 3 * liveness * max(timeout_factor, self._slack)),
+            (zmq.CONNECT_TIMEOUT, 3 * unit),
             (zmq.RECONNECT_IVL, unit // 20),  # short: a refusal shows that the peer is gone
             (zmq.RECONNECT_IVL_MAX, unit // 2),
             (zmq.TCP_MAXRT, 5 * unit * timeout_factor),

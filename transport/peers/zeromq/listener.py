@@ -132,7 +132,7 @@ class Listener:
             (zmq.RCVHWM, RECEIVE_HWM),
             (zmq.MAXMSGSIZE, self._settings.frame_bytes_max),
             (zmq.HANDSHAKE_IVL, 10 * unit),
-            (zmq.HEARTBEAT_IVL, 10 * unit),
+            (zmq.HEARTBEAT_IVL, 10 * self._settings.timing.liveness_ms),
             (zmq.HEARTBEAT_TIMEOUT, 60 * unit),
             (zmq.BACKLOG, 128),
         ):

@@ -24,6 +24,8 @@ The size exceeds the largest TLS record, so each read consumes a whole record. W
 the rest of a record would stay in OpenSSL's buffer, where epoll cannot see it.
 """
 READS_PER_POLL: Final = 4
+SHORT_READ_BYTES: Final = 1024
+"""After a read this short, another would probably fail, so the relay returns to its selector."""
 RESOURCE_ERRNOS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 """The errors with which accept() reports a lack of descriptors or memory.
 
@@ -121,6 +123,8 @@ class _End:
                 return False
             other.waiting = memoryview(data)
             other.send()
+            if len(data) < SHORT_READ_BYTES:
+                break
         return True
 
 

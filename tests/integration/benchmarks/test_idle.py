@@ -1,0 +1,30 @@
+"""An idle cluster with peer TLS wakes up rarely. Unlike CPU time, the count is alike everywhere."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import pytest
+
+from benchmarks import idle
+from benchmarks.cluster_members import clusters
+from benchmarks.members import Server
+
+WAKE_UPS_MAX = {"member": 200, "transport": 85, "lessor": 12}
+"""Per second and member: about a third more than was measured."""
+
+
+@pytest.mark.long
+@pytest.mark.e2e
+def test_an_idle_member_wakes_rarely(tmp_path: Path) -> None:
+    with clusters([Server.named("trouped")], 3, tmp_path, tls=True) as started:
+        deadline = time.monotonic() + 60
+        while True:  # until the handshakes and elections of the start are over
+            (roles,) = idle.measure(started, 2.0)
+            found = {role: roles[role]["wake_ups"] for role in WAKE_UPS_MAX}
+            if all(found[role] <= most for role, most in WAKE_UPS_MAX.items()):
+                break
+            assert time.monotonic() < deadline, found
+        for node in started[0].nodes:
+            node.kill()
