@@ -321,6 +321,17 @@ def put(page: str, name: str, text: str) -> str:
     return f"{page[: place.start(1)]}\n{text.strip()}\n\n{page[place.end(1) :]}"
 
 
+def save(name: str, result: Mapping[str, Any], text: str, folder: Path = results.FOLDER) -> str:
+    """Save a result with its table `text`, and return the text as the page will show it.
+
+    If the result has "facts" (see `results.facts`), a line about the machine follows the table.
+    """
+    if "facts" in result:
+        text = f"{text.strip()}\n\n{facts_line(result['facts'])}"
+    results.save(name, {**result, "table": text}, folder)
+    return text
+
+
 def publish(
     name: str,
     result: Mapping[str, Any],
@@ -328,13 +339,8 @@ def publish(
     folder: Path = results.FOLDER,
     target: Path = PAGE,
 ) -> None:
-    """Save a result with its table `text`, and put the table in the place marked `name`.
-
-    If the result has "facts" (see `results.facts`), a line about the machine follows the table.
-    """
-    if "facts" in result:
-        text = f"{text.strip()}\n\n{facts_line(result['facts'])}"
-    results.save(name, {**result, "table": text}, folder)
+    """Save a result with its table `text`, and put the table in the place marked `name`."""
+    text = save(name, result, text, folder)
     target.write_text(put(target.read_text(), name, text))
 
 

@@ -1,0 +1,104 @@
+"""A real Kubernetes control plane works on trouped, and what that costs beside etcd.
+
+The etcd is the one at $ETCD_3_7, or else the installed one. The test saves its table for
+`make bench-docs`.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from benchmarks import procfs, report, results
+from benchmarks.members import Server
+from tests.compat.kubernetes import workload
+from tests.compat.kubernetes.control_plane import PROGRAMS, ControlPlane, retry
+from tests.support import netns
+
+pytestmark = [
+    pytest.mark.e2e,
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        not all(map(shutil.which, PROGRAMS)),
+        reason=f"{', '.join(PROGRAMS)} must be on PATH; conda-forge has them in the packages "
+        "kubernetes-server and kubernetes-client",
+    ),
+]
+
+REST_SECONDS = 30  # one compaction interval
+TITLES = ("CPU for the load, s", "CPU at rest, % of a core", "memory at rest, MB")
+
+
+@contextmanager
+def control_plane(server: Server, folder: Path) -> Iterator[ControlPlane]:
+    if reason := netns.unavailable():
+        pytest.skip(reason)
+    with netns.Network(3) as network:
+        plane = ControlPlane(server, network, folder)
+        try:
+            plane.start()
+            yield plane
+        finally:
+            plane.stop()
+
+
+def measure(server: Server, folder: Path) -> list[float]:
+    """Return the figures that TITLES names, for all three members together."""
+    with control_plane(server, folder) as plane:
+        before = plane.cpu_seconds()
+        workload.run(plane)
+        loaded = plane.cpu_seconds()
+        time.sleep(3)
+        settled = plane.cpu_seconds()
+        time.sleep(REST_SECONDS)
+        at_rest = 100 * (plane.cpu_seconds() - settled) / REST_SECONDS
+        return [loaded - before, at_rest, sum(map(procfs.pss_bytes, plane.member_pids())) / 1e6]
+
+
+def test_cost_beside_etcd(tmp_path: Path) -> None:
+    servers = [Server.named("trouped"), Server.named(os.environ.get("ETCD_3_7") or "etcd")]
+
+    ours, theirs = (measure(server, tmp_path / server.label) for server in servers)
+
+    rows = [
+        [title, *map(report.figure, (own, other, own / other))]
+        for title, own, other in zip(TITLES, ours, theirs, strict=True)
+    ]
+    table = report.table(["three members", "trouped", "etcd", "trouped / etcd"], rows)
+    report.save("control-plane", {"facts": results.facts(*servers)}, table)
+    print(f"\n{table}")  # noqa: T201
+
+
+def test_kubernetes_survives_a_failover_and_a_restore(tmp_path: Path) -> None:
+    with control_plane(Server.named("trouped"), tmp_path) as plane:
+        workload.deploy(plane, "default", 1)
+        leader = retry(plane.leader)
+        plane.kill(leader)
+        workload.wait_for_rollout(plane, "default", 1)
+        plane.spawn(leader)
+
+        backup = tmp_path / "backup.db"
+        retry(lambda: plane.etcdctl(0, "snapshot", "save", backup))
+        plane.kubectl("create", "configmap", "after-the-backup")
+        for name in ("m0", "m1", "m2"):
+            plane.kill(name)
+        for number in range(3):
+            data = tmp_path / f"m{number}" / "data"
+            data.rename(data.with_name("old"))
+            plane.run(
+                *(Server.named("troupectl").program, "snapshot", "restore", backup),
+                *(f"--name=m{number}", f"--data-dir={data}", f"--initial-cluster={plane.peers()}"),
+                f"--initial-advertise-peer-urls={plane.url(number, 2380)}",
+                *("--bump-revision=1000000000", "--mark-compacted"),
+            )
+            plane.spawn(f"m{number}")
+
+        assert "after-the-backup" not in retry(lambda: plane.kubectl("get", "configmaps"))
+        retry(lambda: workload.deploy(plane, "default", 2))
+        workload.wait_for_rollout(plane, "default", 2)
