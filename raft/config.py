@@ -63,6 +63,15 @@ class Config:
 
     If this is set, advance() must not be called.
     """
+    lazy_replication: bool = False
+    """Whether the driver decides when a leader contacts a follower that is keeping up.
+
+    The leader then only notes in `Raft.deferred` that the follower has entries or a commit index to
+    receive, and the driver calls `RawNode.replicate`. Likewise, the driver calls
+    `RawNode.confirm_reads` to send the heartbeats for a ReadIndex. A follower does not acknowledge
+    a MsgApp that only raises its commit index. Raft's safety does not depend on when, or whether,
+    any of these messages is sent.
+    """
     max_size_per_msg: int = NO_LIMIT
     """The most bytes of entries in one MsgApp; 0 means at most one entry."""
     max_committed_size_per_ready: int = 0

@@ -140,9 +140,13 @@ def handle_append_entries(r: Raft, message: MsgApp) -> None:
         # The message is outdated; our committed entries already match the leader's.
         _acknowledge(r, message.from_, log.committed)
         return
+    committed = log.committed
     last = log.maybe_append(message.index, message.log_term, message.entries, message.commit)
     if last is not None:
-        _acknowledge(r, message.from_, last)
+        # A message that only raises the commit index needs no answer. If the leader does lack an
+        # acknowledgement, it sends an empty MsgApp after every heartbeat until it has one.
+        if message.entries or log.committed == committed or not r.lazy_replication:
+            _acknowledge(r, message.from_, last)
         return
     r.trace(
         DEBUG,

@@ -29,6 +29,7 @@ from trouped.raft.replication import (
     bcast_heartbeat,
     maybe_commit,
     maybe_send_append,
+    owe_append,
     send_append,
     send_timeout_now,
 )
@@ -139,6 +140,7 @@ def on_app_resp(r: Raft, message: MsgAppResp) -> None:
     if message.index > r.log.last_index():
         r.trace(INFO, f"{r.id:x} ignoring an acknowledgement of what was not sent: {message}")
         return
+    was_blocked = progress.msg_app_flow_paused or progress.state is not REPLICATE
     if not progress.maybe_update(message.index) and not (
         # A probe that finds the logs equal advances nothing, but still ends the probing.
         progress.match == message.index and progress.state is PROBE
@@ -149,12 +151,13 @@ def on_app_resp(r: Raft, message: MsgAppResp) -> None:
         release_pending_reads(r)
         bcast_append(r)
     elif message.from_ != r.id and progress.can_bump_commit(r.log.committed):
-        send_append(r, message.from_)
+        owe_append(r, message.from_, progress)
     if message.from_ == r.id:
         return
     # The inflight window may now have space for several messages.
-    while maybe_send_append(r, message.from_, send_if_empty=False):
-        pass
+    if was_blocked or not r.lazy_replication:
+        while maybe_send_append(r, message.from_, send_if_empty=False):
+            pass
     if message.from_ == r.lead_transferee and progress.match == r.log.last_index():
         r.trace(
             INFO,
@@ -210,7 +213,7 @@ def on_heartbeat_resp(r: Raft, message: MsgHeartbeatResp) -> None:
     progress.msg_app_flow_paused = False
     # Send a probe even if the follower lacks nothing, because its answer ends the probing.
     if progress.match < r.log.last_index() or progress.state is PROBE:
-        send_append(r, message.from_)
+        owe_append(r, message.from_, progress)
     _acknowledge_reads(r, message.from_, message.context)
 
 
@@ -344,7 +347,8 @@ def _confirm_read(r: Raft, message: MsgReadIndex) -> None:
         return
     r.read_only.add_request(committed, message)
     r.read_only.recv_ack(r.id, r.read_only.newest())
-    bcast_heartbeat(r)
+    if not r.lazy_replication:
+        bcast_heartbeat(r)
 
 
 def _acknowledge_reads(r: Raft, from_: int, position: bytes) -> None:

@@ -55,6 +55,7 @@ def switch_to_config(r: Raft, configured: Configured) -> ConfState:
     """
     tracker = r.tracker
     tracker.switch(*configured)
+    r.deferred.intersection_update(tracker.progress)
     r.trace(INFO, f"{r.id:x} switched to configuration {tracker.config}")
     conf_state = tracker.config.conf_state()
     ours = tracker.progress.get(r.id)

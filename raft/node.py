@@ -64,6 +64,7 @@ class Raft:
 
     __slots__ = (
         "check_quorum",
+        "deferred",
         "disable_conf_change_validation",
         "disable_proposal_forwarding",
         "election_elapsed",
@@ -72,6 +73,7 @@ class Raft:
         "heartbeat_timeout",
         "id",
         "is_learner",
+        "lazy_replication",
         "lead",
         "lead_transferee",
         "log",
@@ -111,6 +113,9 @@ class Raft:
         self.disable_proposal_forwarding = config.disable_proposal_forwarding
         self.disable_conf_change_validation = config.disable_conf_change_validation
         self.step_down_on_removal = config.step_down_on_removal
+        self.lazy_replication = config.lazy_replication
+        self.deferred: set[int] = set()
+        """With lazy replication, the followers that are owed a MsgApp."""
         self.election_timeout = config.election_tick
         self.heartbeat_timeout = config.heartbeat_tick
         self.log = RaftLog(config.storage, config.trace, config.max_committed_size_per_ready)
@@ -215,6 +220,7 @@ class Raft:
         self.lead_transferee = NONE
         tracker = self.tracker
         tracker.reset_votes()
+        self.deferred.clear()
         last = self.log.last_index()
         for id_, old in tracker.progress.items():
             tracker.progress[id_] = Progress(

@@ -41,6 +41,7 @@ from trouped.raft.messages import (
 )
 from trouped.raft.node import Raft
 from trouped.raft.ready import Ready
+from trouped.raft.replication import send_backlog, send_heartbeat
 from trouped.raft.roles import LEADER, CampaignType, SoftState
 from trouped.raft.size import NO_LIMIT, entries_size
 from trouped.raft.state import ConfState, Entry, HardState
@@ -185,6 +186,14 @@ class RawNode:
         The heartbeat confirms that this node is still the leader. See `leader.needs_round`.
         """
         return needs_round(self.raft, request)
+
+    def replicate(self, to: int) -> None:
+        """With lazy replication, send a follower the entries and the commit index that it lacks."""
+        send_backlog(self.raft, to)
+
+    def confirm_reads(self, to: int) -> None:
+        """With lazy replication, ask a follower to confirm the leader's pending reads."""
+        send_heartbeat(self.raft, to)
 
     def transfer_leader(self, to: int) -> None:
         """Request a leadership transfer to the member `to`."""

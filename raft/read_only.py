@@ -67,6 +67,14 @@ class ReadOnly:
         """The position (sequence number) of the most recently queued read."""
         return self._confirmed + len(self._unconfirmed)
 
+    def has_pending(self) -> bool:
+        """Return whether any read is waiting for confirmation."""
+        return bool(self._unconfirmed)
+
+    def acknowledged(self, member: int) -> int:
+        """Return the position of the last read that a member has acknowledged."""
+        return self._acks.get(member, 0)
+
     def add_request(self, index: int, request: MsgReadIndex) -> None:
         """Queue a read that arrived while the commit index was `index`."""
         self._unconfirmed.append((request, index))

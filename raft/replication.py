@@ -30,11 +30,27 @@ def send_append(r: Raft, to: int) -> None:
     maybe_send_append(r, to, send_if_empty=True)
 
 
+def owe_append(r: Raft, to: int, progress: Progress) -> None:
+    """Send a MsgApp, or leave its timing to the driver if replication is lazy."""
+    if r.lazy_replication and progress.state is REPLICATE:
+        r.deferred.add(to)
+    else:
+        maybe_send_append(r, to, send_if_empty=True)
+
+
 def bcast_append(r: Raft) -> None:
-    """Send a MsgApp to every peer whose replication is not paused."""
-    for id_ in r.tracker.progress:
+    """Send a MsgApp to every peer whose replication is not paused. See `owe_append`."""
+    for id_, progress in r.tracker.progress.items():
         if id_ != r.id:
-            maybe_send_append(r, id_, send_if_empty=True)
+            owe_append(r, id_, progress)
+
+
+def send_backlog(r: Raft, to: int) -> None:
+    """Send a follower the commit index, and as many of the entries it lacks as may be in flight."""
+    r.deferred.discard(to)
+    progress, last = r.tracker.progress[to], r.log.last_index()
+    while maybe_send_append(r, to, send_if_empty=True) and progress.next <= last:
+        pass
 
 
 def maybe_send_append(r: Raft, to: int, *, send_if_empty: bool) -> bool:
@@ -98,14 +114,17 @@ def bcast_heartbeat(r: Raft) -> None:
 
     The heartbeat names the newest pending ReadIndex request, so that the responses confirm it.
     """
-    context = r.read_only.newest()
-    for id_, progress in r.tracker.progress.items():
-        if id_ == r.id:
-            continue
-        # Never send a commit index beyond what the follower has acknowledged; it may lack the rest.
-        commit = min(progress.match, r.log.committed)
-        r.send(MsgHeartbeat(id_, r.id, r.term, commit, context))
-        progress.sent_commit = commit
+    for id_ in r.tracker.progress:
+        if id_ != r.id:
+            send_heartbeat(r, id_)
+
+
+def send_heartbeat(r: Raft, to: int) -> None:
+    """Send one peer a heartbeat. See `bcast_heartbeat`."""
+    progress = r.tracker.progress[to]
+    # Never send a commit index beyond what the follower has acknowledged; it may lack the rest.
+    progress.sent_commit = commit = min(progress.match, r.log.committed)
+    r.send(MsgHeartbeat(to, r.id, r.term, commit, r.read_only.newest()))
 
 
 def send_timeout_now(r: Raft, to: int) -> None:

@@ -138,18 +138,16 @@ class Gateway(LoopActor):
         serving = self._serving
         if serving is None:
             return 0.0
-        backend, cpu = serving.backend, self._resources.cpu
+        backend = serving.backend
         reads, proposals = backend.reads, backend.proposals
         now = time.monotonic()
-        cpu.poll(now)
-        spacing = cpu.spacing
         self._reopen_if_replaced(serving)
         backend.header.term = self._status.term
         if proposals.stopped:  # the member was removed, so no leader will answer it
             reads.fail_linearizable(STOPPED)
             backend.lease_calls.fail_all(STOPPED)
         # Messages to other processes go first, so that those can work in parallel with the rest.
-        pause = max(reads.flush(now, spacing), proposals.flush(now, spacing))
+        pause = max(reads.flush(now), proposals.flush(now))
         backend.check_member()
         serving.subscription.subscribe_if_needed()
         backend.lease_calls.flush(now)

@@ -9,12 +9,12 @@ from __future__ import annotations
 import random
 import time
 
+from trouped.actors.gateway.admin.cpu_pressure import CpuWait
 from trouped.actors.gateway.admin.defrag_calls import Defragments
 from trouped.actors.gateway.http.slow_requests import SAMPLE_SECONDS, SlowRequests
 from trouped.actors.gateway.listeners import Listeners
 from trouped.actors.gateway.readiness import Readiness
 from trouped.actors.gateway.timeouts import Timeouts
-from trouped.actors.runtime.cpu_pressure import CpuWait
 from trouped.actors.runtime.loop_actor import LoopActor
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.actors.shared.member_status import SharedMemberStatus

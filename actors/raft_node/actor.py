@@ -21,6 +21,7 @@ from __future__ import annotations
 import random
 import time
 from functools import cache, partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 import pykka
@@ -30,6 +31,7 @@ from trouped.actors.messages import (
     AppliedTo,
     Durable,
     PeerLinks,
+    PeerMessages,
     PeerPlaces,
     PeerReceived,
     Propose,
@@ -46,6 +48,7 @@ from trouped.actors.peering.codec import decode_peer, read_peer
 from trouped.actors.raft_node.applied import AppliedProgress
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.batching.client_activity import CONTEXT, ClientActivity
+from trouped.actors.raft_node.batching.replication import Replicator
 from trouped.actors.raft_node.batching.rounds import RequestBatcher
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.core import make_core
@@ -62,7 +65,6 @@ from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.raft_node.speculation import Speculation
 from trouped.actors.runtime.base import Actor, handles, run
-from trouped.actors.runtime.cpu_pressure import CpuWait
 from trouped.actors.runtime.disk_reserve import LogSpace
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import PeerStatus
@@ -70,7 +72,7 @@ from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState
 from trouped.base.actor_config import ActorConfig
 from trouped.raft.errors import ProposalDroppedError, StepPeerNotFoundError
-from trouped.raft.messages import Message, MsgProp, MsgReadIndex
+from trouped.raft.messages import Message, MsgAppResp, MsgHeartbeatResp, MsgProp, MsgReadIndex
 from trouped.raft.state import Entry, EntryType
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
@@ -146,7 +148,8 @@ class RaftNode(Actor):
             round_trip=lambda: self._peers.longest_round_trip() + self._log.sync_ns / 1e9,
         )
         self._elections.alone(self._applied.conf_state.voters)
-        self._ready.process()
+        while self._ready.process():
+            pass
 
     def _open_log(self, recovered: Recovered) -> RaftLog:
         config = self.context.config
@@ -175,13 +178,14 @@ class RaftNode(Actor):
             self._storage, partial(self.send, "applier"), lambda: self.links.is_open("applier")
         )
         apply_queue.may_apply = recovered.applied_index
-        self._sender = sender = PeerSender(self, node, self._tick_length)
+        self._sender = sender = PeerSender(self, node)
         self._snapshot_sends = SnapshotSends(node, self._send_snapshot, self.log)
         self._leadership = Leadership(self, node, self._tick_length, self._election_timeout)
         self._speculation = Speculation(self, node, apply_queue, sole_voter)
         conf_change_filter = ConfChangeFilter(node, self.context, self._peers)
+        self._replicator = Replicator(node)
         self._batcher = RequestBatcher(
-            node, sender.outbox, self._step, apply_queue.remind, CpuWait(), conf_change_filter
+            node, self._replicator, self._step, apply_queue.remind, conf_change_filter
         )
         self._applied = AppliedProgress(
             self,
@@ -292,11 +296,16 @@ class RaftNode(Actor):
             received = read_peer(sender, self._id, payload)
             if received is None:
                 self._reject_log.note(sender, "not a Raft message, or wrong sender or receiver")
-                continue
-            if isinstance(received, MsgProp | MsgReadIndex):
-                self._batcher.forwarded(received, time.monotonic())
+            elif type(received) is MsgProp:
+                self._batcher.forwarded_proposal(received)
+            elif type(received) is MsgReadIndex:
+                self._batcher.forwarded_read(received, time.monotonic())
             else:
                 self._step(received)
+                if type(received) is MsgAppResp:
+                    self._replicator.acknowledged_entries(sender, time.monotonic())
+                elif type(received) is MsgHeartbeatResp:
+                    self._replicator.acknowledged_reads(sender, time.monotonic())
 
     def _step(self, received: Message) -> None:
         try:
@@ -339,6 +348,10 @@ class RaftNode(Actor):
         body = PeerReceived([sender] * count, [lane] * count, payloads)
         self.links.taken = ("transport", body, count, time.monotonic_ns(), 0, size)
         self.on_receive(body)
+
+    def sent(self, messages: PeerMessages) -> None:
+        """Record messages for peers as if they had been sent through the transport actor."""
+        self.links.note_sent("transport", messages, len(messages.to))
 
     def broken(self, member: int) -> None:
         """Report to the core that messages for a peer were lost."""
@@ -400,7 +413,7 @@ class RaftNode(Actor):
         self._elections.raft_ticked(self._transport.active_peers)
         self._leadership.tick(now)
         self._clients.poll(now)
-        if not self._node.is_leader and self._clients.ask_due(now):
+        if not self._node.is_leader and self._clients.signal_due(now):
             self._node.read_index(CONTEXT)
         self._log.prepare()
         self._snapshot_sends.tick(now)
@@ -429,7 +442,7 @@ class RaftNode(Actor):
         Proposals and reads go to the core, new entries are appended and synced, and committed
         entries are sent to the applier.
         """
-        log, batcher = self._log, self._batcher
+        log = self._log
         if log.has_synced:
             self._writer.sync_finished()
         self._poll_applier()
@@ -440,12 +453,7 @@ class RaftNode(Actor):
             if self._elections.connected():
                 term = self._leadership.term
                 self.log.info("campaigning at once: led this term a moment ago", term=term)
-        if batcher.has_work:
-            self._submit_requests()
-        self._ready.process()
-        if batcher.has_work:  # there may be a leader now, or a round may have ended
-            self._submit_requests()
-            self._ready.process()
+        self._advance_raft()
         self._speculation.announce_commit(log.sync_ns)
         if not self._node.is_leader:
             self._sender.flush()  # first, because the leader is waiting for these responses
@@ -471,18 +479,29 @@ class RaftNode(Actor):
             self._node, self._log, applied.conf_state, applied.index, first_index
         )
 
-    def _submit_requests(self) -> None:
-        """Pass queued proposals and reads to the core. While there is no leader, they wait."""
-        dropped, again = self._batcher.submit_pending(time.monotonic())
-        if dropped:
-            self.count(RaftMetric.PROPOSALS_FAILED, dropped)
-        self.actor_inbox.wake_at(again)
+    def _advance_raft(self) -> None:
+        """Pass queued requests to the core and process its output, until neither has more to do.
+
+        The output may elect this member or end a round, so that more requests can be submitted.
+        """
+        while True:
+            now, again = time.monotonic(), inf
+            if self._batcher.has_work:
+                dropped, again = self._batcher.submit_pending(now)
+                if dropped:
+                    self.count(RaftMetric.PROPOSALS_FAILED, dropped)
+            if self._node.is_leader:
+                changing = bool(self._log.conf_indexes)
+                again = min(again, self._replicator.send_due(now, hurry=changing))
+            if not self._ready.process():
+                self.actor_inbox.wake_at(again)
+                return
 
     def _send_committed_entries(self) -> None:
         if self._apply_queue.is_drained:
             return
         now = time.monotonic()
-        urgent = self._node.is_leader or bool(self._log.conf_indexes) or self._clients.present(now)
+        urgent = self._node.is_leader or bool(self._log.conf_indexes) or now < self._clients.until
         self.actor_inbox.wake_at(self._apply_queue.pull(now, hurry=urgent))
 
     def stats(self) -> dict[str, Any]:

@@ -21,15 +21,13 @@ from typing import Final
 
 from trouped.actors.messages import Apply, CommittedTo, InstallSnapshot, TakeBack
 from trouped.actors.peering.codec import columns
+from trouped.actors.runtime.batching import LAZY_SECONDS
 from trouped.raft.messages import MsgStorageApply, MsgStorageApplyResp
 from trouped.raft.state import Entry
 from trouped.raft.storage import MemoryStorage
 
 APPLY_BYTES_MAX: Final = 16 << 20
 NOTIFY_SECONDS: Final = 0.02  # delay of the CommittedTo for an applier that polls
-UNHURRIED_SECONDS: Final = 0.02
-UNHURRIED_SECONDS_MAX: Final = 0.1  # the limit while commits keep arriving
-UNHURRIED_ENTRIES_MAX: Final = 1000
 
 
 class ApplyQueue:
@@ -53,8 +51,7 @@ class ApplyQueue:
         self._responses: deque[tuple[int, MsgStorageApplyResp]] = deque()
         self._notified_index = 0
         self._notify_at: float | None = None
-        self._pulled_at = self._grown_at = self._due = 0.0
-        self._grown_to = 0
+        self._lazy_until = 0.0
 
     @property
     def idle(self) -> bool:
@@ -105,7 +102,7 @@ class ApplyQueue:
         """Send committed entries to the applier, up to the flow-control limit.
 
         Returns the time at which to call this method again, or inf. `hurry` is false if no client
-        is waiting. Entries are then delayed briefly, so that they can be sent in larger batches.
+        is waiting. Entries are then sent at most once per LAZY_SECONDS.
         """
         if not self._is_open():
             return inf
@@ -114,14 +111,9 @@ class ApplyQueue:
         may_apply = self.may_apply
         if self.sent_index >= may_apply:
             return inf
-        if may_apply > self._grown_to:
-            is_steady = now < self._grown_at + UNHURRIED_SECONDS
-            self._grown_to, self._grown_at = may_apply, now
-            latest = self._pulled_at + UNHURRIED_SECONDS_MAX
-            self._due = min(now + UNHURRIED_SECONDS, latest) if is_steady else now
-        if not hurry and now < self._due and may_apply - self.sent_index <= UNHURRIED_ENTRIES_MAX:
-            return self._due
-        self._pulled_at = now
+        if not hurry and now < self._lazy_until:
+            return self._lazy_until
+        self._lazy_until = now + LAZY_SECONDS
         while self.sent_index < may_apply and self.outstanding_bytes < APPLY_BYTES_MAX:
             first = self.sent_index + 1
             self.send_entries(self._storage.entries(first, may_apply + 1, APPLY_BYTES_MAX))

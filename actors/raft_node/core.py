@@ -36,6 +36,7 @@ def make_core(
             storage=storage,
             applied=applied_index,
             async_storage_writes=True,
+            lazy_replication=True,  # batching/replication.py decides when to send
             max_size_per_msg=MSG_BYTES_MAX,
             max_committed_size_per_ready=NO_LIMIT,  # apply_queue.py does the flow control
             max_inflight_msgs=INFLIGHT_MAX,

@@ -133,7 +133,7 @@ class LogWriter:
             if response.to == self._id:
                 self._node.step(response)
             else:
-                self._sender.outbox.add(response)  # type: ignore[arg-type]
+                self._sender.outbox.append(response)  # type: ignore[arg-type]
 
     def _install(self, snapshot: Snapshot) -> None:
         self._log.install(snapshot)

@@ -84,6 +84,9 @@ class Owner(Protocol):
     def received(self, sender: int, lane: int, payloads: list[bytes], size: int) -> None:
         """Handle payloads received from a peer."""
 
+    def sent(self, messages: PeerMessages) -> None:
+        """Record messages that were sent on direct connections."""
+
     def broken(self, member: int) -> None:
         """Report that messages for a peer were lost."""
 
@@ -133,15 +136,16 @@ class PeerConnections:
         states = self._lanes.get(member)
         return states is not None and all(state.outbound is not None for state in states)
 
-    def send(self, outgoing: PeerMessages) -> tuple[PeerMessages, PeerMessages]:
-        """Send those messages whose peer has a direct connection. Return (sent, not sent)."""
+    def send(self, outgoing: PeerMessages) -> PeerMessages | None:
+        """Send those messages whose peer has a direct connection. Return the others, if any."""
         if not self._owner.may_be_direct():
             self.close_all()
-            return PeerMessages([], [], []), outgoing
+            return outgoing
         if len(outgoing.to) == 1:  # the usual case under light load
-            nothing = PeerMessages([], [], [])
-            is_sent = self._send_to(outgoing.to[0], outgoing.lanes[0], outgoing.payloads)
-            return (outgoing, nothing) if is_sent else (nothing, outgoing)
+            if not self._send_to(outgoing.to[0], outgoing.lanes[0], outgoing.payloads):
+                return outgoing
+            self._owner.sent(outgoing)
+            return None
         sent, rest = PeerMessages([], [], []), PeerMessages([], [], [])
         batches: dict[tuple[int, int], list[bytes]] = {}
         for member, lane, payload in zip(
@@ -153,7 +157,9 @@ class PeerConnections:
             part.to.extend([member] * len(payloads))
             part.lanes.extend([lane] * len(payloads))
             part.payloads.extend(payloads)
-        return sent, rest
+        if sent.to:
+            self._owner.sent(sent)
+        return rest if rest.to else None
 
     def _send_to(self, member: int, lane: int, payloads: Sequence[bytes]) -> bool:
         """Send payloads to a peer. Return False if there is no connection, or it has failed."""

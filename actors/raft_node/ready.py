@@ -10,7 +10,6 @@ from __future__ import annotations
 from trouped.actors.messages import ReadStates
 from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.raft_node.apply_queue import ApplyQueue
-from trouped.actors.raft_node.batching.outbox import Outbox
 from trouped.actors.raft_node.batching.reads import PendingReads
 from trouped.actors.raft_node.leadership import Leadership
 from trouped.actors.raft_node.log import RaftLog
@@ -18,7 +17,7 @@ from trouped.actors.raft_node.log_writer import LogWriter
 from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.runtime.base import Actor
-from trouped.raft.messages import MsgSnap, MsgStorageAppend, MsgStorageApply
+from trouped.raft.messages import MsgSnap, MsgStorageAppend, MsgStorageApply, PeerMessage
 from trouped.raft.raw_node import RawNode
 
 
@@ -37,7 +36,7 @@ class ReadyProcessor:
         log: RaftLog,
         writer: LogWriter,
         apply_queue: ApplyQueue,
-        outbox: Outbox,
+        outbox: list[PeerMessage],
         snapshot_sends: SnapshotSends,
         reads: PendingReads,
         leadership: Leadership,
@@ -54,35 +53,36 @@ class ReadyProcessor:
         self._leadership = leadership
         self._sole_voter = sole_voter
 
-    def process(self) -> None:
-        """Process one Ready after another, until the core has no more output."""
+    def process(self) -> bool:
+        """Process the core's next Ready. Return False if the core has no output."""
         node = self._node
-        while node.has_ready():
-            ready = node.ready()
-            append: MsgStorageAppend | None = None
-            for message in ready.messages:
-                if type(message) is MsgStorageAppend:
-                    append = message
-                elif type(message) is MsgStorageApply:
-                    self._apply_queue.allow(message)
-                elif type(message) is MsgSnap:
-                    self._snapshot_sends.begin(message)
-                else:
-                    self._outbox.add(message)  # type: ignore[arg-type]
-            self._leadership.publish_term(ready)
-            if append is not None:
-                commits_conf_change = self._log.commits_change(append.hard_state)
-                self._writer.store(append, must_sync=ready.must_sync or commits_conf_change)
-            if ready.soft_state is not None:
-                self._role_changed(ready.soft_state.lead)
-            for state in ready.read_states:
-                self._answer_reads(state.context, state.index)
+        if not node.has_ready():
+            return False
+        ready = node.ready()
+        append: MsgStorageAppend | None = None
+        for message in ready.messages:
+            if type(message) is MsgStorageAppend:
+                append = message
+            elif type(message) is MsgStorageApply:
+                self._apply_queue.allow(message)
+            elif type(message) is MsgSnap:
+                self._snapshot_sends.begin(message)
+            else:
+                self._outbox.append(message)  # type: ignore[arg-type]
+        self._leadership.publish_term(ready)
+        if append is not None:
+            commits_conf_change = self._log.commits_change(append.hard_state)
+            self._writer.store(append, must_sync=ready.must_sync or commits_conf_change)
+        if ready.soft_state is not None:
+            self._role_changed(ready.soft_state.lead)
+        for state in ready.read_states:
+            self._answer_reads(state.context, state.index)
+        return True
 
     def _role_changed(self, leader: int) -> None:
         self._leadership.publish_role(leader)
         if not self._node.is_leader:
             self._apply_queue.take_back()
-            self._outbox.forget()
             self._sole_voter.deactivate()
         self._leadership.announce_leader(leader)
 

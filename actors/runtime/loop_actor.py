@@ -29,7 +29,8 @@ class LoopActor(Actor):
         super().__init__(context)
         self.loop = uvloop.new_event_loop()
         self._flush_scheduled = False
-        self._flush_timer_set = False
+        self._flush_timer: asyncio.TimerHandle | None = None
+        self._flush_at = 0.0
 
     def begin(self) -> None:
         """Start the actor's work. Called once, inside the event loop."""
@@ -118,11 +119,23 @@ class LoopActor(Actor):
         self._flush_scheduled = False
         began = time.monotonic_ns()
         pause = self.flush_iteration()
-        if pause and not self._flush_timer_set:
-            self._flush_timer_set = True
-            self.later(max(TIMER_SECONDS, pause), self._clear_flush_timer)
+        if pause or self._flush_timer is not None:
+            self._set_flush_timer(began / 1e9, pause)
         self._shm_slots[self._block + Cell.BATCHES] += 1
         self.observer.ends(0, FLUSH_TAG, began)
 
-    def _clear_flush_timer(self) -> None:
-        self._flush_timer_set = False
+    def _set_flush_timer(self, now: float, pause: float) -> None:
+        """Have the next flush run within `pause` seconds, or cancel the timer if that is 0.0."""
+        if self._flush_timer is not None:
+            if pause and self._flush_at <= now + pause + TIMER_SECONDS:
+                return
+            self._flush_timer.cancel()
+            self._flush_timer = None
+        if pause:
+            pause = max(TIMER_SECONDS, pause)
+            self._flush_at = now + pause
+            self._flush_timer = self.loop.call_later(pause, self._flush_timer_expired)
+
+    def _flush_timer_expired(self) -> None:
+        self._flush_timer = None
+        self._flush_turn()

@@ -115,8 +115,7 @@ class SimGateway:
         """Handle one message, as actors.gateway.actor does."""
         now = self._member.local_now()
         if isinstance(message, Flush):
-            spacing = self._world.chance.choice((0.0, 0.005))
-            pause = max(self._proposals.flush(now, spacing), self._reads.flush(now, spacing))
+            pause = max(self._proposals.flush(now), self._reads.flush(now))
             if pause:
                 self._world.point("gateway waits for more")
                 self._world.after(pause, self._process.poke)

@@ -13,6 +13,7 @@ from typing import Any, Final
 import trouped.actors.raft_node.log
 import trouped.kv.apply
 import trouped.kv.machine
+import trouped.raft.follower
 import trouped.raft.leader
 import trouped.raft.log
 import trouped.raft.raw_node
@@ -51,7 +52,7 @@ def votes_before_fsync() -> list[Change]:
     def hasty(self: Any, order: MsgStorageAppend, *, must_sync: bool) -> None:
         votes = [r for r in order.responses if type(r) is MsgVoteResp and r.to != self._id]
         for vote in votes:
-            self._sender.outbox.add(vote)
+            self._sender.outbox.append(vote)
         self._sender.flush()
         rest = tuple(r for r in order.responses if r not in votes)
         store(self, replace(order, responses=rest), must_sync=must_sync)
@@ -272,6 +273,28 @@ def what_was_replaced_is_kept() -> list[Change]:
     return [(ApplyQueue, "take_back", lambda self: None)]
 
 
+def empty_appends_are_never_acknowledged() -> list[Change]:
+    """A follower ignores every MsgApp without entries, not only one that raises its commit."""
+    handle = trouped.raft.follower.handle_append_entries
+
+    def silent(r: Any, message: Any) -> None:
+        before = len(r.msgs_after_append)
+        handle(r, message)
+        if not message.entries:
+            del r.msgs_after_append[before:]
+
+    return [(trouped.raft.follower, "handle_append_entries", silent)]
+
+
+def a_selected_follower_counts_as_confirming() -> list[Change]:
+    """A leader takes its choice of followers to confirm a read for their answer."""
+
+    def presuming(self: Any, to: int) -> None:
+        trouped.raft.leader._acknowledge_reads(self.raft, to, self.raft.read_only.newest())
+
+    return [(trouped.raft.raw_node.RawNode, "confirm_reads", presuming)]
+
+
 MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
     commit_without_quorum,
     votes_before_fsync,
@@ -294,6 +317,8 @@ MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
     read_ids_begin_anew,
     changes_of_members_are_not_looked_up,
     what_was_replaced_is_kept,
+    empty_appends_are_never_acknowledged,
+    a_selected_follower_counts_as_confirming,
 )
 
 

@@ -6,13 +6,14 @@ from typing import Any
 
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.log_writer import LogWriter
+from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.raft.messages import MsgStorageAppend, PeerMessage
 from trouped.raft.raw_node import RawNode
 from trouped.raft.state import Snapshot
 
 
 class SimRaftNode(RaftNode):
-    """A RaftNode that checks the invariants on every message that it queues for a peer."""
+    """A RaftNode that knows its simulated member."""
 
     _node: RawNode
 
@@ -20,20 +21,28 @@ class SimRaftNode(RaftNode):
         super().__init__(context)
         self.member = context.process.member
 
-    def on_start(self) -> None:
-        """Start, and then intercept the outbox. Raft sends nothing before its first tick."""
-        super().on_start()
-        self._add = self._sender.outbox.add
-        self._sender.outbox.add = self._check_and_add  # type: ignore[method-assign]
-
     @property
     def core(self) -> RawNode:
         """The Raft core. It does not exist before `on_start`."""
         return self._node
 
-    def _check_and_add(self, message: PeerMessage) -> None:
-        self.member.cluster.invariants.sending(self.member, self, message)
-        self._add(message)
+
+class _CheckedOutbox(list):
+    def __init__(self, actor: SimRaftNode) -> None:
+        self._actor = actor
+
+    def append(self, message: PeerMessage) -> None:
+        member = self._actor.member
+        member.cluster.invariants.sending(member, self._actor, message)
+        super().append(message)
+
+
+class SimPeerSender(PeerSender):
+    """A PeerSender that checks the invariants on every message that is queued for a peer."""
+
+    def __init__(self, actor: SimRaftNode, node: RawNode) -> None:
+        super().__init__(actor, node)
+        self.outbox = _CheckedOutbox(actor)
 
 
 class SimLogWriter(LogWriter):

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from tests.sim.connections import SimHandshakes
 from tests.sim.database import SimReader
-from tests.sim.node import SimLogWriter
+from tests.sim.node import SimLogWriter, SimPeerSender
 from tests.sim.world import InvariantBrokenError
 from trouped.actors.applier import actor as applier
 from trouped.actors.applier import disk_space, speculation
@@ -36,13 +36,11 @@ from trouped.actors.raft_node import (
     elections,
     leadership,
     peer_connections,
-    peer_sender,
 )
 from trouped.actors.raft_node import log as raft_log
 from trouped.actors.raft_node.batching import reads
 from trouped.actors.runtime import boottime
 from trouped.actors.runtime.base import Actor
-from trouped.actors.runtime.cpu_pressure import SPACING_MAX
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.base.actor_config import ActorConfig
@@ -432,17 +430,6 @@ class SimSyncer:
         """See SyncThread."""
 
 
-class SimCpuWait:
-    """Stands in for CpuWait: each process randomly sees idle or busy CPUs."""
-
-    def __init__(self) -> None:
-        chance = MACHINE.process.world.chance
-        self.spacing = chance.choice((0.0, chance.uniform(0.0, SPACING_MAX)))
-
-    def poll(self, now: float) -> None:
-        """See CpuWait."""
-
-
 class NullLog:
     """A logger that writes only to the simulation's trace."""
 
@@ -540,7 +527,7 @@ class _Ballast:
 
 def _clocks() -> list[tuple[Any, str, Any]]:
     """Return the replacements for the `time` module in every actor module that uses it."""
-    raft_modules = (raft_node, applied, apply_queue, elections, leadership, peer_sender)
+    raft_modules = (raft_node, applied, apply_queue, elections, leadership)
     applier_clock = _ApplierTime()
     return [
         (raft_log, "time", _DiskTime()),
@@ -563,10 +550,10 @@ def installed() -> Iterator[None]:
         (conf_changes, "Reader", lambda directory: SimReader(_database())),
         (machine, "remember", _remember),
         (raft_node, "random", chance),
-        (raft_node, "CpuWait", SimCpuWait),
         (elections, "random", chance),
         (reads, "random", chance),
         (raft_node, "LogWriter", SimLogWriter),
+        (raft_node, "PeerSender", SimPeerSender),
         (raft_log, "SyncThread", SimSyncer),
         (
             peer_connections,

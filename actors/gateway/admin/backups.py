@@ -19,7 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Final
 
-from trouped.actors.runtime.cpu_pressure import CpuWait
+from trouped.actors.gateway.admin.cpu_pressure import CpuWait
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code
 from trouped.net.containment import guarded
@@ -179,7 +179,7 @@ class _Backup:
                 return
         now = time.monotonic()
         self._cpu.poll(now)
-        pause = PAUSE_FACTOR * (now - begun) if self._cpu.spacing else 0
+        pause = PAUSE_FACTOR * (now - begun) if self._cpu.is_busy else 0
         self._loop.call_later(pause, guarded(self._call, self._send))
 
     def _abort(self) -> None:

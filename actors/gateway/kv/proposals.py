@@ -26,7 +26,7 @@ from dataclasses import field
 from typing import Any, Final, Protocol
 
 from trouped.actors.messages import Propose
-from trouped.actors.runtime.batch_window import BatchWindow
+from trouped.actors.runtime.batching import BatchWindow
 from trouped.base.records import slotted
 from trouped.kv.batch import Caller, Op, decode_batch, encode_batch
 from trouped.kv.errors import (
@@ -253,18 +253,18 @@ class Proposals:
         """Queue one request for the next batch."""
         (self._urgent if op in URGENT else self._queue).add(op, request, answer)
 
-    def flush(self, now: float, spacing: float = 0.0) -> float:
+    def flush(self, now: float) -> float:
         """Propose queued requests, up to the limits on requests and bytes in flight.
 
         Requests whose call has closed are dropped. If requests are being held back to form a larger
         batch, returns the delay in seconds until the next `flush` is due, and otherwise 0.0.
-        batch_window.py explains that delay and `spacing`.
         """
         if self.stopped:
             self._fail_all()
-        if self.open and not self._urgent:
-            waiting = len(self._queue)
-            pause = self._window.pause(waiting, now, spacing)
+        waiting = len(self._queue)
+        is_full = waiting >= BATCH_REQUESTS_MAX or self._queue.bytes >= BATCH_BYTES_MAX
+        if self.open and not self._urgent and not is_full:
+            pause = self._window.pause(waiting, now, in_flight=bool(self._batches))
             if pause or not waiting:
                 return pause
         while self.open and self._queued and self._outstanding < CREDIT_REQUESTS:

@@ -28,7 +28,7 @@ from trouped.actors.gateway.kv.speculative_read import (
     SpeculativeResult,
     reply_if_fresh,
 )
-from trouped.actors.runtime.batch_window import BatchWindow
+from trouped.actors.runtime.batching import BatchWindow
 from trouped.api.auth.tokens import TokenAheadError
 from trouped.api.backend import Found, Serve
 from trouped.base.records import slotted
@@ -122,13 +122,13 @@ class Reads:
         if not serializable:
             self._speculation.query = found
 
-    def flush(self, now: float, spacing: float = 0.0) -> float:
+    def flush(self, now: float) -> float:
         """Send one ReadIndex for the new linearizable reads, and serve the serializable ones.
 
         If reads are being held back to form a larger batch, returns the delay in seconds until the
-        next `flush` is due, and otherwise 0.0. batch_window.py explains that delay and `spacing`.
+        next `flush` is due, and otherwise 0.0.
         """
-        pause = self._window.pause(len(self._new), now, spacing)
+        pause = self._window.pause(len(self._new), now, in_flight=bool(self._rounds))
         if self._new and not pause:
             self._next_id += 1
             self._rounds.append(_Round(self._next_id, self._new, now, now + self.timeout))

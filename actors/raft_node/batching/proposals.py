@@ -29,22 +29,19 @@ class Proposals:
     """
 
     def __init__(self) -> None:
-        self._batches: list[bytes] = []
+        self.batches: list[bytes] = []
         self.size = 0
         """The total size of the queued batches, in bytes."""
 
-    def __len__(self) -> int:
-        return len(self._batches)
-
     def add(self, batch: bytes, *, urgent: bool = False) -> None:
         """Queue one batch. An urgent batch goes to the front."""
-        self._batches.insert(0 if urgent else len(self._batches), batch)
+        self.batches.insert(0 if urgent else len(self.batches), batch)
         self.size += len(batch)
 
     def drop_duplicates(self, copies: ProposalDeduplicator) -> None:
         """Remove the batches that are already in the leader's Raft log."""
-        self._batches = copies.without_duplicates(self._batches)
-        self.size = sum(map(len, self._batches))
+        self.batches = copies.without_duplicates(self.batches)
+        self.size = sum(map(len, self.batches))
 
     def propose(self, proposer: Proposer) -> int:
         """Propose all queued batches to the Raft core, and return the number that were dropped.
@@ -52,24 +49,24 @@ class Proposals:
         If Raft refuses a proposal, for example because there is no leader, the remaining batches
         stay queued. If they total more than WAITING_BYTES_MAX, they are all dropped instead.
         """
-        while self._batches:
+        while self.batches:
             portion = self._portion()
             try:
                 proposer.propose(portion)
             except ProposalDroppedError:
                 if self.size <= WAITING_BYTES_MAX:
                     return 0
-                dropped, self._batches, self.size = len(self._batches), [], 0
+                dropped, self.batches, self.size = len(self.batches), [], 0
                 return dropped
-            del self._batches[: len(portion)]
+            del self.batches[: len(portion)]
             self.size -= sum(map(len, portion))
         return 0
 
     def _portion(self) -> list[bytes]:
         """Return the first batches, up to PORTION_BYTES_MAX, but at least one."""
         size = 0
-        for position, batch in enumerate(self._batches):
+        for position, batch in enumerate(self.batches):
             size += len(batch)
             if size > PORTION_BYTES_MAX and position:
-                return self._batches[:position]
-        return self._batches[:]
+                return self.batches[:position]
+        return self.batches[:]

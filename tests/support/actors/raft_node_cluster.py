@@ -79,7 +79,7 @@ class Node:
         """Flush, wait for syncs in flight, and apply. Return the messages for peers."""
         self.actor._clients.note(inf)  # as if every member had clients, so that nothing is delayed
         for member in self.actor._applied.conf_state.voters:
-            self.actor._sender.outbox.has_clients(member, inf)
+            self.actor._replicator.has_readers(member, inf)
         self.actor.flush(Flush())
         if not self.actor._log.settled:
             assert self.actor._log.syncer is not None
@@ -87,8 +87,6 @@ class Node:
             if not self.actor._log.has_synced:
                 select.select([self.actor._log.syncer.descriptor], [], [], 5)
             self.actor._writer.sync_finished()
-            self.actor.flush(Flush())
-        while self.actor._sender.outbox.holding:  # for a moment
             self.actor.flush(Flush())
         self.apply()
         return self.take(PeerMessages)

@@ -6,10 +6,9 @@ from math import inf
 
 from trouped.actors.messages import Apply, CommittedTo, InstallSnapshot, TakeBack
 from trouped.actors.raft_node.apply_queue import (
-    UNHURRIED_SECONDS,
-    UNHURRIED_SECONDS_MAX,
     ApplyQueue,
 )
+from trouped.actors.runtime.batching import LAZY_SECONDS
 from trouped.raft.messages import LOCAL_APPLY_THREAD, MsgStorageApply, MsgStorageApplyResp
 from trouped.raft.state import ConfState, Entry, Snapshot, SnapshotMetadata
 from trouped.raft.storage import MemoryStorage
@@ -181,7 +180,7 @@ def test_entries_are_batched_when_no_client_waits() -> None:
 
     due = queue.pull(10.001, hurry=False)
 
-    assert due == 10.001 + UNHURRIED_SECONDS
+    assert due == 10.0 + LAZY_SECONDS
     assert applier.indexes() == [1]
     queue.pull(due, hurry=False)
     assert applier.indexes() == [1, 2, 3]
@@ -196,10 +195,10 @@ def test_while_entries_keep_coming_they_go_in_larger_batches_and_not_much_later(
         queue.allow(order(storage, index, index))
         now = 10.0 + index * 0.003
         due = queue.pull(now, hurry=False)
-        assert due == inf or due <= now + UNHURRIED_SECONDS
-        assert (index - applier.indexes()[-1]) * 0.003 < UNHURRIED_SECONDS_MAX
+        assert due == inf or due <= now + LAZY_SECONDS
+        assert (index - applier.indexes()[-1]) * 0.003 < LAZY_SECONDS
 
-    assert len(applier.sent) == 3
+    assert len(applier.sent) == 15
 
 
 def test_entries_that_come_seldom_go_at_once() -> None:
@@ -208,7 +207,7 @@ def test_entries_that_come_seldom_go_at_once() -> None:
 
     for index in range(1, 6):
         queue.allow(order(storage, index, index))
-        assert queue.pull(10.0 + index * 1.5 * UNHURRIED_SECONDS, hurry=False) == inf
+        assert queue.pull(10.0 + index * 1.5 * LAZY_SECONDS, hurry=False) == inf
 
     assert len(applier.sent) == 5
 

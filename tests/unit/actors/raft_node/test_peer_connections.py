@@ -67,6 +67,9 @@ class Node:
         assert size > sum(map(len, payloads))
         self.got.append((sender, lane, payloads))
 
+    def sent(self, messages: PeerMessages) -> None:
+        self.last_sent = messages
+
     def broken(self, member: int) -> None:
         self.lost.append(member)
 
@@ -111,12 +114,12 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
 def test_what_cannot_go_directly_is_left_to_the_transport(pair: Pair) -> None:
     first, second = pair.nodes
     order = PeerMessages([2, 3], [Lane.APPEND, Lane.CONTROL], [b"entries", b"vote"])
-    assert first.direct.send(order) == (PeerMessages([], [], []), order)
+    assert first.direct.send(order) == order
     pair.join()
 
-    sent, rest = first.direct.send(order)
+    rest = first.direct.send(order)
 
-    assert sent == PeerMessages([2], [Lane.APPEND], [b"entries"])
+    assert first.last_sent == PeerMessages([2], [Lane.APPEND], [b"entries"])
     assert rest == PeerMessages([3], [Lane.CONTROL], [b"vote"])
     pair.run(lambda: second.got)
     assert second.got == [(1, Lane.APPEND, [b"entries"])]
@@ -131,7 +134,7 @@ def test_all_messages_use_the_transport_while_a_fault_is_set(pair: Pair) -> None
 
     pair.run(lambda: not second.direct.reaches(1))
     assert second.lost
-    assert second.direct.send(order)[1] == order
+    assert second.direct.send(order) == order
     assert first.got == []
     first.faulty = False
     pair.run(lambda: first.direct.reaches(2) and second.direct.reaches(1))

@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.storage.database_driver import filled
 from trouped.actors.gateway.admin.backups import BACKUPS_MAX, BLOB_BYTES, Backups
-from trouped.actors.runtime.cpu_pressure import CpuWait
+from trouped.actors.gateway.admin.cpu_pressure import CpuWait
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, Status
 from trouped.storage.bolt.reader import BoltFile

@@ -16,6 +16,7 @@ from trouped.actors.gateway.kv.proposals import (
     Proposals,
     SessionClosedError,
 )
+from trouped.actors.runtime.batching import HOLD_SECONDS
 from trouped.kv.batch import Op
 from trouped.kv.errors import (
     COMPACTED,
@@ -192,11 +193,12 @@ def test_the_mark_is_the_lowest_number_not_answered(proposals: Proposals, wire: 
     put_all(proposals, 1)
     proposals.flush(0.0)
     put_all(proposals, 1)
-    proposals.flush(0.0)
+    assert proposals.flush(0.0) == HOLD_SECONDS
+    proposals.flush(1.0)
     proposals.applied(1, [2])
 
     put_all(proposals, 1)
-    proposals.flush(0.0)
+    proposals.flush(2.0)
 
     assert [batch.mark for batch in wire.batches()] == [1, 1, 2]
 
@@ -217,9 +219,9 @@ def test_an_idle_session_proposes_its_mark_once(proposals: Proposals, wire: Wire
 def test_a_new_raft_node_is_sent_everything_unanswered_in_order(
     proposals: Proposals, wire: Wire
 ) -> None:
-    for _ in range(3):
+    for tenth in range(3):
         put_all(proposals, 1)
-        proposals.flush(0.0)
+        proposals.flush(tenth / 10)
     proposals.applied(2, [2])
     wire.sent.clear()
 

@@ -331,9 +331,9 @@ def test_an_answer_to_a_gateway_that_has_died_confirms_nothing_of_its_successor(
     asked: list[int] = []
     before = Reads(None, asked.append, TIMEOUT_SECONDS, incarnation=1)  # type: ignore[arg-type]
     after = Reads(None, asked.append, TIMEOUT_SECONDS, incarnation=2)  # type: ignore[arg-type]
-    for reads in (before, before, before, after):
+    for now, reads in enumerate((before, before, before, after)):
         reads.add(Asker(), lambda view, call: None, serializable=False)  # type: ignore[arg-type]
-        reads.flush(0.0)
+        reads.flush(now)
 
     after.confirmed(asked[2], 7)
 

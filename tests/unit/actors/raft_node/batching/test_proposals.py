@@ -57,7 +57,7 @@ def test_batches_are_proposed_in_order_and_in_portions() -> None:
 
     assert proposals.propose(core) == 0
 
-    assert not proposals
+    assert not proposals.batches
     assert [batch for portion in core.taken for batch in portion] == batches
     assert max(sum(map(len, portion)) for portion in core.taken) <= PORTION_BYTES_MAX
 
@@ -86,7 +86,7 @@ def test_queued_batches_are_dropped_above_the_size_limit() -> None:
 
     assert proposals.propose(Core(0)) == count
 
-    assert not proposals
+    assert not proposals.batches
 
 
 def test_a_follower_forwards_no_message_longer_than_a_frame(tmp_path: Path) -> None:

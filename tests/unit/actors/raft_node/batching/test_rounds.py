@@ -5,11 +5,9 @@ from __future__ import annotations
 from math import inf
 from typing import Any
 
-import pytest
-
 from trouped.actors.raft_node.batching.reads import READS_ASKED_MAX, PendingReads
-from trouped.actors.raft_node.batching.rounds import HOLD_SECONDS, RequestBatcher, Rounds
-from trouped.actors.runtime.batch_window import WAIT_SECONDS_MAX
+from trouped.actors.raft_node.batching.rounds import RequestBatcher
+from trouped.actors.runtime.batching import HOLD_SECONDS
 from trouped.kv.batch import Op, batch_name, encode_batch
 from trouped.raft.errors import ProposalDroppedError
 from trouped.raft.messages import Message, MsgProp, MsgReadIndex
@@ -26,8 +24,7 @@ class Core:
     def __init__(self, *, leads: bool = True, refuses: bool = False) -> None:
         self.is_leader = leads
         self.refuses = refuses
-        self.raft = self.log = self.read_only = self.tracker = self
-        self.singleton = 0
+        self.raft = self.log = self.read_only = self
         self.id = 1
         self.committed = self.last = 5
         self.applied = 0
@@ -53,6 +50,9 @@ class Core:
             self.last += 1
             self.held.append(Entry(self.term, self.last, data))
 
+    def has_pending(self) -> bool:
+        return self.confirmed < self.asked
+
     def entries(self, first: int, _: int) -> list[Entry]:
         return self.held[first - 1 :]
 
@@ -74,126 +74,30 @@ class Core:
 
 
 class Harness:
-    """A RequestBatcher, with a record of its calls to the outbox."""
+    """A RequestBatcher, with a record of its calls to the Replicator."""
 
     def __init__(self, core: Core) -> None:
         self.core = core
-        self.has_clients_at: list[tuple[int, float]] = []
-        self.asks_at: list[tuple[int, float]] = []
-        self.outbox_calls: list[tuple[int, int]] = []
+        self.readers: list[tuple[int, float]] = []
+        self.awaited: list[tuple[int, int]] = []
         node: Any = core
-        outbox: Any = self
+        replicator: Any = self
         self.reminders = 0
-        self.spacing = 0.0
-        cpu: Any = self
-        self.batcher = RequestBatcher(node, outbox, core.step, self.remind, cpu)
+        self.batcher = RequestBatcher(node, replicator, core.step, self.remind)
         self.proposals, self.reads = self.batcher.proposals, self.batcher.reads
-
-    def poll(self, now: float) -> None:
-        """Stand in for CpuWait. The test sets `spacing` directly."""
 
     def remind(self) -> None:
         self.reminders += 1
 
-    def has_clients(self, member: int, now: float) -> None:
-        self.has_clients_at.append((member, now))
-
-    def asks(self, member: int, now: float) -> None:
-        self.asks_at.append((member, now))
+    def has_readers(self, member: int, now: float) -> None:
+        self.readers.append((member, now))
 
     def forwarded(self, member: int, last_index: int) -> None:
-        self.outbox_calls.append((member, last_index))
+        self.awaited.append((member, last_index))
 
 
 def prop(member: int, *datas: bytes) -> MsgProp:
     return MsgProp(1, member, 2, tuple(Entry(0, 0, data) for data in datas))
-
-
-def test_a_round_is_over_when_its_goal_is_reached_or_it_takes_too_long() -> None:
-    rounds = Rounds()
-    assert rounds.due(0) == -inf
-
-    rounds.begun(7, NOW)
-
-    assert rounds.due(6) == LATE
-    assert rounds.due(7) == -inf
-
-    rounds.begun(8, NOW, spacing=0.01)
-
-    assert rounds.due(7) == pytest.approx(NOW + 0.025)
-
-
-def test_a_leader_waits_for_the_last_rounds_clients_to_send_again() -> None:
-    harness = Harness(Core())
-    harness.batcher.forwarded(prop(2, b"a" * 8, b"b" * 8), NOW)
-    harness.proposals.add(b"c" * 8)
-    assert harness.batcher.submit_pending(NOW) == (0, inf)
-    harness.core.committed = 8
-    answered = NOW + 0.25
-    harness.proposals.add(b"d" * 8)
-    assert harness.batcher.submit_pending(answered) == (0, answered + WAIT_SECONDS_MAX)
-    harness.batcher.forwarded(prop(2, b"e" * 8), answered)
-    assert harness.batcher.submit_pending(answered) == (0, answered + WAIT_SECONDS_MAX)
-
-    harness.batcher.forwarded(prop(3, b"f" * 8), answered)
-    assert harness.batcher.submit_pending(answered) == (0, inf)
-
-    assert harness.core.proposed == [b"c" * 8, b"d" * 8]
-    assert harness.core.stepped == [
-        prop(2, b"a" * 8, b"b" * 8),
-        prop(2, b"e" * 8),
-        prop(3, b"f" * 8),
-    ]
-
-
-def test_the_wait_for_returning_clients_is_bounded() -> None:
-    harness = Harness(Core())
-    for data in (b"a" * 8, b"b" * 8):
-        harness.proposals.add(data)
-    harness.batcher.submit_pending(NOW)
-    harness.core.committed = 7
-    harness.proposals.add(b"c" * 8)
-    _, due = harness.batcher.submit_pending(LATE)
-    assert LATE < due <= LATE + WAIT_SECONDS_MAX
-
-    assert harness.batcher.submit_pending(due) == (0, inf)
-
-    assert harness.core.proposed == [b"a" * 8, b"b" * 8, b"c" * 8]
-
-
-def test_a_leader_waits_for_most_of_what_a_round_carried() -> None:
-    harness = Harness(Core())
-    harness.proposals.add(b"a" * 80)
-    harness.batcher.submit_pending(NOW)
-    harness.core.committed = 6
-    harness.proposals.add(b"b" * 69)
-    assert harness.batcher.submit_pending(LATE)[1] > LATE
-
-    harness.proposals.add(b"b")
-    assert harness.batcher.submit_pending(LATE) == (0, inf)
-
-
-def test_overlapping_rounds_add_up_in_the_batch_window() -> None:
-    harness = Harness(Core())
-    harness.proposals.add(b"a" * 8)
-    harness.batcher.submit_pending(NOW)
-    harness.proposals.add(b"b" * 8)
-    assert harness.batcher.submit_pending(LATE) == (0, inf), "the first takes too long"
-    harness.core.committed = 7
-    harness.proposals.add(b"c" * 8)
-
-    assert harness.batcher.submit_pending(LATE + 0.25) == (0, LATE + 0.25 + WAIT_SECONDS_MAX)
-
-
-def test_the_only_voter_submits_proposals_at_once() -> None:
-    harness = Harness(Core())
-    harness.spacing = 0.01
-    harness.core.singleton = 1
-    for data in (b"a", b"b", b"c"):
-        harness.proposals.add(data)
-        assert harness.batcher.submit_pending(NOW) == (0, inf)
-
-    assert harness.core.proposed == [b"a", b"b", b"c"]
 
 
 def test_proposals_wait_for_the_commit_of_those_before_and_leave_together() -> None:
@@ -201,7 +105,7 @@ def test_proposals_wait_for_the_commit_of_those_before_and_leave_together() -> N
     harness.proposals.add(b"a")
     assert harness.batcher.submit_pending(NOW) == (0, inf)
     harness.proposals.add(b"b")
-    harness.batcher.forwarded(prop(2, b"c", b"d"), SOON)
+    harness.batcher.forwarded_proposal(prop(2, b"c", b"d"))
 
     assert harness.batcher.submit_pending(SOON) == (0, LATE)
     assert harness.batcher.has_work
@@ -212,8 +116,7 @@ def test_proposals_wait_for_the_commit_of_those_before_and_leave_together() -> N
 
     assert harness.core.stepped == [prop(2, b"c", b"d")]
     assert harness.core.proposed == [b"a", b"b"]
-    assert harness.has_clients_at == [(2, SOON)]
-    assert harness.outbox_calls == [(2, 9)]
+    assert harness.awaited == [(2, 9)]
     assert not harness.batcher.has_work
 
 
@@ -233,7 +136,7 @@ def test_reads_wait_for_the_read_round_in_flight_and_entries_do_not() -> None:
     harness.reads.note("gateway-0", 1)
     assert harness.batcher.submit_pending(NOW) == (0, inf)
     harness.reads.note("gateway-0", 2)
-    harness.batcher.forwarded(MsgReadIndex(1, 3, 2, b"theirs"), SOON)
+    harness.batcher.forwarded_read(MsgReadIndex(1, 3, 2, b"theirs"), SOON)
     harness.proposals.add(b"a")
 
     assert harness.batcher.submit_pending(SOON) == (0, LATE)
@@ -252,7 +155,7 @@ def test_a_read_that_needs_no_round_is_answered_at_once_and_after_our_own() -> N
     harness.reads.note("gateway-0", 1)
     harness.batcher.submit_pending(NOW)
     request = MsgReadIndex(1, 3, 0, b"theirs", follows=2)
-    harness.batcher.forwarded(request, SOON)
+    harness.batcher.forwarded_read(request, SOON)
 
     assert harness.batcher.has_work
     assert harness.batcher.submit_pending(SOON) == (0, inf), "it does not wait for our round"
@@ -260,34 +163,25 @@ def test_a_read_that_needs_no_round_is_answered_at_once_and_after_our_own() -> N
 
     harness.core.confirmed = 2
     harness.reads.note("gateway-0", 2)
-    harness.batcher.forwarded(request, LATE)
+    harness.batcher.forwarded_read(request, LATE)
     harness.core.stepped.clear()
     harness.batcher.submit_pending(LATE)
     assert harness.core.contexts_at_step == 2, (
         "our own read is asked first, so the answer tells of it"
     )
-    assert harness.asks_at == []
-
-
-def test_on_busy_cpus_a_reading_peer_is_expected_to_read_again() -> None:
-    harness = Harness(Core())
-    harness.spacing = 0.01
-
-    harness.batcher.forwarded(MsgReadIndex(1, 3, 0, b"theirs", follows=2), NOW)
-
-    assert harness.asks_at == [(3, NOW)]
+    assert harness.readers == [(3, SOON), (3, LATE)]
 
 
 def test_a_follower_forwards_proposals_at_once() -> None:
     harness = Harness(Core(leads=False))
     for data in (b"a", b"b"):
         harness.proposals.add(data)
-        harness.batcher.forwarded(prop(2, data), NOW)
+        harness.batcher.forwarded_proposal(prop(2, data))
         assert harness.batcher.submit_pending(NOW) == (0, inf)
 
     assert harness.core.proposed == [b"a", b"b"]
     assert harness.core.stepped == [prop(2, b"a"), prop(2, b"b")]
-    assert harness.has_clients_at == []
+    assert harness.awaited == []
 
 
 def test_a_follower_asks_for_one_read_index_at_a_time() -> None:
@@ -367,13 +261,13 @@ def test_a_leader_drops_duplicates_of_unapplied_entries() -> None:
 
     for data in (batch(1), batch(2), batch(3), batch(3), batch(2, session=7)):
         harness.proposals.add(data)
-    harness.batcher.forwarded(prop(4, batch(3), batch(4), batch(4)), NOW)
-    harness.batcher.forwarded(prop(5, batch(4)), NOW)
+    harness.batcher.forwarded_proposal(prop(4, batch(3), batch(4), batch(4)))
+    harness.batcher.forwarded_proposal(prop(5, batch(4)))
     harness.batcher.submit_pending(NOW)
 
     assert core.proposed == [batch(1), batch(3), batch(2, session=7)]
     assert core.stepped == [prop(4, batch(4))]
-    assert harness.outbox_calls == [(4, 11), (5, 11)]  # they hear of the commit of the first copies
+    assert harness.awaited == [(4, 11), (5, 11)]  # they hear of the commit of the first copies
     assert harness.batcher.copies.dropped == 5
     assert harness.reminders == 1
 
@@ -395,8 +289,7 @@ def test_an_applied_or_replaced_entry_is_not_a_duplicate() -> None:
     assert core.proposed == [batch(1), batch(2)] * 2
     core.applied = core.committed = core.last
     harness.proposals.add(batch(3))
-    _, due = harness.batcher.submit_pending(2 * LATE)  # waits for two to ask again
-    harness.batcher.submit_pending(due)
+    harness.batcher.submit_pending(2 * LATE)
     harness.batcher.copies.refresh(harness.core.raft)  # type: ignore[arg-type]
     assert len(harness.batcher.copies) == 1
     assert harness.batcher.copies.dropped == 0
@@ -409,7 +302,7 @@ def test_a_follower_drops_no_duplicates() -> None:
     core.append([batch(1)])
 
     harness.proposals.add(batch(1))
-    harness.batcher.forwarded(prop(4, batch(1)), NOW)
+    harness.batcher.forwarded_proposal(prop(4, batch(1)))
     harness.batcher.submit_pending(NOW)
 
     assert core.proposed == [batch(1)]

@@ -1,8 +1,7 @@
 """Measures CPU pressure as the share of time that this thread waits in Linux's run queue.
 
 The share is near zero on a machine with idle CPUs. When all CPUs are busy, any work delays other
-processes, so it pays to send larger batches less often. With three members on two cores, the share
-is about 0.05 for one sequential client and 0.25 at saturation.
+processes, so a backup that is being streamed pauses in favour of requests.
 """
 
 from __future__ import annotations
@@ -11,9 +10,7 @@ import os
 from typing import Final
 
 POLL_SECONDS: Final = 0.1
-SPACING_MAX: Final = 0.01
 BUSY_SHARE: Final = 0.1
-SPACING_PER_SHARE: Final = 0.125
 _PATH: Final = "/proc/thread-self/schedstat"
 
 
@@ -31,9 +28,9 @@ class CpuWait:
         self._descriptor = -1  # kept open, because opening costs ten times as much as reading
 
     @property
-    def spacing(self) -> float:
-        """The batching delay that this CPU pressure justifies: 0 to SPACING_MAX seconds."""
-        return min(SPACING_MAX, max(0.0, self.share - BUSY_SHARE) * SPACING_PER_SHARE)
+    def is_busy(self) -> bool:
+        """Whether this thread competes with others for a CPU."""
+        return self.share > BUSY_SHARE
 
     def poll(self, now: float) -> None:
         """Update `share`, at most once per interval. `now` is CLOCK_MONOTONIC."""

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from trouped.actors.runtime import cpu_pressure
-from trouped.actors.runtime.cpu_pressure import POLL_SECONDS, SPACING_MAX, CpuWait
+from trouped.actors.gateway.admin import cpu_pressure
+from trouped.actors.gateway.admin.cpu_pressure import POLL_SECONDS, CpuWait
 
 HUNGRY = "while True: pass"
 
@@ -50,14 +50,10 @@ def test_share_is_zero_without_schedstat(monkeypatch: pytest.MonkeyPatch) -> Non
     assert spent(3 * POLL_SECONDS) == 0.0
 
 
-def test_spacing_is_nonzero_only_under_cpu_pressure() -> None:
+def test_an_occasional_wait_is_not_cpu_pressure() -> None:
     cpu = CpuWait()
-    apart = []
-    for cpu.share in (0.0, 0.1, 0.12, 0.15, 0.5):
-        apart.append(cpu.spacing)
 
-    assert apart[:2] == [0.0, 0.0]
-    assert 0.0 < apart[2] < apart[3] < apart[4] == SPACING_MAX
+    assert [cpu.is_busy for cpu.share in (0.0, 0.05, 0.25)] == [False, False, True]
 
 
 def test_share_is_unchanged_when_out_of_descriptors() -> None:

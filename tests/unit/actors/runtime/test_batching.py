@@ -1,0 +1,56 @@
+"""One batch is in flight at a time, and no request waits longer than HOLD_SECONDS."""
+
+from __future__ import annotations
+
+import pytest
+
+from trouped.actors.runtime.batching import HOLD_SECONDS, BatchWindow
+
+NOW = 100.0
+RESPONSE = 0.004
+
+
+def after_answering(count: int) -> BatchWindow:
+    """Return a window whose last batch of `count` requests was answered at NOW."""
+    window = BatchWindow()
+    assert window.pause(count, NOW - RESPONSE, in_flight=False) == 0.0
+    window.answered(count)
+    assert window.pause(0, NOW, in_flight=False) == 0.0
+    return window
+
+
+def test_a_single_client_never_waits() -> None:
+    window = BatchWindow()
+    for step in range(5):
+        assert window.pause(1, NOW + step * RESPONSE, in_flight=False) == 0.0
+        window.answered(1)
+
+
+def test_requests_wait_for_the_batch_in_flight_but_not_beyond_the_limit() -> None:
+    window = BatchWindow()
+    window.pause(1, NOW, in_flight=False)
+
+    assert window.pause(5, NOW + 0.001, in_flight=True) == pytest.approx(HOLD_SECONDS - 0.001)
+    assert window.pause(5, NOW + HOLD_SECONDS, in_flight=True) == 0.0
+
+
+def test_a_batch_leaves_as_soon_as_the_answered_clients_are_back() -> None:
+    window = after_answering(3)
+
+    assert window.pause(2, NOW, in_flight=False) == pytest.approx(RESPONSE / 2)
+    assert window.pause(3, NOW, in_flight=False) == 0.0
+
+
+def test_absent_clients_cost_half_a_response_time_once() -> None:
+    window = after_answering(3)
+
+    assert window.pause(1, NOW + RESPONSE, in_flight=False) == 0.0
+    assert window.pause(1, NOW + RESPONSE, in_flight=False) == 0.0
+
+
+def test_a_slow_response_does_not_lengthen_the_wait_beyond_the_limit() -> None:
+    window = BatchWindow()
+    window.pause(2, NOW, in_flight=False)
+    window.answered(2)
+
+    assert window.pause(1, NOW + 60, in_flight=False) == pytest.approx(HOLD_SECONDS)
