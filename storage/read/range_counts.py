@@ -8,7 +8,7 @@ blocks at the two ends of a range are then counted in the database.
 
 A table for another revision is derived from the nearest one, by applying the creations and
 deletions in the history between the two. It starts empty instead if that part of the history is
-compacted, or is longer than the keys that the table has counted.
+compacted, or if applying it would take longer than counting the keys again.
 
 Invariant: a table's counts are exact for its revision. The keys at a revision never change, so a
 table is never invalidated, and concurrent reads of one revision can fill the same table.
@@ -28,6 +28,8 @@ GROWTH_MAX: Final = 4
 """A block that has grown to this multiple of BLOCK_KEYS is counted again, which splits it."""
 HISTORY_ROWS: Final = 1000
 """The history rows that are applied in one step."""
+HISTORY_ROW_COST: Final = 4
+"""About this many keys can be counted in the time that applying one history row takes."""
 TABLES_MAX: Final = 8
 TABLE_BYTES_MAX: Final = 4 << 20
 """The approximate memory limit of a table. Tables that derive from each other share most of it."""
@@ -154,7 +156,7 @@ class RangeCounts:
             return CountTable()
         table = self._tables[nearest].copy()
         low, high = sorted((nearest, at))
-        steps = len(table.counts) * BLOCK_KEYS // HISTORY_ROWS
+        steps = 1 + len(table.counts) * BLOCK_KEYS // (HISTORY_ROW_COST * HISTORY_ROWS)
         if high - low > steps * HISTORY_ROWS:
             return CountTable()
         direction = 1 if nearest < at else -1

@@ -144,6 +144,13 @@ class View:
             self._queries, request, self.revision, self.compact_revision
         ).SerializeToString()
 
+    def begin_scan(self, scan: Scan | TxnScan, deadline: float) -> bool:
+        """Run a new scan in this view until `deadline`; return True if done. Raises EtcdError.
+
+        A short range thus needs no transaction of its own. A longer one continues with `step`.
+        """
+        return scan.step_in(self._queries, self.revision, self.compact_revision, deadline)
+
     def check_txn(self, request: TxnRequest) -> None:
         """Raise the EtcdError for which etcd would refuse a txn that writes, if there is one."""
         check_in_order(

@@ -188,9 +188,23 @@ class SlicedRead:
         now = time.monotonic()
         if not self._ready(now):
             return False
+        return self._work_until(now + STEP_SECONDS)
+
+    def step_in(self, queries: Queries, revision: int, compact: int, deadline: float) -> bool:
+        """Take the first step in the caller's transaction, which sees these two revisions.
+
+        Returns True when done. Raises EtcdError.
+        """
+        assert self._steps is None, "the read has begun"
+        self.queries = queries
+        self.revision = self.newest = revision
+        self.compact_revision = compact
+        self.read_at(self.asked_revision())
+        return self._work_until(deadline)
+
+    def _work_until(self, deadline: float) -> bool:
         if self._steps is None:
             self._steps = self.work()
-        deadline = now + STEP_SECONDS
         for _ in self._steps:
             if time.monotonic() >= deadline:
                 return False

@@ -1,6 +1,7 @@
 """Runs large reads (ranges and hashes) in slices, so that they do not block the event loop.
 
-The work for one call is a *job*, and a *slice* is about a millisecond of that work.
+The work for one call is a *job*, and a *slice* is about a millisecond of that work. Most
+ranges need much less, so the reads that are served from one view share a first slice in that view.
 
 A job is *stalled* while its client is not reading. A streaming call stalls when its own send queue
 is full, and a unary call when its whole connection has too much unsent data. A stalled job gets no
@@ -25,7 +26,7 @@ from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, EtcdError
 from trouped.net.containment import fail_request
 from trouped.net.grpc.connection import Call
 from trouped.storage.read.reader import Reader, View
-from trouped.storage.read.scan import HashScan, Scan
+from trouped.storage.read.scan import STEP_SECONDS, HashScan, Scan
 from trouped.storage.read.txn_scan import TxnScan
 
 if TYPE_CHECKING:
@@ -91,6 +92,8 @@ class Scans:
         self._stalled = 0
         self._slow: dict[Call, object] = {}  # the connection of each call that has stalled
         self._slow_of: Counter[object] = Counter()
+        self._view: View | None = None
+        self._view_deadline = 0.0
         self._began: dict[Call, float] = {}
         self.took: Callable[[bytes, float], None] = lambda path, seconds: None
         """Called with a call's method path and the seconds from its start to its last slice."""
@@ -103,17 +106,32 @@ class Scans:
     def start_range(self, call: Call, request: RangeRequest, view: View, *, stream: bool) -> None:
         """Start a range scan over a state that is at least as new as `view`."""
         scan = self._reader.scan(request, view.applied_index, view.auth, stream=stream)
-        self.start(
-            call,
-            _StreamJob(scan, self._header, call)
-            if stream
-            else _UnaryJob(scan, self._header, call, self.responded),
-        )
+        if stream:
+            self.start(call, _StreamJob(scan, self._header, call))
+        else:
+            self._start_unary(call, scan, view)
 
     def start_txn(self, call: Call, request: TxnRequest, view: View) -> None:
         """Start a read-only txn over a state that is at least as new as `view`."""
-        scan = self._reader.scan_txn(request, view.applied_index, view.auth)
-        self.start(call, _UnaryJob(scan, self._header, call, self.responded))
+        self._start_unary(call, self._reader.scan_txn(request, view.applied_index, view.auth), view)
+
+    def _start_unary(self, call: Call, scan: Scan | TxnScan, view: View) -> None:
+        """Answer a short read from `view` at once, and queue any other. Raises EtcdError."""
+        job = _UnaryJob(scan, self._header, call, self.responded)
+        now = monotonic()
+        if view is not self._view:
+            self._view, self._view_deadline = view, now + STEP_SECONDS
+        if (
+            isinstance(call, Call)  # an internal caller may open a view when it is answered
+            and now < self._view_deadline
+            and len(self) < SCANS_MAX
+            and job.ready()
+            and view.begin_scan(scan, self._view_deadline)
+        ):
+            job.finish(call)
+            self.took(call.path, monotonic() - now)
+        else:
+            self.start(call, job)
 
     def start_hash(self, call: Call, revision: int, view: View, finished: Finished) -> None:
         """Hash the history up to `revision` (0 for the newest), and call `finished`."""

@@ -50,6 +50,7 @@ def shrink_limits(random: Random, monkeypatch: pytest.MonkeyPatch) -> None:
         (range_counts, "BLOCK_KEYS", (2, 5)),
         (range_counts, "GROWTH_MAX", (2,)),
         (range_counts, "HISTORY_ROWS", (1, 5)),
+        (range_counts, "HISTORY_ROW_COST", (1,)),
         (range_counts, "TABLES_MAX", (2, 8)),
         (range_counts, "TABLE_BYTES_MAX", (1000, 1 << 20)),
         (range_pieces, "RUN_KEYS", (3, 20)),
@@ -130,8 +131,11 @@ class Stores:
         reader = self.database.reader
         read = reader.scan(requests[0]) if len(requests) == 1 else reader.scan_txn(txn)
         try:
-            while not read.step():
+            with reader.view() as view:
+                done = self.random.random() < 0.5 and view.begin_scan(read, deadline=0.0)
+            while not done:
                 yield
+                done = read.step()
         except EtcdError as error:
             read.close()
             compact = self.database.machine.compact_revision
