@@ -105,7 +105,7 @@ class GatewayBackend:
             on_view=self.guard.refresh,
         )
         self.scans = Scans(reader, self.header, slice_scheduler(self, reader))
-        self.scans.responded = HeapReserve(self.later).responded
+        self.scans.responded = HeapReserve(self.later, reader.pieces).responded
         self.quota = SpaceQuota(
             status.quota_bytes, reader, self.propose, member_id=status.member_id
         )

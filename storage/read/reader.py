@@ -273,6 +273,7 @@ class Reader:
         self._open()
         self.rests = rests
         self._pool = ScanPool(self._directory / self._generation, rests)
+        self.pieces = self._pool.pieces
 
     def _open(self) -> None:
         self._generation, self._point = open_current(self._directory)

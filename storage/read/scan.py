@@ -119,12 +119,13 @@ class ScanPool:
             scan.rest(now)
 
     def move(self, path: Path) -> None:
-        """Switch to another database file; running scans continue there."""
+        """Switch to another database file; running scans continue there.
+
+        The caches stay valid, because a revision has the same keys in every copy of the database.
+        """
         had_connections = bool(self._lent or self._idle)
         self.close()
         self._path = path
-        self.counts = RangeCounts()
-        self.pieces = PieceCache()
         if had_connections:
             self.open_one()
 

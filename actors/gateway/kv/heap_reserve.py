@@ -3,7 +3,8 @@
 glibc returns the top of the heap to the kernel as soon as it is free. Each large response would
 then be built in new pages, and faulting those in can take as long as reading the keys. The gateway
 keeps its free memory instead, and returns it once no large response has been sent for a while.
-With another C library, this module does nothing.
+The same timer shrinks the cache of serialized keys, which is all that it does with another C
+library.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ from __future__ import annotations
 import ctypes
 from collections.abc import Callable
 from typing import Final
+
+from trouped.storage.read.piece_cache import PieceCache
 
 LARGE_BYTES: Final = 64 << 10
 KEPT_BYTES_MAX: Final = 256 << 20
@@ -26,27 +29,35 @@ _LIBC: Final = ctypes.CDLL(None)
 class HeapReserve:
     """Sets how much free memory the process keeps. `later(seconds, callback)` starts a timer."""
 
-    def __init__(self, later: Callable[[float, Callable[[], None]], None]) -> None:
+    def __init__(
+        self, later: Callable[[float, Callable[[], None]], None], cache: PieceCache
+    ) -> None:
         self._later = later
+        self._cache = cache
         self._keeping = False
         self._needed = False
 
     def responded(self, size: int) -> None:
         """Note that a response of `size` bytes has been queued."""
-        if size < LARGE_BYTES or not hasattr(_LIBC, "malloc_trim"):
-            return
-        self._needed = True
-        if not self._keeping:
+        self._needed |= size >= LARGE_BYTES
+        if not self._keeping and (self._needed or self._cache.needs_aging):
             self._keeping = True
-            _LIBC.mallopt(_M_MMAP_THRESHOLD, KEPT_AT_REST_BYTES)
-            _LIBC.mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES_MAX)
-            self._check()
+            _keep_free(KEPT_BYTES_MAX)
+            self._later(KEEP_SECONDS, self._check)
 
     def _check(self) -> None:
-        if self._needed:
+        self._cache.age()
+        if self._needed or self._cache.needs_aging:
             self._needed = False
             self._later(KEEP_SECONDS, self._check)
         else:
             self._keeping = False
-            _LIBC.mallopt(_M_TRIM_THRESHOLD, KEPT_AT_REST_BYTES)
+            _keep_free(KEPT_AT_REST_BYTES)
+
+
+def _keep_free(size: int) -> None:
+    if hasattr(_LIBC, "malloc_trim"):
+        _LIBC.mallopt(_M_MMAP_THRESHOLD, KEPT_AT_REST_BYTES)
+        _LIBC.mallopt(_M_TRIM_THRESHOLD, size)
+        if size == KEPT_AT_REST_BYTES:
             _LIBC.malloc_trim(0)

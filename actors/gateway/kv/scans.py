@@ -184,6 +184,7 @@ class Scans:
 
     def _end(self, call: Call, job: Job) -> None:
         job.close()
+        self.responded(0)  # a stream or a cancelled read may have filled the cache
         self.took(call.path, monotonic() - self._began.pop(call))
         if call in self._slow:
             connection = self._slow.pop(call)

@@ -56,7 +56,8 @@ def shrink_limits(random: Random, monkeypatch: pytest.MonkeyPatch) -> None:
         (range_pieces, "RUN_KEYS", (3, 20)),
         (range_pieces, "MERGE_KEYS", (3,)),
         (piece_cache, "KEYS_MIN", (1,)),
-        (piece_cache, "BYTES_MAX", (3000, 1 << 20)),
+        (piece_cache, "BYTES_MIN", (1000, 8000)),
+        (piece_cache, "BYTES_MAX", (8000, 1 << 20)),
         (encoding, "NUMBERS_KEPT", (4, 1000)),
     ):
         monkeypatch.setattr(module, name, random.choice(choices))
@@ -175,9 +176,11 @@ def test_concurrent_scans_agree_with_the_memory_store(
     for _ in range(3000):
         if random.random() < write_chance:
             stores.write()
+        if random.random() < 0.01:
+            stores.database.reader.pieces.age()
         turn = random.randrange(len(reads))
         if next(reads[turn], "done"):
             reads[turn] = stores.check_read()
 
-    assert stores.database.reader._pool.pieces.size <= piece_cache.BYTES_MAX
+    assert stores.database.reader.pieces.size <= piece_cache.BYTES_MAX
     stores.database.close()

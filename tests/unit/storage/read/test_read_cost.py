@@ -15,7 +15,7 @@ from tests.support.kv.driver import finish
 from tests.support.storage.database_driver import Filled, filled
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.storage.db.database import open_reader
-from trouped.storage.read import range_counts, scan
+from trouped.storage.read import piece_cache, range_counts, scan
 
 pytestmark = pytest.mark.thorough
 
@@ -89,6 +89,28 @@ def test_a_repeated_list_reads_only_the_pieces_that_changed(meter: Meter) -> Non
 
     assert response == meter.driver.range_of_view(RangeRequest(**ALL))  # type: ignore[arg-type]
     assert again < first / 2
+
+
+@pytest.mark.parametrize(("bytes_max", "grows"), [(200_000, True), (80_000, False)])
+def test_the_cache_grows_only_for_a_repeated_list_that_fits(
+    meter: Meter, monkeypatch: pytest.MonkeyPatch, bytes_max: int, grows: bool
+) -> None:
+    monkeypatch.setattr(piece_cache, "BYTES_MIN", 30_000)
+    monkeypatch.setattr(piece_cache, "BYTES_MAX", bytes_max)
+    meter.driver.restart()
+    cache = meter.driver.reader.pieces
+
+    _, first = meter.read(**ALL)
+    assert cache.size <= 30_000
+    meter.read(**ALL)
+    cache.age()
+    _, third = meter.read(**ALL)
+    assert (cache.size > 30_000, third < first / 2) == (grows, grows)
+    cache.age()
+    cache.age()
+
+    assert cache.size <= 30_000
+    assert not cache.needs_aging
 
 
 @pytest.mark.parametrize("version", [-2500, 0, 1, 3000, 5990])

@@ -8,6 +8,7 @@ import pytest
 
 from trouped.actors.gateway.kv import heap_reserve
 from trouped.actors.gateway.kv.heap_reserve import KEPT_BYTES_MAX, LARGE_BYTES, HeapReserve
+from trouped.storage.read.piece_cache import PieceCache
 
 
 class FakeLibc:
@@ -29,7 +30,7 @@ def test_memory_is_returned_after_a_period_without_large_responses(
     libc = FakeLibc()
     monkeypatch.setattr(heap_reserve, "_LIBC", libc)
     timers: list[Callable[[], None]] = []
-    reserve = HeapReserve(lambda seconds, callback: timers.append(callback))
+    reserve = HeapReserve(lambda seconds, callback: timers.append(callback), PieceCache())
 
     reserve.responded(LARGE_BYTES - 1)
     assert not timers
