@@ -7,9 +7,9 @@ Rules:
    CURRENT at it. A database file is never renamed. Neither the database file nor its -wal file is
    unlinked while a process may have it open.
 2. One connection writes and one checkpoints; all others are read-only. This module sets the
-   standard pragmas for each kind of connection. read/events.py, maintenance/snapshot.py,
-   bolt/dump.py and bolt/restore.py override the cache size or journaling on connections of their
-   own.
+   standard pragmas for each kind of connection. read/scan.py, read/events.py,
+   maintenance/snapshot.py, bolt/dump.py and bolt/restore.py override the cache size or journaling
+   on connections of their own.
 3. The database is opened only by the SQLite bundled with apsw, which must be 3.51.3 or later.
    Earlier versions have the WAL-reset bug, which can corrupt the database when one process
    checkpoints while another resets the SQLite WAL. trouped is exposed to this bug, because it

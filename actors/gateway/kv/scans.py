@@ -1,7 +1,7 @@
 """Runs large reads (ranges and hashes) in slices, so that they do not block the event loop.
 
-The work for one call is a *job*, and a *slice* is about a millisecond of that work. Most
-ranges need much less, so the reads that are served from one view share a first slice in that view.
+The work for one call is a *job*, and a *slice* is about a millisecond of that work. Most ranges
+need much less, so those that are admitted by one view share a first slice in that view.
 
 A job is *stalled* while its client is not reading. A streaming call stalls when its own send queue
 is full, and a unary call when its whole connection has too much unsent data. A stalled job gets no
