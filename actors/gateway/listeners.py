@@ -145,10 +145,10 @@ class Listeners:
         return self._clients.connections
 
     @property
-    def usage(self) -> tuple[int, int]:
-        """The number of connections on all URLs that are open, and that were ever accepted."""
-        servers = (self._clients, *self._http_servers.values())
-        return sum(each.connections for each in servers), sum(each.accepted for each in servers)
+    def traffic(self) -> tuple[int, int, int, int]:
+        """Counters that change when a client connects or leaves, and with all gRPC traffic."""
+        clients = self._clients
+        return clients.accepted, clients.connections, clients.bytes_received, clients.bytes_sent
 
     def flush(self) -> None:
         """Write the responses that this event-loop iteration has produced."""

@@ -4,8 +4,8 @@ The work runs ten times a second, and each pass is called a *tick*. A tick also 
 progress that other actors normally announce by message, such as newly applied entries. If such a
 message is lost, a client is therefore delayed by at most one tick.
 
-A gateway without clients, such as a standby, *rests*: most of its ticks only send the heartbeat by
-which the other gateways know that it is alive.
+While nothing happens (rest.py), most ticks only keep the clocks: the heartbeat for the other
+gateways, the authenticator's time and the watches' progress notifications.
 """
 
 from __future__ import annotations
@@ -13,15 +13,13 @@ from __future__ import annotations
 from typing import Final
 
 from trouped.actors.gateway.resources import Resources
+from trouped.actors.gateway.rest import Rest
 from trouped.actors.gateway.wiring import Components
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.boottime import boottime_ns
 
 SIZES_SECONDS: Final = 1.0
-"""The interval between measurements of the database size."""
-REST_AFTER_SECONDS: Final = 3.0
-RESTING_TICK_SECONDS: Final = 1.0
-"""The interval between the complete ticks of a resting gateway."""
+"""The interval between measurements of the database size, and the longest rest."""
 
 
 class Timers:
@@ -30,16 +28,16 @@ class Timers:
     def __init__(self, resources: Resources, components: Components) -> None:
         self._resources = resources
         self._components = components
-        self._next_sizes = self._next_complete = self._rests_from = 0.0
-        self._accepted = -1
+        self._next_sizes = 0.0
+        self._rest = Rest()
 
     def tick(self, now: float) -> None:
         """Run one round of the gateway's periodic work: retries, timeouts, watches and metrics."""
-        if self._rests(now) and now < self._next_complete:
+        if now < self._next_sizes and self._rests(now):
             self._resources.guard.now = boottime_ns() / 1e9
             self._resources.listeners.tick(now, leaderless=False)
+            self._components.watches.tick(now)
             return
-        self._next_complete = now + RESTING_TICK_SECONDS
         backend = self._components.backend
         backend.check_member()
         backend.check_log_stall()
@@ -52,13 +50,17 @@ class Timers:
         self.tick_tokens()
 
     def _rests(self, now: float) -> bool:
-        """Return whether the gateway has had a leader, and nothing to do, for some time."""
-        connections, accepted = self._resources.listeners.usage
-        proposals, status = self._components.backend.proposals, self._resources.status
-        is_busy = connections or accepted != self._accepted or len(proposals)
-        if is_busy or not proposals.open or not status.leader or status.is_learner:
-            self._accepted, self._rests_from = accepted, now + REST_AFTER_SECONDS
-        return now >= self._rests_from
+        resources, backend = self._resources, self._components.backend
+        status, proposals = resources.status, backend.proposals
+        applier, leader = status.applier, status.leader
+        state = (
+            resources.listeners.traffic,
+            (applier.applied_index, applier.pruned_to, leader, status.lowest_release),
+        )
+        requests = (proposals, backend.reads, backend.lease_calls, backend.scans)
+        is_waiting = any(map(len, requests)) or len(resources.defragments) > 0
+        is_settled = proposals.open and leader != 0 and not status.is_learner
+        return self._rest.may_skip(now, state, is_waiting=is_waiting, is_settled=is_settled)
 
     def tick_tokens(self) -> None:
         """Advance the authenticator's clock, and renew and expire simple tokens."""
