@@ -36,6 +36,8 @@ from trouped.storage.maintenance.vacuum import FAILURES as VACUUM_FAILURES
 from trouped.storage.maintenance.vacuum import vacuum_slice
 
 REPORT_SECONDS: Final = 0.05
+REPEAT_SECONDS: Final = 1.0
+"""The interval at which an unchanged report is repeated, in case the snapshotter has restarted."""
 
 
 class Maintenance:
@@ -56,7 +58,8 @@ class Maintenance:
         self.compactor_is_new = False
         """Whether a compactor has connected and has not been sent the pruning state yet."""
         self._checkpointed_bytes = 0  # of the SQLite WAL, as of the last checkpoint
-        self._next_report = 0.0
+        self._next_report = self._next_repeat = 0.0
+        self._reported = (0, 0)
         self._wal_reset = WalReset(shared, self._request_checkpoint)
 
     def attach(self, store: SqliteStore, machine: Machine) -> None:
@@ -175,9 +178,11 @@ class Maintenance:
         actor = self._actor
         if now >= self._next_report and actor.links.is_open("snapshotter"):
             self._next_report = now + REPORT_SECONDS
-            actor.metric(ApplierMetric.WAL_FRAMES, self._store.wal_frames())
-            report = Committed(self._machine.applied_index, self._store.wal_bytes())
-            actor.send("snapshotter", report)
+            report = (self._machine.applied_index, self._store.wal_bytes())
+            if report != self._reported or now >= self._next_repeat:
+                self._reported, self._next_repeat = report, now + REPEAT_SECONDS
+                actor.metric(ApplierMetric.WAL_FRAMES, self._store.wal_frames())
+                actor.send("snapshotter", Committed(*report))
 
     def _request_checkpoint(self) -> None:
         if self._actor.links.is_open("snapshotter"):
