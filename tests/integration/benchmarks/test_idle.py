@@ -11,7 +11,7 @@ from benchmarks import idle
 from benchmarks.cluster_members import clusters
 from benchmarks.members import Server
 
-WAKE_UPS_MAX = {"member": 200, "transport": 85, "lessor": 12}
+WAKE_UPS_MAX = {"member": 180, "transport": 80, "lessor": 12}
 """Per second and member: about a third more than was measured."""
 
 
