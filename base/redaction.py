@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 HIDDEN: Final = "***"
-SECRET_FLAGS: Final = frozenset({"discovery-password", "discovery-token", "password"})
+SECRET_FLAGS: Final = frozenset({"discovery-password", "discovery-token", "fault-key", "password"})
 USER_FLAGS: Final = frozenset({"discovery-user", "user"})
 """Flags whose value is `name` or `name:password`."""
 # Patterns are compiled at first use: most processes never need them.

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-TOOLS: Final = ("isolate", "snapshot", "defrag")
+TOOLS: Final = ("isolate", "scenario", "snapshot", "defrag")
 KEY_COMMANDS: Final = ("put", "get", "del", "watch")
 KEY_TOOL: Final = "etcdctl"
 BOOLEAN_FLAGS: Final = (
@@ -55,6 +55,10 @@ def run_tool(tool: str, argv: Sequence[str]) -> int:
     from trouped.supervisor.spawn.process_title import hide_secret_arguments
 
     hide_secret_arguments()  # the remaining tools accept passwords and tokens
+    if tool == "scenario":
+        from trouped.cli.tools import scenario
+
+        return scenario.run(argv)
     if tool == "snapshot":
         from trouped.cli.tools import snapshot
 

@@ -176,7 +176,7 @@ def _methods(verb: str, given: object, *, has_prefix: bool) -> tuple[str, ...]:
     if not all(isinstance(part, str) for part in parts):
         raise ClientFaultError("method", "method must be a name or a list of names")
     found = []
-    for word in ",".join(parts).split(",") if parts else ():
+    for word in ",".join(map(str, parts)).split(",") if parts else ():
         name = _METHOD_NAMES.get(re.sub(r"[\s_-]", "", word.rpartition("/")[2]).lower())
         if name is None:
             text = f"unknown method {word!r:.40}; use {', '.join(sorted(METHODS))}"

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from math import inf
 
-from trouped.scenario.checker.model import KV, Answer, Changes, apply, shown, written
+from trouped.scenario.checker.model import KV, Answer, Changes, apply, shown, touched, written
 from trouped.scenario.checker.verdict import (
     Operation,
     UndecidedError,
@@ -25,6 +25,7 @@ from trouped.scenario.checker.verdict import (
 
 Keys = dict[bytes, KV]
 CONTRADICTION = -1
+STALE = "a call saw an older state than a call that had already returned"
 
 
 class ByRevision:
@@ -46,6 +47,7 @@ class ByRevision:
         self._evidence: dict[int, Keys] = {}
         self._pinned: dict[int, int] = {}
         self._broken = ""
+        self._culprits: tuple[str, tuple[Operation, ...]] = ("", ())
         self._depth = 0
         self._why = ""
         self._trail: list[str] = []
@@ -60,7 +62,7 @@ class ByRevision:
         self._check_times()
         if not self._broken:
             self._search()
-        return Verdict(not self._broken, self._broken)
+        return Verdict(False, self._broken, *self._culprits) if self._broken else Verdict(True, "")
 
     def _place(self, op: Operation) -> None:
         assert op.answer is not None
@@ -68,7 +70,8 @@ class ByRevision:
         if is_effective(op):
             twin = self._writes.setdefault(revision, op)
             if twin is not op:
-                self._break(f"two writes made revision {revision}:", twin, op)
+                text = f"two writes made revision {revision}:"
+                self._break(text, twin, op, reason="two writes made the same revision")
         else:
             self._others.setdefault(revision, []).append(op)
         if revision < self._start + is_effective(op):
@@ -76,19 +79,21 @@ class ByRevision:
         for kv in shown(op.answer.body):
             known = self._evidence.setdefault(kv.mod_revision, {})
             if known.setdefault(kv.key, kv) != kv:
-                self._break(f"{known[kv.key]} and {kv} have one mod revision:", op)
+                text = f"{known[kv.key]} and {kv} have one mod revision:"
+                self._break(text, op, reason="responses disagree about one revision of a key")
 
-    def _break(self, text: str, *operations: Operation) -> None:
+    def _break(self, text: str, *operations: Operation, reason: str = "") -> None:
         if not self._broken:
             lines = [f"not linearizable: {text}"] + ["  " + describe(op) for op in operations]
             self._broken = "\n".join(lines)
+            self._culprits = reason or text.removesuffix(":"), operations
 
     # --- real time --------------------------------------------------------------------------------
 
     def _check_times(self) -> None:
         """Rule 1, for what was answered; also the latest call each slot bears from the unknown."""
         latest: Operation | None = None
-        ends = [inf] * (self._end + 2)
+        ends = dict.fromkeys(range(self._start, self._end + 2), inf)
         for revision in sorted(self._writes.keys() | self._others.keys()):
             write = self._writes.get(revision)
             if write is not None:
@@ -111,7 +116,7 @@ class ByRevision:
         assert op.returned is not None
         if latest is not None and latest.called > op.returned:
             text = "the first was called after the second had returned, and yet comes before it:"
-            self._break(text, latest, op)
+            self._break(text, latest, op, reason=STALE)
 
     # --- the model --------------------------------------------------------------------------------
 
@@ -133,10 +138,10 @@ class ByRevision:
         if revision > self._end:
             return
         nobody: frozenset[int] = frozenset()
-        stack = [(revision, keys, nobody, self._candidates(revision, nobody))]
+        stack = []
+        if revision != CONTRADICTION:
+            stack.append((revision, keys, nobody, self._candidates(revision, nobody)))
         seen = set()
-        if revision == CONTRADICTION:
-            stack.clear()
         while stack:
             revision, keys, used, candidates = stack[-1]
             place = next(candidates, None)
@@ -171,7 +176,8 @@ class ByRevision:
                 return revision, keys
             write = self._writes.get(revision)
             if write is None:
-                self._note(revision, f"nothing explains revision {revision}", trail)
+                text = f"nothing explains revision {revision}"
+                self._note(revision, text, trail, "no write explains a revision", trail[-1:])
                 return revision, keys
             if not self._agrees(revision - 1, keys, write, trail):
                 return CONTRADICTION, keys
@@ -181,7 +187,10 @@ class ByRevision:
         answer, changes = self._apply(revision, keys, op)
         if answer != op.answer:
             text = f"after revision {revision} the answer would be {answer}, but:\n  {describe(op)}"
-            self._note(revision, text, trail)
+            keys_read = touched(op.request)
+            related = [w for w in trail if keys_read is None or touched(w.request) == keys_read]
+            reason = "a response contradicts the writes before it"
+            self._note(revision, text, trail, reason, [*related[-2:], op])
             return False
         _update(keys, changes)
         return True
@@ -192,12 +201,20 @@ class ByRevision:
             raise UndecidedError("too many steps")
         return apply(revision, keys, op.request)
 
-    def _note(self, revision: int, text: str, trail: list[Operation]) -> None:
+    def _note(
+        self,
+        revision: int,
+        text: str,
+        trail: list[Operation],
+        reason: str,
+        culprits: list[Operation],
+    ) -> None:
         """Keep the contradiction that was reached last: others are of wrong guesses."""
         if revision >= self._depth:
             self._depth = revision
             before = "".join(f"\n  before: {describe(op)}" for op in trail[-5:])
             self._why = text + before
+            self._culprits = reason, tuple(culprits)
 
     # --- gaps -------------------------------------------------------------------------------------
 

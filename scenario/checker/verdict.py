@@ -30,10 +30,15 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """True if the history is linearizable; else `text` shows where it breaks."""
+    """True if the history is linearizable; otherwise `text` shows where it breaks.
+
+    The check by revisions also gives the `reason` in one sentence, and the `operations` involved.
+    """
 
     ok: bool
     text: str
+    reason: str = ""
+    operations: tuple[Operation, ...] = ()
 
     def __bool__(self) -> bool:
         return self.ok

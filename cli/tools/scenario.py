@@ -1,0 +1,185 @@
+"""`troupectl scenario FILE`: runs a scenario, prints its verdict and writes its report.
+
+Exit codes: 0 every check passed, 1 a violation, 2 the scenario could not be run, 3 undecided.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import signal
+import sys
+import tempfile
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
+from trouped.cli.etcdctl.config import ClientConfig, client_config
+from trouped.cli.etcdctl.errors import BAD_ARGUMENTS, FAILED, CommandError
+from trouped.cli.etcdctl.terminal import escaped, warn
+from trouped.cli.tools.scenario_access import MemberConnection, given_cluster
+from trouped.proxy.options import Option
+from trouped.scenario import report
+from trouped.scenario.checker.history import Outcome
+from trouped.scenario.clusters import Cluster, OwnCluster
+from trouped.scenario.file import read_scenario
+from trouped.scenario.plan import Scenario, ScenarioError
+from trouped.scenario.runner import Injected, Result, Runner
+from trouped.supervisor.local.cluster import ClusterError
+
+NOT_RUN: Final = 2
+KEY_VARIABLE: Final = "TROUPED_FAULT_KEY"
+FLAGS: Final = (
+    Option("report", "string", "", "where to write the HTML report (default: FILE's name + .html)"),
+    Option("dry-run", "bool", False, "only validate the file, and print what it would do"),
+    Option("binary", "string", "", "the program to start as a member, such as etcd"),
+    Option("logs", "string", "", "a directory to which the started members' logs are copied"),
+    Option(
+        "fault-key",
+        "strings",
+        (),
+        f"with --endpoints: each member's fault key, in the same order (or {KEY_VARIABLE})",
+    ),
+    Option(
+        "prefix", "string", "/trouped-scenario/", "the load uses a new random prefix below this"
+    ),
+)
+SUMMARY: Final = (
+    "run a load and timed faults, and check linearizability, watch order and lost writes.\n"
+    "It starts its own cluster unless --endpoints is given on the command line.\n"
+    "Exit codes: 0 passed, 1 violated, 2 could not run, 3 undecided"
+)
+
+
+def run(argv: Sequence[str]) -> int:
+    """Run the command; return the exit code."""
+    # A variable that was exported for etcdctl must not aim faults at that cluster.
+    for name in ("ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV"):
+        os.environ.pop(name, None)
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell may have disabled it
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+    outcomes: list[Outcome] = []
+    command = Command(
+        "scenario",
+        "FILE",
+        SUMMARY,
+        lambda given: outcomes.append(_run(given)),
+        FLAGS,
+        connects=True,
+    )
+    code = run_command("troupectl", (command,), ["scenario", *argv])
+    if outcomes:
+        return outcomes[0].value
+    return NOT_RUN if code in (FAILED, BAD_ARGUMENTS) else code
+
+
+def _run(arguments: Arguments) -> Outcome:
+    if len(arguments.positional) != 1:
+        raise CommandError("name one scenario file")
+    path, flags = Path(arguments.positional[0]), arguments.flags
+    is_own = not arguments.given & {"endpoints", "discovery-srv"}
+    for name in ("fault-key",) if is_own else ("binary", "logs"):
+        if flags[name]:
+            raise CommandError(f"--{name} {'needs' if is_own else 'conflicts with'} --endpoints")
+    if not flags["prefix"].isprintable():
+        raise CommandError("--prefix must be printable text")
+    destination = Path(flags["report"] or f"{path.stem}.html")
+    try:
+        scenario = read_scenario(path, owns_cluster=is_own)
+        if flags["dry-run"]:
+            _print_plan(scenario)
+            return Outcome.PASSED
+        _check_destination(destination, path)
+        result = _on_own_cluster(scenario, arguments) if is_own else _on_given(scenario, arguments)
+    except ScenarioError as error:
+        where = f"{path}:{error.line}" if error.line else str(path)
+        raise CommandError(f"{where}: {error}") from None
+    _print_findings(result)
+    try:
+        destination.write_text(report.render(result), "utf-8", "backslashreplace")
+    except OSError as error:  # the verdict still decides the exit code
+        warn(f"Error: cannot write the report {destination}: {error.strerror}")
+    else:
+        _say(f"Report: {destination}")
+    _say(f"{scenario.name}: {result.outcome.name}")
+    return result.outcome
+
+
+def _check_destination(destination: Path, scenario: Path) -> None:
+    exists = destination.exists()
+    if exists and destination.samefile(scenario):
+        raise CommandError("the report would overwrite the scenario; choose another --report")
+    if destination.is_dir() or not os.access(
+        destination if exists else destination.parent, os.W_OK
+    ):
+        raise CommandError(f"cannot write the report {destination}; choose another --report")
+
+
+def _on_own_cluster(scenario: Scenario, arguments: Arguments) -> Result:
+    flags = arguments.flags
+    binary = shutil.which(flags["binary"]) if flags["binary"] else None
+    if flags["binary"] and binary is None:
+        raise CommandError(f"--binary {flags['binary']} is not an executable program")
+    if flags["logs"]:
+        Path(flags["logs"]).mkdir(parents=True, exist_ok=True)
+    plain = dict.fromkeys(("user", "auth-jwt-token", "cacert", "cert"), "")
+    config = client_config(replace(arguments, flags=flags | plain))
+    with tempfile.TemporaryDirectory(prefix="trouped-scenario-") as folder:
+        cluster = OwnCluster(scenario, Path(folder), binary and os.path.abspath(binary))
+        _say(f"Starting a cluster of {scenario.size}.")
+        try:
+            with cluster:
+                return asyncio.run(_drive(scenario, cluster, config, flags["prefix"]))
+        except ClusterError as error:
+            print(escaped(str(error), keep="\n"), file=sys.stderr)
+            raise CommandError("the cluster did not start") from None
+        finally:
+            for member in cluster.members if flags["logs"] else ():
+                Path(flags["logs"], member.log_path.name).write_text(member.log)
+
+
+def _on_given(scenario: Scenario, arguments: Arguments) -> Result:
+    config = client_config(arguments)
+    keys = (
+        arguments.flags["fault-key"] or os.environ.get(KEY_VARIABLE, "").replace(",", " ").split()
+    )
+
+    async def drive() -> Result:
+        cluster = await given_cluster(config, arguments.flags, keys if scenario.steps else None)
+        return await _drive(scenario, cluster, config, arguments.flags["prefix"])
+
+    return asyncio.run(drive())
+
+
+async def _drive(scenario: Scenario, cluster: Cluster, config: ClientConfig, parent: str) -> Result:
+    prefix = f"{parent}{os.urandom(6).hex()}/"
+    members = ", ".join(f"{name} ({address})" for name, address in cluster.addresses.items())
+    _say(f"Running for {scenario.load.seconds:g} s on {members}, with the keys {prefix}*")
+    connect = partial(MemberConnection, config)
+    return await Runner(scenario, cluster, connect, prefix.encode(), _say).run()
+
+
+def _print_plan(scenario: Scenario) -> None:
+    load = scenario.load
+    mix = ", ".join(f"{weight:g} {kind}" for kind, weight in sorted(load.mix.items()))
+    _say(f"{scenario.name}: {' '.join([f'a cluster of {scenario.size}', *scenario.flags])}")
+    _say(f"{load.clients} clients on {load.keys} keys for {load.seconds:g} s: {mix}")
+    for step in scenario.steps:
+        _say(f"{step.at:6.1f} s  {Injected(step, step.member, step.target).describe()}")
+
+
+def _print_findings(result: Result) -> None:
+    for note in result.notes:
+        _say(f"Note: {note}")
+    for finding in result.findings:
+        _say(f"{finding.outcome.name.lower():<10} {finding.check}: {finding.text}")
+        for line in finding.evidence:
+            _say(f"{'':<13}{line}")
+
+
+def _say(line: str) -> None:
+    print(escaped(line), flush=True)

@@ -1,0 +1,136 @@
+"""The cluster under test: one that the scenario starts, or one that is given by its endpoints."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final, Protocol
+
+from trouped.observe import fault_client
+from trouped.observe.member_view import ObserveError
+from trouped.scenario.plan import MEMBER_VERBS, Scenario
+from trouped.supervisor.local.cluster import LocalCluster, LocalClusterMember
+from trouped.supervisor.local.member import MemberError
+from trouped.supervisor.local.processes import signal_all
+
+STOP_SECONDS: Final = 5.0
+
+
+class FaultError(Exception):
+    """A fault could not be injected. The text gives the reason."""
+
+
+class Cluster(Protocol):
+    """The members that a scenario uses."""
+
+    is_own: bool
+
+    @property
+    def addresses(self) -> Mapping[str, str]:
+        """The endpoint of each member, by name."""
+
+    async def inject(self, member: str, verb: str, target: str, options: dict[str, Any]) -> None:
+        """Inject a fault, as `troupectl fault` does. Raises FaultError."""
+
+    def end(self, member: str, verb: str) -> None:
+        """End a fault that does not end by itself."""
+
+    def revive(self) -> list[str]:
+        """Restart the members that have exited, and return a note about each."""
+
+
+class OwnCluster(LocalCluster[LocalClusterMember]):
+    """Members on loopback with their files in `folder`. A context manager starts and stops them."""
+
+    is_own = True
+
+    def __init__(self, scenario: Scenario, folder: Path, binary: str | None) -> None:
+        environ = {"ETCD_ENABLE_FAULTS": "true"}  # etcd would refuse the flag
+        names = [f"m{number + 1}" for number in range(scenario.size)]
+        self._by_name = {
+            name: LocalClusterMember(folder / name, name, binary, scenario.flags, environ)
+            for name in names
+        }
+        for member in self._by_name.values():
+            member.dies_with_parent = True
+        super().__init__(folder, list(self._by_name.values()))
+
+    @property
+    def addresses(self) -> Mapping[str, str]:
+        """The endpoint of each member, by name."""
+        return {member.name: member.endpoint for member in self.members}
+
+    async def inject(self, member: str, verb: str, target: str, options: dict[str, Any]) -> None:
+        """Inject a fault through the member's run directory, or with a signal."""
+        chosen = self._by_name[member]
+        if not chosen.running:
+            raise FaultError("the member is not running")
+        try:
+            if verb in MEMBER_VERBS:
+                await asyncio.to_thread(chosen.kill if verb == "kill-member" else chosen.freeze)
+            else:
+                await asyncio.to_thread(fault_client.inject, chosen.view, verb, target, **options)
+        except (MemberError, ObserveError) as error:
+            raise FaultError(str(error)) from None
+
+    def end(self, member: str, verb: str) -> None:
+        """Restart a killed member, or resume a frozen one."""
+        if verb == "kill-member":
+            self.spawn([self._by_name[member]])
+        elif verb == "freeze-member":
+            self._by_name[member].thaw()
+
+    def revive(self) -> list[str]:
+        """Restart the members that have exited by themselves, and return a note about each."""
+        notes = [
+            f"{member.name} exited with code {member.process.returncode} and was restarted"
+            for member in self.members
+            if member.process is not None and not member.running
+        ]
+        self.spawn()
+        return notes
+
+    def close(self) -> None:
+        """Stop the members gracefully, so that they remove their run directories."""
+        running = [member.process for member in self.members if member.running and member.process]
+        for member in self.members:
+            member.thaw()
+        signal_all([process.pid for process in running], signal.SIGTERM)
+        deadline = time.monotonic() + STOP_SECONDS
+        try:
+            for process in running:
+                process.wait(max(0.0, deadline - time.monotonic()))
+        except subprocess.TimeoutExpired:
+            pass  # `stop` kills them
+        finally:
+            self.stop()
+
+
+Post = Callable[[str, dict[str, Any]], None]
+"""Sends a fault to an endpoint's /debug/actors/faults. Raises FaultError."""
+
+
+class GivenCluster:
+    """Members that are already running. Faults reach them over HTTP."""
+
+    is_own = False
+
+    def __init__(self, addresses: Mapping[str, str], post: Post) -> None:
+        self.addresses = addresses
+        self._post = post
+
+    async def inject(self, member: str, verb: str, target: str, options: dict[str, Any]) -> None:
+        """Inject a fault through the member's debug route."""
+        fault = {"verb": verb, "target": target, **options}
+        await asyncio.to_thread(self._post, self.addresses[member], fault)
+
+    def end(self, member: str, verb: str) -> None:
+        """Do nothing: every fault that HTTP can inject ends by itself."""
+
+    def revive(self) -> list[str]:
+        """Do nothing: these members are not ours to restart."""
+        return []

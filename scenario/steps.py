@@ -1,0 +1,185 @@
+"""Reads and validates one entry of a scenario's `faults`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from trouped.actors.runtime import faults
+from trouped.actors.wire import NEIGHBOURS, WIRE, kind
+from trouped.observe.client_faults import spec
+from trouped.observe.fault_names import EDGES, LINKS
+from trouped.scenario.plan import MEMBER_VERBS, Step
+from trouped.scenario.values import Value
+from trouped.supervisor.faults.injection import SYNCING
+from trouped.supervisor.tree import CORE_ACTORS
+
+_EDGE: Final = ("target", "for", "type", "ratio")
+_ACTOR_OPTIONS: Final = {
+    "kill": ("target",),
+    "crash": ("target",),
+    "freeze": ("target", "for"),
+    "suspend": ("target", "for"),
+    "hang": ("target", "for", "type"),
+    "slow": ("target", "for", "ms"),
+    "hog": ("target", "for", "bytes"),
+}
+OPTIONS: Final[dict[str, tuple[str, ...]]] = {
+    **dict.fromkeys(MEMBER_VERBS, ("for",)),
+    **_ACTOR_OPTIONS,
+    **dict.fromkeys(("drop", "duplicate", "reorder"), _EDGE),
+    "delay": (*_EDGE, "ms"),
+    "flood": ("target", "count"),
+    "fsync-slow": ("target", "for", "ms"),
+    "fsync-fail": ("target", "for"),
+    "disk-full": ("for",),
+    **dict.fromkeys(("cut", "pause"), ("target", "for")),
+    **{
+        verb: options
+        for verb, options in spec.OPTIONS.items()
+        if verb not in ("list", "clear", "expire-lease")  # the load holds no leases
+    },
+}
+"""The faults of a scenario, with the keys that each takes besides `at`, `fault` and `member`."""
+_ON_ALL: Final = (
+    "lose-response", "fail-calls", "delay-calls",
+    "stall-watch", "cancel-watch", "compact", "no-leader",
+)  # fmt: skip
+"""The faults whose default `member` is `all`. For the others it is `leader`."""
+_OWN_CLUSTER_ONLY: Final = {
+    **dict.fromkeys(MEMBER_VERBS, "it needs the member's processes"),
+    "compact": "it would discard the history of other clients' keys",
+    "fill-quota": "it would make the cluster refuse other clients' writes",
+}
+_MS_MAX: Final = {"slow": faults.SLOW_SECONDS_MAX, "delay": faults.DELAY_SECONDS_MAX}
+_ACTORS: Final = tuple(actor.name for actor in CORE_ACTORS)
+_KEYS: Final = tuple(dict.fromkeys(sum(OPTIONS.values(), ("at", "fault", "member"))))
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """What a fault must fit: the load's duration, the members and their number of gateways.
+
+    `members` is None for given endpoints, whose names are not known yet.
+    """
+
+    seconds: float
+    members: tuple[str, ...] | None
+    gateways: int
+
+
+def read_step(value: Value, setting: Setting) -> Step:
+    """Return the fault that a list entry describes. Raises ScenarioError."""
+    given = value.fields(_KEYS)
+    for name in ("at", "fault"):
+        if name not in given:
+            raise value.error(f"a fault needs `{name}`, as in {{at: 2s, fault: change-leader}}")
+    verb = given["fault"].choice(tuple(OPTIONS))
+    for name in given:
+        if name not in ("at", "fault", "member", *OPTIONS[verb]):
+            raise given[name].error(
+                f"{verb} does not take {name}; it takes {', '.join(OPTIONS[verb])}"
+            )
+    if setting.members is None and verb in _OWN_CLUSTER_ONLY:
+        reason = _OWN_CLUSTER_ONLY[verb]
+        raise given["fault"].error(f"{verb} cannot be used with --endpoints: {reason}")
+    at, seconds = _times(verb, given, setting.seconds)
+    member = "all" if verb in _ON_ALL else "leader"
+    if "member" in given:
+        member = _member(given["member"], setting, "all")
+    if verb == "change-leader" and (member == "all" or len(setting.members or "ab") < 2):
+        raise value.error("change-leader needs at least two members, and runs on one of them")
+    target = _target(verb, given.get("target"), value, setting)
+    readers = _readers(verb)
+    options = {name: readers[name](given[name]) for name in given if name in readers}
+    if verb in spec.OPTIONS:
+        _check_client_fault(verb, options, given, value)
+    return Step(value.line, at, verb, member, target, seconds, options)
+
+
+def _times(verb: str, given: dict[str, Value], duration: float) -> tuple[float, float]:
+    """Return when a fault begins and how long it lasts: by default, until the load ends."""
+    at = given["at"].seconds(0, faults.FOR_SECONDS_MAX)
+    ends = f"the load ends at {duration:g} s; raise load.duration"
+    if at >= duration:
+        raise given["at"].error(f"the fault begins at {at:g} s, but {ends}")
+    if "for" not in given:
+        return at, duration - at if "for" in OPTIONS[verb] else 0.0
+    seconds = given["for"].seconds(0.001, faults.FOR_SECONDS_MAX)
+    if at + seconds > duration + 1e-9:
+        raise given["for"].error(f"the fault lasts until {at + seconds:g} s, but {ends}")
+    return at, seconds
+
+
+def _member(value: Value, setting: Setting, *more: str) -> str:
+    roles = ("leader", "follower", *more)
+    if setting.members is None:  # the runner checks names once it has asked the cluster
+        return value.word() if value.word() in roles else value.text()
+    chosen = value.choice((*roles, *setting.members))
+    if chosen == "follower" and len(setting.members) < 2:
+        raise value.error("a cluster of one member has no follower")
+    return chosen
+
+
+def _target(verb: str, target: Value | None, step: Value, setting: Setting) -> str:
+    if target is None:
+        if verb in _ACTOR_OPTIONS:
+            raise step.error(f"{verb} needs an actor as its target, such as raft-node")
+        if verb in EDGES:
+            raise step.error(f"{verb} needs a target, such as raft-node:applier")
+        return ""
+    if verb in _ACTOR_OPTIONS:
+        return _actor(target.word(), target, setting)
+    if verb.startswith("fsync"):
+        return target.choice(tuple(SYNCING))
+    if verb in EDGES and ":" in target.text():
+        sender, _, receiver = (part.strip("-") for part in target.word().partition(":"))
+        known = NEIGHBOURS[kind(_actor(sender, target, setting))]
+        if (receiver or verb == "flood") and kind(_actor(receiver, target, setting)) not in known:
+            raise target.error(f"{sender} sends messages only to {', '.join(known)}")
+        return f"{sender}:{receiver}"
+    if verb in EDGES and (verb not in LINKS or target.word() in _ACTORS):
+        raise target.error(f"the target of {verb} must be FROM:TO, such as raft-node:applier")
+    return _member(target, setting)
+
+
+def _actor(name: str, value: Value, setting: Setting) -> str:
+    gateways = [f"gateway-{number}" for number in range(setting.gateways)]
+    if name not in (*_ACTORS, *gateways):
+        raise value.error(f"unknown actor {name!r:.40}; use {', '.join((*_ACTORS, *gateways[:3]))}")
+    return name
+
+
+def _readers(verb: str) -> dict[str, Callable[[Value], Any]]:
+    most = _MS_MAX.get(verb, faults.FOR_SECONDS_MAX)
+    return {
+        "ms": lambda value: round(1000 * value.seconds(1e-6, most, bare_unit=0.001), 6),
+        "ratio": lambda value: value.number(1e-6, 1),
+        "count": lambda value: value.whole_number(1, faults.FLOOD_MAX),
+        "bytes": lambda value: value.whole_number(1, faults.HOG_BYTES_MAX),
+        "type": _message_type,
+        "method": lambda value: [item.text() for item in value.items()],
+        "prefix": Value.text,
+        "error": Value.text,
+    }
+
+
+def _message_type(value: Value) -> str:
+    names = {message.__name__.lower(): message.__name__ for message in WIRE.values()}
+    return names[value.choice(tuple(names))]
+
+
+def _check_client_fault(
+    verb: str, options: dict[str, Any], given: dict[str, Value], step: Value
+) -> None:
+    prefix = options.get("prefix", "")
+    if not any(own.startswith(prefix) or prefix.startswith(own) for own in ("register/", "set/")):
+        text = "prefix is relative to the load's keys, which start with register/ or set/"
+        raise given["prefix"].error(text)
+    try:
+        spec.parse(
+            verb, "", options | ({"prefix": "/" + prefix} if "prefix" in OPTIONS[verb] else {})
+        )
+    except spec.ClientFaultError as error:
+        raise given.get(error.option, step).error(str(error)) from None
