@@ -39,7 +39,8 @@ class Propose:
 class ProposeChange:
     """gateway -> raft-node: append a membership change, if Raft allows one now.
 
-    `kind` is its EntryType. There is no reply: the gateway reads the outcome from the database.
+    `kind` is its EntryType. There is no reply: the sender reads the outcome from the database. The
+    transport sends this message too, for --manage-members.
     """
 
     kind: int

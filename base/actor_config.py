@@ -88,6 +88,7 @@ class ActorConfig:
     gateways: int = 1
     manage_space: bool = False
     manage_space_keep_seconds: float = 300.0
+    manage_members: bool = False
     unsafe_rejoin: bool = False
     experimental_direct_peer_links: bool = True
     enable_v2: bool = False

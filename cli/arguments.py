@@ -75,6 +75,7 @@ def parser() -> argparse.ArgumentParser:
     commands.add_parser("isolate", help="run one actor in isolation, with scripted neighbours")
     commands.add_parser("snapshot", help="save, restore or inspect a trouped or etcd backup")
     commands.add_parser("defrag", help="defragment the database of a stopped member")
+    commands.add_parser("leave", help="remove a member from its cluster")
     _crash(add("crash", "list or show crash reports"))
     command = add("keygen", "generate a CURVE key pair for --peer-curve-secret-file")
     command.add_argument(

@@ -15,11 +15,11 @@ VERSION: Final = "3.7.1"
 CLUSTER_VERSION: Final = "3.7.0"
 """Cluster and storage version of a fresh cluster: major.minor of VERSION, patch 0."""
 
-RELEASE: Final = 2
+RELEASE: Final = 3
 """The feature level of this release of trouped, independent of the etcd version it reports.
 
 Level 0 is the base. Level 1 adds users, permissions and etcd's HashKV. Level 2 adds v2 writes and
-downgrades.
+downgrades. Level 3 adds --manage-members.
 """
 
 MIN_CLUSTER_VERSION: Final = "3.0.0"

@@ -33,6 +33,7 @@ from trouped.actors.metrics.histograms import (
     hash_times,
     histogram,
 )
+from trouped.actors.metrics.joins import join_families
 from trouped.actors.metrics.layout import (
     BUCKET_SECONDS,
     ApplierMetric,
@@ -233,6 +234,7 @@ class MemberCollector:
         yield from lease_families(self._shm)
         yield from snapshot_families(self._shm)
         yield from peer_families(self._shm, self._status.member_id, self._status.members)
+        yield from join_families(self._shm)
         yield apply_family(self._shm)
         yield from self._compaction()
         yield from self._defragmentation()

@@ -113,6 +113,11 @@ class TransportMetric(IntConstants):
     LOST_FRAMES = 5  # gaps in the sequence of frames from peers
     INBOUND_CLOSED = 6  # inbound connections that closed, for example after an oversized frame
     UNDELIVERED = 7  # received payloads whose actor had no open stream
+    JOIN_REMOVED = 8  # these five count the actions of --manage-members
+    JOIN_ADDED = 9
+    JOIN_PROMOTED = 10
+    JOIN_DELAYED = 11
+    JOIN_REFUSED = 12
     REJECTED = 16  # one slot for each transport.peers.frame.Reason
     PEERS = 32  # PEER_SLOTS times PeerMetric
     ROUND_TRIPS = 256  # Timings by peer, see actors/metrics/peer.py

@@ -134,6 +134,7 @@ class RaftNode(Actor):
             rng=self._random.randrange,
         )
         self._build_components(recovered)
+        self._shared.is_first = int(recovered.is_first)
         self._shared.member_id = self._id
         self._shared.cluster_id = self._cluster_id
         self.metric(RaftMetric.SNAPSHOT_INDEX, self._log.snapshot_index)

@@ -151,6 +151,15 @@ class RaftState(SharedState):
     )
     """The time of the last tick as leader (CLOCK_BOOTTIME, ns)."""
 
+    is_first = Slot(
+        Cell.SHARED + 14,
+        readers="transport",
+        ordering=Ordering.NONE,
+        if_stale="A stale 0 keeps a joiner from founding a cluster, which is the safe outcome.",
+        why_shared="Must be readable while the writer is down or frozen.",
+    )
+    """1 if the Raft log showed no election when the raft node started (recovery.py)."""
+
     wal_resume_at = Slot(
         Cell.SHARED + 12,
         readers="the next raft node",

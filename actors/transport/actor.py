@@ -5,7 +5,8 @@ Receives  PeerMessages from the raft node, the snapshotter, the lessor and the c
           PeersChanged from the raft node, when the member list in the database changes.
 Sends     PeerReceived to those four actors, one per batch and actor. PeerLinks to the raft node,
           naming the peers that have missed messages (at most once a tick) or are gone. PeerPlaces
-          to the raft node, with the addresses for direct connections.
+          to the raft node, with the addresses for direct connections. ProposeChange to the raft
+          node, for --manage-members (joins.py).
 Crashes   on any other message, on an address that it cannot bind, and on unreadable keys. Links
           recover within milliseconds, because the supervisor holds the listening socket and Raft
           retries.
@@ -47,6 +48,7 @@ from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import DirectStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import PeerStatus, TransportStateWriter
+from trouped.actors.transport.joins import Joins
 from trouped.base.records import replaced
 from trouped.storage.db.database import exists
 from trouped.storage.fs.failures import LostDataError
@@ -111,6 +113,7 @@ class Transport(Actor):
         self._database_path = context.data_dir / "member" / "db"
         self._reader: Reader | None = None
         self._peers: Peers | None = None
+        self._joins: Joins | None = None
         self._tls: PeerTls | None = None
         self._markers = {one for one in (NO_FALLBACK, TLS_ONLY) if is_marked(context.data_dir, one)}
         self._http_state: tuple[int, str, list[PeerMember]] = (0, "", [])
@@ -285,6 +288,8 @@ class Transport(Actor):
             return
         self._peers.applied_index = self._applier.applied_index
         self._peers.tick(now)
+        if self._joins is not None:
+            self._joins.tick(now)
         unreachable = self._peers.take_unreachable()
         if unreachable:
             self._report_links(unreachable, [])
@@ -411,8 +416,13 @@ class Transport(Actor):
                 settings = self._with_tls(settings)
             self._peers = Peers(settings, self.actor_inbox, self.log)
             self._peers.heard_directly = self._raft.heard_seconds
-            if has_join_info(self.context.data_dir):
-                self._peers.expect(read_join_info(self.context.data_dir).members)
+            data_dir = self.context.data_dir
+            join_info = read_join_info(data_dir) if has_join_info(data_dir) else None
+            if join_info is not None:
+                self._peers.expect(join_info.members)
+            assert self._reader is not None
+            self._joins = Joins(self, self._peers, self._reader, join_info)
+            self._peers.answer_join = self._joins.answer
 
     def _settings(
         self, member_id: int, cluster_id: int, descriptors: tuple[int, ...]

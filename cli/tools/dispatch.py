@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-TOOLS: Final = ("isolate", "scenario", "snapshot", "defrag")
+TOOLS: Final = ("isolate", "scenario", "snapshot", "defrag", "leave")
 KEY_COMMANDS: Final = ("put", "get", "del", "watch")
 KEY_TOOL: Final = "etcdctl"
 BOOLEAN_FLAGS: Final = (
@@ -59,6 +59,10 @@ def run_tool(tool: str, argv: Sequence[str]) -> int:
         from trouped.cli.tools import scenario
 
         return scenario.run(argv)
+    if tool == "leave":
+        from trouped.cli.tools import leave
+
+        return leave.run(argv)
     if tool == "snapshot":
         from trouped.cli.tools import snapshot
 

@@ -2,6 +2,7 @@
 # Build the image from the Dockerfile, push it to your registry, and set `image` below. Configure
 # members with flags in `args` or with ETCD_ variables, but never set the same option both ways.
 # Clients use http://trouped-client:2379. Backups: backup.yaml.
+# To grow, run `kubectl scale`. To shrink, first run `troupectl leave` for each pod that will go.
 apiVersion: v1
 kind: Service
 metadata:
@@ -81,15 +82,18 @@ spec:
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --initial-cluster=trouped-0=http://trouped-0.$(DOMAIN):2380,trouped-1=http://trouped-1.$(DOMAIN):2380,trouped-2=http://trouped-2.$(DOMAIN):2380
             - --initial-cluster-token=trouped
+            # A pod with an empty volume replaces its member, or joins through the three above.
+            - --manage-members
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # A member that is waiting for its peers counts as alive. It restarts stuck actors itself.
+          # A pod without data answers no probe until it has joined, so it may take an hour. After
+          # that, a member without a quorum counts as alive. It restarts stuck actors itself.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5
-            failureThreshold: 60
+            failureThreshold: 720
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10

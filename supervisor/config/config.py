@@ -147,6 +147,7 @@ class Config:
     stuck_detection: bool
     manage_space: bool
     manage_space_keep_seconds: float
+    manage_members: bool
     unsafe_rejoin: bool
     experimental_direct_peer_links: bool
     enable_v2: bool

@@ -649,6 +649,13 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "5m",
             "History that --manage-space never compacts, even if writes are then refused.",
         ),
+        Flag(
+            "manage-members",
+            _B,
+            "false",
+            "Without data, join the running cluster, replacing the member that has this name. "
+            "Admit members that do the same.",
+        ),
         Flag("unsafe-rejoin", _B, "false", "Let a member that has lost its data vote again."),
         Flag(
             "experimental-direct-peer-links",

@@ -206,6 +206,8 @@ def _check_cluster(config: Config) -> None:
         raise ConfigError("both --discovery-token and --discovery-endpoints must be set")
     if any(not endpoint.strip() for endpoint in endpoints):
         raise ConfigError("--discovery-endpoints must not contain empty endpoints")
+    if config.manage_members and config.unsafe_rejoin:
+        raise ConfigError("--manage-members and --unsafe-rejoin exclude each other: set only one")
 
 
 def _check_timing(config: Config) -> None:
@@ -343,11 +345,12 @@ def check_bootstrap(config: Config, resolve: Callable[[str], str] | None = None)
             text = "discovery URL should not be set when joining existing initial cluster"
             raise ConfigError.at_start(text)
         return
-    if config.name not in cluster:
+    is_listed = config.name in cluster
+    if not is_listed and not config.manage_members:  # which joins through the listed members
         raise ConfigError.at_start(
             f"couldn't find local name {quote(config.name)} in the initial cluster configuration"
         )
-    if config.is_new_cluster:
+    if config.is_new_cluster and is_listed:
         _check_advertised(config, cluster, resolve or resolve_host)
     urls = [url for peer_urls in cluster.values() for url in peer_urls]
     if len(set(urls)) != len(urls):

@@ -146,12 +146,17 @@ def _find_cluster(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) ->
     """For a member without data, find its cluster and ask the peers whether it may start.
 
     A member that is creating a single-member cluster has no peers, and asks nothing. Returns
-    `config`, with the initial cluster filled in if a discovery service is used.
+    `config`, with the initial cluster filled in if a discovery service is used, and with the
+    cluster state that --manage-members has found.
     """
     if config.discovery_endpoints:
         from trouped.supervisor.bootstrap.discovery import join
 
         config = join(config, sink)
+    if config.manage_members:
+        from trouped.supervisor.bootstrap.managed import found_or_join
+
+        return found_or_join(config, peer, sink)
     if len(config.initial_cluster) > 1 or not config.is_new_cluster:
         from trouped.supervisor.bootstrap.join import bootstrap
 

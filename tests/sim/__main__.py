@@ -5,7 +5,7 @@ as text and as one line of JSON.
 
 `--seeds A..B` requires all of them. The exit status is 1 if any seed failed, if time ran out before
 the last one, or if a long run did not reach every coverage point in POINTS. `--seeds A..` runs as
-many seeds as the time allows.
+many seeds as the time allows. `--manage-members` simulates members that lose their disks.
 """
 
 from __future__ import annotations
@@ -17,11 +17,13 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from itertools import count
 from threading import Semaphore
 from typing import Any, Final
 
-from tests.sim.cluster import Report, run_seed
+from tests.sim.cluster import Cluster, Report, run_seed
+from tests.sim.replacement import Replacing
 
 POINTS: Final = (
     "answer looked up",
@@ -100,23 +102,28 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--seeds", type=_numbers, default=range(2000), help="A..B, B excluded; A..")
     parser.add_argument("--minutes", type=float, default=10.0, help="a bound")
     parser.add_argument("--jobs", type=int, default=1, help="processes")
+    parser.add_argument("--manage-members", action="store_true", help="also lose disks")
     options = parser.parse_args(arguments)
+    make = Replacing if options.manage_members else Cluster
     if options.seed is not None:
-        report = run_seed(options.seed, tracing=True)
+        report = run_seed(options.seed, tracing=True, make=make)
         _print("\n".join(report.log))
         _print(report.error or f"seed {options.seed}: ok, {report.operations} operations")
         return bool(report.error)
-    return _many(options.seeds, options.minutes, options.jobs)
+    return _many(options.seeds, options.minutes, options.jobs, make)
 
 
-def _many(seeds: range | count[int], minutes: float, jobs: int) -> int:
+def _many(seeds: range | count[int], minutes: float, jobs: int, make: type[Cluster]) -> int:
     started = time.monotonic()
     todo = _InTime(seeds, 60 * minutes, jobs)
     reports = []
-    for report in _reports(todo, jobs):
+    for report in _reports(todo, jobs, make):
         todo.done()
         if report.error:
-            _print(f"seed {report.seed} failed: {report.error}\nmake sim SEED={report.seed}")
+            again = f"make sim SEED={report.seed}"
+            if make is Replacing:
+                again = f"python -m tests.sim --manage-members --seed {report.seed}"
+            _print(f"seed {report.seed} failed: {report.error}\n{again}")
         reports.append(report)
     summary = summarize(reports, time.monotonic() - started)
     for kind, times in sorted(summary["faults"].items()):
@@ -131,16 +138,17 @@ def _many(seeds: range | count[int], minutes: float, jobs: int) -> int:
     unfinished = isinstance(seeds, range) and todo.over
     if unfinished:
         _print(f"{minutes:g} minutes were over before the last seed")
-    unmet = len(reports) >= LONG_RUN and summary["points_missing"]
+    unmet = make is Cluster and len(reports) >= LONG_RUN and summary["points_missing"]
     return int(bool(summary["failed"] or unfinished or unmet))
 
 
-def _reports(seeds: Iterable[int], jobs: int) -> Iterator[Report]:
+def _reports(seeds: Iterable[int], jobs: int, make: type[Cluster]) -> Iterator[Report]:
+    run = partial(run_seed, make=make)
     if jobs == 1:
-        yield from map(run_seed, seeds)
+        yield from map(run, seeds)
         return
     with multiprocessing.Pool(jobs) as pool:
-        yield from pool.imap_unordered(run_seed, seeds)
+        yield from pool.imap_unordered(run, seeds)
 
 
 def summarize(reports: list[Report], seconds: float) -> dict[str, Any]:

@@ -27,6 +27,7 @@ from tests.sim.process import installed, set_sizes
 from tests.sim.world import World
 from trouped.actors.applier.actor import Applier
 from trouped.actors.messages import PeerLinks
+from trouped.kv.cluster import Member as MemberFacts
 from trouped.kv.store import Session
 from trouped.raft.errors import RaftError
 from trouped.scenario.checker.linearizability import check
@@ -34,7 +35,6 @@ from trouped.scenario.checker.model import Put, Range
 from trouped.scenario.checker.verdict import Operation, UndecidedError
 
 MEMBERS_MAX = 6
-RECOVERY_SECONDS_MAX = 40.0
 CLIENTS = 4
 JUDGE_STEPS_MAX = 500_000  # a few seconds; a search that needs more would hardly ever finish
 
@@ -68,6 +68,8 @@ class Cluster:
     sizes: tuple[int, ...] = (1, 3, 3, 3, 5)
     faults: tuple[str, ...] = ()
     """The faults that the nemesis may choose from. If empty, each seed picks its own."""
+    fault_seconds: tuple[float, ...] = (4.0, 8.0, 16.0)
+    recovery_seconds_max = 40.0
     direct_links: bool | None = None
     """Whether raft nodes use direct connections. None means that they do in odd seeds."""
 
@@ -103,6 +105,10 @@ class Cluster:
         self.clients = [Client(self, number) for number in range(1, CLIENTS + 1)]
         self.nemesis = Nemesis(self)
         self._final = False
+
+    def initial_member(self, id_: int) -> MemberFacts:
+        """Return what the initial configuration says about a member."""
+        return MemberFacts(id_)
 
     def add_member(self, id_: int, founders: list[int]) -> Member:
         """Make a member and start it."""
@@ -142,7 +148,7 @@ class Cluster:
         for client in self.clients:
             client.start()
         self.nemesis.start()
-        world.run(world.chance.choice((4.0, 8.0, 16.0)))
+        world.run(world.chance.choice(self.fault_seconds))
         self.nemesis.stop()
         healed = world.now
         self.nemesis.heal()
@@ -150,7 +156,7 @@ class Cluster:
         world.run(healed + world.chance.uniform(0.5, 3.0))
         for client in self.clients:
             client.stopped = True
-        deadline = healed + RECOVERY_SECONDS_MAX
+        deadline = healed + self.recovery_seconds_max
         while not self.agreed():
             require(world.now < deadline, f"no recovery: {self._why_not()}")
             self._leave_joint()

@@ -200,6 +200,11 @@ class Database:
         if operation == "after commit":
             self._since.append(self.store.committed)
 
+    @property
+    def durable(self) -> _Data:
+        """The oldest state to which a power loss can set the database back."""
+        return self._durable
+
     def checkpoint(self) -> tuple[int, int]:
         """Make what is committed durable; return its (applied index, term)."""
         self._durable = self.store.committed

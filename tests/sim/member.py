@@ -17,7 +17,6 @@ from tests.sim.snapshotter import SimSnapshotter, SimTransport
 from trouped.actors.gateway.kv.proposals import SessionClosedError
 from trouped.actors.raft_node.recovery import Recovered
 from trouped.actors.shared.transport_state import TransportState
-from trouped.kv.cluster import Member as MemberFacts
 from trouped.kv.cluster import MemberChange, encode_member_change
 from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot
@@ -49,6 +48,7 @@ class Member:
         self.epoch_of_log = 0
         """Incremented when the raft node dies, which invalidates the syncs in flight."""
         self.power = True
+        self.is_wiped = False
         self.lose_power_in = -1
         self.shm = SimTable()
         self.files = SimFiles(self.world.chance, self._before_change)
@@ -96,7 +96,9 @@ class Member:
             wal = Wal.create(LOG, b"", self.files, segment_bytes=self._segment_bytes)
             entries = []
             for index, member in enumerate(founders, start=1):
-                context = encode_member_change(MemberChange("add", MemberFacts(member)))
+                context = encode_member_change(
+                    MemberChange("add", self.cluster.initial_member(member))
+                )
                 kind, data = encode(ConfChange(ConfChangeType.ADD_NODE, member, context))
                 entries.append(Entry(term=1, index=index, data=data, type=kind))
             if entries:
@@ -104,8 +106,8 @@ class Member:
             wal.close()
 
     def start_all(self) -> None:
-        """Start whatever does not run."""
-        self.power = True
+        """Start whatever does not run, unless the member has lost its disk."""
+        self.power = not self.is_wiped
         for process in self.processes.values():
             if not process.alive and self.power:
                 process.start()

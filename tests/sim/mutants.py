@@ -28,6 +28,9 @@ from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.kv.batch import Batch
+from trouped.kv.join.joiner import Founding, Joiner
+from trouped.kv.join.protocol import JoinReport
+from trouped.kv.join.steps import JoinSteps
 from trouped.kv.session import Sessions
 from trouped.kv.store import Session
 from trouped.raft.messages import MsgStorageAppend, MsgVoteResp
@@ -295,8 +298,36 @@ def a_selected_follower_counts_as_confirming() -> list[Change]:
     return [(trouped.raft.raw_node.RawNode, "confirm_reads", presuming)]
 
 
+def joiners_keep_the_old_id() -> list[Change]:
+    """A member that has lost its disk returns under the ID that it had."""
+
+    def by_name(self: Joiner, report: JoinReport) -> Any:
+        return next((member for member in report.members if member.name == self.name), None)
+
+    return [(Joiner, "_own_entry", by_name)]
+
+
+def a_majority_founds_a_cluster() -> list[Change]:
+    """Initial members without data found a cluster as soon as they are a majority."""
+    missing_founders = Joiner._missing_founders
+
+    def minority(self: Joiner, founding: Founding) -> list[str]:
+        missing = missing_founders(self, founding)
+        return missing if 2 * len(missing) >= len(founding.ids_by_name) else []
+
+    return [(Joiner, "_missing_founders", minority)]
+
+
+def live_members_are_replaced() -> list[Change]:
+    """A joiner replaces the member with its name although that member is running."""
+    return [(JoinSteps, "_hears", lambda *_: False)]
+
+
 MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
     commit_without_quorum,
+    joiners_keep_the_old_id,
+    a_majority_founds_a_cluster,
+    live_members_are_replaced,
     votes_before_fsync,
     acknowledgements_before_fsync,
     reads_without_a_round,

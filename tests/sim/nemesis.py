@@ -10,8 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from tests.sim.clients import Compacting
-from trouped.actors.gateway.admin.member_changes import proposal_for
 from trouped.actors.messages import TransferLeader
+from trouped.actors.peering.member_proposals import proposal_for
 from trouped.kv.cluster import Kind, MemberChange, decode_member_change, encode_member_change
 from trouped.kv.cluster import Member as MemberFacts
 from trouped.raft.conf_change import next_conf_state

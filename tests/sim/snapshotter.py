@@ -119,9 +119,13 @@ class SimSnapshotter:
         if self._process.incarnation != incarnation or not self._process.alive:
             return
         cluster = self._member.cluster
-        receiver = cluster.members[to].processes["snapshotter"]
+        receiver = cluster.members[to].processes["snapshotter"] if to in cluster.members else None
         index = message.snapshot.metadata.index
-        if not receiver.alive or not cluster.network.passes(self._member.id, to):
+        if (
+            receiver is None
+            or not receiver.alive
+            or not cluster.network.passes(self._member.id, to)
+        ):
             self._world.point("snapshot lost on its way")
             self._over(to, index, incarnation, ok=False)
             return

@@ -21,7 +21,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Callable[..., int]:
     """Run the command over seeds that take no time."""
 
     def run(*arguments: str, seed: Callable[[int], Report] = ran) -> int:
-        monkeypatch.setattr(command, "run_seed", seed)
+        monkeypatch.setattr(command, "run_seed", lambda number, **_: seed(number))
         return command.main(arguments)
 
     return run

@@ -8,7 +8,7 @@ import pytest
 
 from tests.sim.cluster import Cluster
 from tests.sim.process import installed
-from trouped.actors.gateway.admin.member_changes import proposal_for
+from trouped.actors.peering.member_proposals import proposal_for
 from trouped.kv.cluster import Member as Facts
 from trouped.kv.cluster import MemberChange
 

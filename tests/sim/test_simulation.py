@@ -10,6 +10,7 @@ import pytest
 
 from tests.sim.cluster import Cluster, run_seed
 from tests.sim.mutants import MUTANTS, Change, planted
+from tests.sim.replacement import LosesItsMajority, Replacing
 from tests.support.seeds import some
 
 pytestmark = pytest.mark.thorough
@@ -22,6 +23,8 @@ FAILED_ONCE: Final = [
 MUTANT_SEEDS_MAX: Final = 500
 QUICK: Final = {
     "commit_without_quorum": 8,
+    "joiners_keep_the_old_id": 0,
+    "a_majority_founds_a_cluster": 0,
     "copies_are_not_looked_up": 2,
     "reads_before_the_first_commit": 12,
     "changes_of_members_are_not_looked_up": 30,
@@ -75,8 +78,11 @@ RARE: Final = {
     "applied_before_durable": LosesItsLog,
     "reads_of_the_only_voter_beside_learners": AloneWithALearner,
     "read_ids_begin_anew": NewGateways,
+    "joiners_keep_the_old_id": Replacing,
+    "a_majority_founds_a_cluster": LosesItsMajority,
+    "live_members_are_replaced": Replacing,
 }
-"""Mutants that show in one of a thousand seeds, with clusters that raise it to one in thirty."""
+"""Mutants that rarely or never show in the plain cluster, with clusters in which they do."""
 
 
 @pytest.mark.long
@@ -107,6 +113,29 @@ def test_a_seed_replays_exactly(make: type[Cluster]) -> None:
 def test_two_thousand_bad_worlds(block: int) -> None:
     for seed in range(100 * block, 100 * block + 100):
         report = run_seed(seed)
+
+        assert not report.error, f"seed {seed}: {report.error}"
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2, 3))])
+def test_members_that_lose_their_disks_replace_themselves(seed: int) -> None:
+    report = run_seed(seed, make=Replacing)
+
+    assert not report.error, report.error
+    assert report.points["proposed for a joiner: promote"]
+
+
+def test_a_majority_that_loses_its_disks_waits() -> None:
+    report = run_seed(0, make=LosesItsMajority)
+
+    assert not report.error, report.error
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("block", range(10))
+def test_five_hundred_worlds_with_lost_disks(block: int) -> None:
+    for seed in range(50 * block, 50 * block + 50):
+        report = run_seed(seed, make=Replacing if seed % 10 else LosesItsMajority)
 
         assert not report.error, f"seed {seed}: {report.error}"
 

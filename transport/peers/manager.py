@@ -127,6 +127,8 @@ class Peers:
         """
         self.heard_directly: Callable[[int], float] = lambda _: 0.0
         """Returns when the raft node last heard from a peer on a direct connection."""
+        self.answer_join: Callable[[MemberListRequest, bytes], bytes] | None = None
+        """Returns the reply to a JoinRequest, given the sender's CURVE key. Raises ValueError."""
         self._version = pack_version(VERSION)
         self._poll = poll
         self._resolver = Resolver()
@@ -661,6 +663,7 @@ class Peers:
         payloads = decode_payloads(frame, header.payload_count)
         try:
             request = MemberListRequest.decode(payloads[0] if payloads else b"")
+            report = self.answer_join(request, key) if request.join and self.answer_join else b""
         except ValueError:
             return False
         reply_urls = request.reply_urls(self.settings.urls)
@@ -668,8 +671,10 @@ class Peers:
             if not set(reply_urls).isdisjoint(link.member.urls):
                 link.presented_key = key
         route = (self.settings.cluster_id, self.settings.member_id, 0, header.session)
-        message = OneShotMessage(route, INTRODUCE, lambda: self._announcement)
-        if self._one_shots.begin(header.session, reply_urls, key, message):
+        message = OneShotMessage(route, INTRODUCE, lambda: report or self._announcement)
+        if report:
+            self._one_shots.repeat(header.session, reply_urls, key, message)
+        elif self._one_shots.begin(header.session, reply_urls, key, message):
             self._list_requested = True
             self._poll.wake_at(0.0)
         return True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import deque
 from collections.abc import Collection
 from typing import Any, Final
@@ -91,6 +92,7 @@ class Link:
         self.member = member
         self.connections = connections
         self.incoming = [Incoming() for _ in CHANNELS]
+        self.created = time.monotonic()
         self.heard = 0.0
         self.answered = 0.0
         self.active_since: float | None = None

@@ -26,35 +26,20 @@ from math import inf
 from typing import Any, Final
 
 from trouped.actors.messages import ProposeChange
+from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Changed, Serve
 from trouped.base.records import replaced, slotted
-from trouped.kv.cluster import Kind, Member, MemberChange, check_member_change, encode_member_change
+from trouped.kv.cluster import Kind, Member, MemberChange, check_member_change
 from trouped.kv.errors import LEARNER_NOT_READY, EtcdError, Status
 from trouped.kv.identity import member_id
 from trouped.kv.reconfiguration import HEALTH_SECONDS, check_learner, check_quorum
 from trouped.net.grpc.connection import Call
-from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
 from trouped.storage.read.reader import Reader, View
 
 RETRY_SECONDS: Final = 0.5
 READY_SECONDS: Final = 1.0
 UNCHECKED: Final = -1
-TYPES: Final[dict[Kind, ConfChangeType]] = {
-    "add": ConfChangeType.ADD_NODE,
-    "promote": ConfChangeType.ADD_NODE,
-    "remove": ConfChangeType.REMOVE_NODE,
-    "update": ConfChangeType.UPDATE_NODE,
-}
-
-
-def proposal_for(change: MemberChange) -> ProposeChange:
-    """Return the message that asks the raft node to propose a membership change."""
-    kind = TYPES[change.kind]
-    if change.kind == "add" and change.member.is_learner:
-        kind = ConfChangeType.ADD_LEARNER_NODE
-    entry_type, data = encode(ConfChange(kind, change.member.id, encode_member_change(change)))
-    return ProposeChange(int(entry_type), data)
 
 
 @slotted

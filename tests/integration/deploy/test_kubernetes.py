@@ -119,11 +119,11 @@ class Pods:
 
 @pytest.fixture
 def pods(tmp_path: Path) -> Iterator[Pods]:
-    """Pods that are not started yet. The last network namespace is reserved for jobs."""
+    """Pods that are not started yet. The last network namespace is for a job or a fourth pod."""
     why_not = unavailable()
     if why_not:
         pytest.skip(why_not)
-    names = {f"trouped-{ordinal}.trouped.default.svc": ordinal for ordinal in range(SIZE)}
+    names = {f"trouped-{ordinal}.trouped.default.svc": ordinal for ordinal in range(SIZE + 1)}
     with (
         Network(SIZE + 1) as network,
         Containers(network, tmp_path, names | {"trouped-client": 1}) as containers,
@@ -135,12 +135,13 @@ def pods(tmp_path: Path) -> Iterator[Pods]:
 @pytest.mark.long
 def test_pods_form_a_cluster_whose_backup_restores(pods: Pods, tmp_path: Path) -> None:
     pods.start(0)
-    eventually(lambda: pods.passes(0, "startupProbe"), "the first has started", TIMEOUT_SECONDS)
-    eventually(lambda: pods.passes(0, "livenessProbe"), "it is alive", TIMEOUT_SECONDS)
-    assert not pods.passes(0, "readinessProbe")
+    waits = "no confirmation from trouped-1, trouped-2"
+    eventually(lambda: waits in pods.containers.log(0), "the first waits", TIMEOUT_SECONDS)
     for ordinal in (1, 2):
         pods.start(ordinal)
     pods.become_ready(0, 1, 2)
+    assert pods.passes(0, "startupProbe")
+    assert pods.passes(0, "livenessProbe")
     with Client(f"{pods.network.address(2)}:2379") as client:
         client.put(b"kept", b"1")
 
@@ -170,27 +171,19 @@ def back_up(pods: Pods, folder: Path) -> Path:
 
 @pytest.mark.e2e
 @pytest.mark.long
-def test_a_pod_that_has_lost_its_volume_is_replaced(pods: Pods) -> None:
-    """Follows the documented procedure: remove, add, and start with `existing`."""
+def test_a_pod_replaces_its_lost_volume_and_the_set_is_scaled(pods: Pods) -> None:
     for ordinal in range(SIZE):
         pods.start(ordinal)
     pods.become_ready(0, 1, 2)
     pods.containers.stop(1)
     shutil.rmtree(pods.folder / "data-1")
 
-    with Client(f"{pods.network.address(0)}:2379") as client:
-        asked = pb.MemberListRequest(linearizable=True)  # so that all names are published
-        listed = client.call(asked, pb.MemberListResponse).members
-        (lost,) = [member for member in listed if member.name == "trouped-1"]
-        # As in etcd, this is refused until the peers have noticed that the member is down.
-        removed = pb.MemberRemoveRequest(ID=lost.ID)
-        eventually(
-            lambda: client.answer(removed, TIMEOUT_SECONDS).ok, "it is removed", TIMEOUT_SECONDS
-        )
-        added = pb.MemberAddRequest(peerURLs=lost.peerURLs)
-        eventually(
-            lambda: client.answer(added, TIMEOUT_SECONDS).ok, "it is added again", TIMEOUT_SECONDS
-        )
-    pods.start(1, "--initial-cluster-state=existing")
+    pods.start(1)
+    pods.start(SIZE)
+    pods.become_ready(1, SIZE)
+    left = pods.containers.run(0, ["troupectl", "leave", f"trouped-{SIZE}"])
 
-    pods.become_ready(1)
+    assert "has left" in left
+    with Client(f"{pods.network.address(1)}:2379") as client:
+        listed = client.call(pb.MemberListRequest(linearizable=True), pb.MemberListResponse)
+    assert sorted(member.name for member in listed.members) == [f"trouped-{n}" for n in range(SIZE)]

@@ -35,11 +35,13 @@ class MemberAnnouncement:
     """A member's copy of the member list as of a Raft log index, for sending to another process.
 
     `cluster_version` is packed into one integer (`frame.pack_version`), or is 0 if unknown.
+    `join` is an encoded JoinReport if the list answers a JoinRequest (join_codec.py).
     """
 
     index: int
     members: tuple[PeerMember, ...]
     cluster_version: int = 0
+    join: bytes = b""
 
     def encode(self) -> bytes:
         """Serialise this member list as the payload of a peer frame of type INTRODUCE."""
@@ -47,7 +49,7 @@ class MemberAnnouncement:
             (one.id, one.name, one.urls, one.bootstrapped, one.client_urls, one.is_learner)
             for one in self.members
         ]
-        data: bytes = msgpack.packb((self.index, rows, self.cluster_version))
+        data: bytes = msgpack.packb((self.index, rows, self.cluster_version, self.join))
         return data
 
     @classmethod
@@ -59,7 +61,7 @@ class MemberAnnouncement:
         try:
             index, rows, *more = msgpack.unpackb(data)
             members = tuple(_member(*row) for row in rows)
-            return cls(int(index), members, int(more[0]) if more else 0)
+            return cls(int(index), members, int(more[0]) if more else 0, _join_field(more[1:]))
         except (TypeError, OverflowError, msgpack.UnpackException) as error:
             raise ValueError("malformed membership announcement") from error
 
@@ -88,25 +90,34 @@ def _member(
     )
 
 
+def _join_field(fields: list[object]) -> bytes:
+    """Return the first of a message's optional trailing fields, which older releases omit."""
+    return fields[0] if fields and isinstance(fields[0], bytes) else b""
+
+
 @frozen
 class MemberListRequest:
-    """A request for the member list. `urls` are where to send the reply, the most likely first."""
+    """A request for the member list. `urls` are where to send the reply, the most likely first.
+
+    `join` is an encoded JoinRequest if the sender runs with --manage-members (join_codec.py).
+    """
 
     urls: tuple[str, ...]
+    join: bytes = b""
 
     def encode(self) -> bytes:
         """Serialise this request for the member list as the payload of a peer frame of type ASK."""
-        data: bytes = msgpack.packb((self.urls[:REPLY_URLS_MAX],))
+        data: bytes = msgpack.packb((self.urls[:REPLY_URLS_MAX], self.join))
         return data
 
     @classmethod
     def decode(cls, data: bytes) -> MemberListRequest:
         """Decode a request for the member list (an ASK frame's payload). Raises ValueError."""
         try:
-            urls, *_ = msgpack.unpackb(data)
+            urls, *more = msgpack.unpackb(data)
             if not isinstance(urls, list):
                 raise ValueError("malformed member list request")
-            return cls(tuple(map(str, urls[:REPLY_URLS_MAX])))
+            return cls(tuple(map(str, urls[:REPLY_URLS_MAX])), _join_field(more))
         except (TypeError, msgpack.UnpackException) as error:
             raise ValueError("malformed member list request") from error
 
@@ -124,26 +135,29 @@ class MemberListRequest:
 class JoinInfo:
     """What a joining member must know: its own id, the cluster id and the other members.
 
-    `members` is empty if an older release wrote the record.
+    `members` is empty if an older release wrote the record. A member `promotes_itself` if it was
+    added as a learner at its own request (--manage-members).
     """
 
     member_id: int
     cluster_id: int
     members: tuple[PeerMember, ...] = ()
+    promotes_itself: bool = False
 
     def encode(self) -> bytes:
         """Serialise the record for the data directory."""
         members = MemberAnnouncement(0, self.members).encode()
-        data: bytes = msgpack.packb((self.member_id, self.cluster_id, members))
+        data: bytes = msgpack.packb(
+            (self.member_id, self.cluster_id, members, self.promotes_itself)
+        )
         return data
 
     @classmethod
     def decode(cls, data: bytes) -> JoinInfo:
         """Decode a record written by `encode`."""
         member_id, cluster_id, *more = msgpack.unpackb(data)
-        return cls(
-            member_id, cluster_id, MemberAnnouncement.decode(more[0]).members if more else ()
-        )
+        members = MemberAnnouncement.decode(more[0]).members if more else ()
+        return cls(member_id, cluster_id, members, any(more[1:2]))
 
 
 @slotted

@@ -1,9 +1,10 @@
 """Sends a single message to a process that is not a peer, over a short-lived connection.
 
-There are two such messages: a notice to a former member that it has been removed, and the reply to
-a request for the member list. Processes outside the cluster trigger these messages, so the
-connections are limited in number and lifetime. The connections also have their own DNS resolver, so
-that a slow host name from a non-member cannot delay the lookup of a peer.
+Such messages are the notice to a former member that it has been removed, the reply to a request for
+the member list, and the requests and reports of --manage-members. Processes outside the cluster
+trigger these messages, so the connections are limited in number and lifetime. The connections also
+have their own DNS resolver, so that a slow host name from a non-member cannot delay the lookup of a
+peer.
 """
 
 from __future__ import annotations
@@ -55,7 +56,9 @@ class OneShotSender:
         timing: Timing,
         keys: Keys | None,
         tunnel: TlsTunnel | None,
+        deliveries_max: int = DELIVERIES_MAX,
     ) -> None:
+        self._deliveries_max = deliveries_max
         self._context = context
         self._poll = poll
         self._timing = timing
@@ -71,7 +74,7 @@ class OneShotSender:
 
         Returns False if a delivery to `recipient` is in flight, or if too many are.
         """
-        if recipient in self._in_flight or len(self._in_flight) >= DELIVERIES_MAX:
+        if recipient in self._in_flight or len(self._in_flight) >= self._deliveries_max:
             return False
         now = time.monotonic()
         delivery = _Delivery(urls, key, message, until=now + DELIVERY_SECONDS)
@@ -93,6 +96,18 @@ class OneShotSender:
     def is_busy(self) -> bool:
         """Whether any delivery is in flight."""
         return bool(self._in_flight)
+
+    def repeat(
+        self, recipient: int, urls: Sequence[str], key: bytes, message: OneShotMessage
+    ) -> None:
+        """Deliver a message like `begin`, but reuse the connection of the recipient's last one."""
+        delivery = self._in_flight.get(recipient)
+        if delivery is None:
+            self.begin(recipient, urls, key, message)
+            return
+        now = time.monotonic()
+        delivery.replace(message, until=now + DELIVERY_SECONDS)
+        delivery.advance(self._resolver, now)
 
     def tick(self, now: float) -> None:
         """Expire old deliveries, and let the others redial or send a postponed message."""
@@ -127,12 +142,18 @@ class _Delivery:
         self._sent = False
         self.until = until
 
+    def replace(self, message: OneShotMessage, until: float) -> None:
+        """Send another message, instead of the previous one if that has not been sent."""
+        self._message, self._sent, self.until = message, False, until
+
     def advance(self, resolver: Resolver, now: float) -> None:
         """Send the message if the connection is up; otherwise dial the next target."""
         connection = self.connection
         if connection.up:
             self.connection_up(connection)
             return
+        if connection.target is not None:  # a restarted container may have a new address
+            resolver.refresh(connection.target.host, now)
         target = next_target(targets_of(self._urls, [self._key], resolver, now), connection)
         if target is not None and connection.needs(target):
             connection.dial(target)

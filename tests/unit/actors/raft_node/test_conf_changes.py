@@ -11,8 +11,8 @@ import pytest
 
 from tests.support.actors.shm import context, make_shm, set_peer
 from tests.support.storage.database_driver import filled
-from trouped.actors.gateway.admin.member_changes import proposal_for
 from trouped.actors.metrics.layout import PeerMetric
+from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.kv.cluster import Member, MemberChange, encode_member_change

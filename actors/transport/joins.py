@@ -1,0 +1,164 @@
+"""The transport's part in `--manage-members`: answers joiners, and promotes a learner that joined.
+
+kv/join/steps.py makes every decision. This module supplies its input, sends the resulting changes
+to the raft node, and logs and counts them. It runs in the transport because the transport owns the
+peer port and knows which peers are alive.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from typing import Final
+
+from trouped.actors.metrics.layout import TransportMetric
+from trouped.actors.peering.member_proposals import proposal_for
+from trouped.actors.runtime.base import Actor
+from trouped.actors.shared.raft_state import RaftState
+from trouped.kv.cluster import MemberChange
+from trouped.kv.join.protocol import JoinRequest, Obstacle
+from trouped.kv.join.steps import JoinSteps, LocalState, Peer
+from trouped.storage.read.reader import Reader
+from trouped.transport.peers.manager import Peers
+from trouped.transport.peers.membership.announce import JoinInfo, MemberListRequest
+from trouped.transport.peers.membership.join_codec import decode_request, encode_report
+
+RETRY_SECONDS: Final = 0.5
+"""The pause before the same change is proposed again."""
+PENDING_SECONDS: Final = 60.0
+"""How long the database is polled for a proposed change, which may have been lost."""
+LOG_SECONDS: Final = 5.0
+"""The shortest interval between two log lines about joiners that are not admitted."""
+_ACTIONS: Final = {
+    "remove": ("removed a member that has lost its data", TransportMetric.JOIN_REMOVED),
+    "add": ("added a member as a learner", TransportMetric.JOIN_ADDED),
+    "promote": ("promoted this member to a voter", TransportMetric.JOIN_PROMOTED),
+}
+
+
+class Joins:
+    """Serves the join requests that reach this member. Times are CLOCK_MONOTONIC in seconds."""
+
+    def __init__(
+        self, actor: Actor, peers: Peers, reader: Reader, join_info: JoinInfo | None
+    ) -> None:
+        """`join_info` is None unless this member has joined a running cluster."""
+        config = actor.context.config
+        self._actor = actor
+        self._peers = peers
+        self._reader = reader
+        self._raft = RaftState(actor.shm)
+        self._is_founder = join_info is None
+        self._awaits_promotion = config.manage_members and bool(
+            join_info and join_info.promotes_itself
+        )
+        self._steps = JoinSteps(
+            actor.context.member_name,
+            lambda: random.SystemRandom().getrandbits(63) | 1,
+            is_enabled=config.manage_members,
+            election_seconds=config.election_timeout_ms / 1000,
+            learners_max=config.max_learners,
+        )
+        self._pending: MemberChange | None = None
+        self._retry_at = self._log_at = 0.0
+
+    def answer(self, asked: MemberListRequest, key: bytes) -> bytes:
+        """Return the reply to a joiner that presented the CURVE key `key`. Raises ValueError."""
+        request, now = decode_request(asked), time.monotonic()
+        keys = self._peers.settings.keys
+        owns_name = keys is None or key in keys.of(request.name, ())
+        state = self._state(now)
+        report, change = self._steps.answer(request, state, now, owns_name=owns_name)
+        if change is not None:
+            self._propose(change, now)
+        elif report.obstacle is not None:
+            self._note_obstacle(request, report.obstacle, now)
+        return encode_report(report)
+
+    def tick(self, now: float) -> None:
+        """Notice the outcome of a proposed change, and promote this member once it is ready."""
+        if now >= self._retry_at + PENDING_SECONDS:
+            self._pending = None
+        if self._pending is None and not self._awaits_promotion:
+            return
+        state = self._state(now)
+        own = state.members.get(state.member_id)
+        if own is not None and not own.is_learner:
+            self._awaits_promotion = False
+        if self._awaits_promotion and (change := self._steps.promotion(state)):
+            self._propose(change, now)
+
+    def _propose(self, change: MemberChange, now: float) -> None:
+        if change != self._pending:
+            self._actor.log.info("proposing a membership change", **_fields(change))
+        elif now < self._retry_at:
+            return
+        self._pending, self._retry_at = change, now + RETRY_SECONDS
+        if self._actor.links.is_open("raft-node"):
+            self._actor.send("raft-node", proposal_for(change))
+
+    def _settle(self, state: LocalState) -> None:
+        """Log and count the pending change if it was applied, and drop it if another one was."""
+        change = self._pending
+        if change is None or change.after == state.past.newest:
+            return
+        self._pending = None
+        if change.request in state.past.requests:
+            text, counter = _ACTIONS[change.kind]
+            self._actor.log.info(text, **_fields(change))
+            self._actor.count(counter)
+
+    def _note_obstacle(self, request: JoinRequest, obstacle: Obstacle, now: float) -> None:
+        is_final = obstacle.is_final
+        self._actor.count(
+            TransportMetric.JOIN_REFUSED if is_final else TransportMetric.JOIN_DELAYED
+        )
+        if now >= self._log_at:
+            self._log_at = now + LOG_SECONDS
+            text = "refused a join request" if is_final else "delayed a join request"
+            self._actor.log.warning(text, member_name=request.name, reason=obstacle.reason)
+
+    def _state(self, now: float) -> LocalState:
+        """Read this member's view of the cluster, and settle the pending change against it."""
+        settings = self._peers.settings
+        self._reader.reopen()
+        with self._reader.view() as view:
+            members = {member.id: member for member in view.members()}
+            state = LocalState(
+                member_id=settings.member_id,
+                cluster_id=settings.cluster_id,
+                leader=self._raft.leader,
+                index=view.applied_index,
+                members=members,
+                past=view.past(),
+                peers=self._liveness(now),
+                is_pristine=self._is_founder and self._raft.is_first == 1 and self._raft.term <= 1,
+                release=view.release(),
+                auth_enabled=bool((view.auth or 0) & 1),
+                authenticates_peers=self._authenticates_peers(),
+            )
+        self._settle(state)
+        return state
+
+    def _liveness(self, now: float) -> dict[int, Peer]:
+        return {
+            member_id: Peer(
+                None if link.active_since is None else now - link.active_since,
+                now - max(link.created, link.heard, self._raft.heard_seconds(member_id)),
+                link.release,
+                link.applied_index,
+            )
+            for member_id, link in self._peers.links.items()
+        }
+
+    def _authenticates_peers(self) -> bool:
+        """Return whether every frame on the peer port has passed a CURVE or certificate check."""
+        config, settings = self._actor.context.config, self._peers.settings
+        verifies = bool(config.peer_trusted_ca_file) and not config.peer_auto_tls
+        is_tls_only = self._peers.refuses_plaintext and not settings.descriptors
+        return settings.keys is not None or (verifies and is_tls_only)
+
+
+def _fields(change: MemberChange) -> dict[str, object]:
+    member = change.member
+    return {"action": change.kind, "member_id": f"{member.id:x}", "member_name": member.name}

@@ -1,0 +1,107 @@
+"""`troupectl leave`: removes a member from its cluster by name, for scaling down.
+
+The command calls etcd's MemberRemove, so it needs the same rights as `etcdctl member remove`. In
+addition it waits while the cluster is too unsettled for the removal, and confirms the outcome with
+the remaining members, because the member that leaves may stop before it has answered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from trouped.cli.etcdctl.client import Client, RpcError, with_client
+from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
+from trouped.cli.etcdctl.config import ClientConfig, client_config, parse_endpoint
+from trouped.cli.etcdctl.errors import CommandError, UsageError
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import MEMBER_NOT_FOUND, Code
+from trouped.net.go_syntax import SECOND, quote
+from trouped.proxy.options import Option
+
+RETRY_SECONDS: Final = 0.25
+WAIT: Final = Option("wait", "duration", 30 * SECOND, "how long to retry in an unhealthy cluster")
+
+
+def run(argv: Sequence[str]) -> int:
+    """Run the command; return the exit code."""
+    summary = "remove a member, by default the one at --endpoints, from its cluster"
+    command = Command("leave", "[NAME or ID]", summary, _leave, (WAIT,), connects=True)
+    return run_command("troupectl", (command,), ["leave", *argv])
+
+
+def _leave(arguments: Arguments) -> None:
+    if len(arguments.positional) > 1:
+        raise UsageError("leave takes one member, because members leave one at a time")
+    config = client_config(arguments)
+    if not arguments.positional and len(config.endpoints) > 1:
+        raise UsageError("with several --endpoints, name the member that should leave")
+    listed = with_client(config, _list_members)
+    member = _select(listed, arguments.positional)
+    if not any(other.ID != member.ID and not other.isLearner for other in listed.members):
+        raise CommandError(f"member {_label(member)} is the last voter, and cannot leave")
+    remaining = _through_others(config, listed, member)
+    asyncio.run(_remove(remaining, member, arguments.flags["wait"] / SECOND))
+    print(f"Member {_label(member)} has left cluster {listed.header.cluster_id:x}")
+
+
+async def _list_members(client: Client) -> pb.MemberListResponse:
+    request = pb.MemberListRequest(linearizable=True)
+    return await client.request("Cluster/MemberList", request, pb.MemberListResponse, is_read=True)
+
+
+def _select(listed: pb.MemberListResponse, wanted: Sequence[str]) -> pb.Member:
+    """Return the member that `wanted` names, or else the one that sent the list."""
+    text = wanted[0] if wanted else f"{listed.header.member_id:x}"
+    found = [one for one in listed.members if text and text in (one.name, f"{one.ID:x}")]
+    if len(found) == 1:
+        return found[0]
+    problem = "several members are" if found else "no member is"
+    members = ", ".join(map(_label, listed.members))
+    raise CommandError(f"{problem} named {quote(text)}; the members are {members}")
+
+
+def _label(member: pb.Member) -> str:
+    return f"{quote(member.name)} ({member.ID:x})" if member.name else f"{member.ID:x}"
+
+
+def _through_others(
+    config: ClientConfig, listed: pb.MemberListResponse, leaving: pb.Member
+) -> ClientConfig:
+    """Return `config` with the remaining voters' client URLs after its own endpoints.
+
+    Only URLs that are as secure as the given endpoints are added, since a password may be sent.
+    """
+    is_secure = config.tls is not None
+    endpoints = list(config.endpoints)
+    for member in listed.members:
+        if member.ID != leaving.ID and not member.isLearner:
+            found = [parse_endpoint(url, prefers_tls=False) for url in member.clientURLs]
+            endpoints += [one for one in found if one.is_secure == is_secure]
+    return replace(config, endpoints=tuple(dict.fromkeys(endpoints)))
+
+
+async def _remove(config: ClientConfig, member: pb.Member, seconds: float) -> None:
+    """Repeat MemberRemove until the member is gone. IDs are never reused, so that is safe."""
+    clock = asyncio.get_running_loop().time
+    deadline, request = clock() + seconds, pb.MemberRemoveRequest(ID=member.ID)
+    with Client(config) as client:
+        while True:
+            try:
+                await client.request(
+                    "Cluster/MemberRemove", request, pb.MemberRemoveResponse, is_read=False
+                )
+                return
+            except CommandError as error:
+                if isinstance(error, RpcError):
+                    if error.text == MEMBER_NOT_FOUND.text:
+                        return
+                    if error.code != Code.UNAVAILABLE:  # which includes "unhealthy cluster"
+                        raise
+                if clock() >= deadline:
+                    text = f"member {_label(member)} may still be in the cluster: {error}"
+                    raise CommandError(text) from None
+            client.disconnect()  # the next attempt prefers another member
+            await asyncio.sleep(RETRY_SECONDS)

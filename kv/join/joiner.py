@@ -1,0 +1,226 @@
+"""Decides what a process without data does: found a cluster, join one, wait or give up.
+
+Rules:
+
+1. A joiner founds a cluster only if every other initial member has just reported that it knows of
+   no data either. A majority is not enough, because the missing member may be the one with data.
+2. A joiner first listens for a while, neither founding nor agreeing to found. Members that were
+   added after the initial ones are not in its flags, and it learns of them only when they dial it.
+3. A joiner that has once heard of a cluster with data never founds one, nor agrees to.
+4. A joiner consents to the leader's step only if every member that the leader can reach has
+   reported too, and none of them hears from the predecessor.
+5. A joiner takes an ID other than its own random one in a single case: an operator has added a
+   member at its URLs, and that member has never started. This is how members join without the flag.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, TypeAlias
+
+from trouped.base.records import frozen
+from trouped.kv.cluster import Member
+from trouped.kv.join.protocol import JoinReport, JoinRequest, Obstacle, Step
+
+LISTEN_ELECTIONS: Final = 2
+"""The election timeouts for which a joiner listens for a running cluster (rule 2)."""
+FRESH_ELECTIONS: Final = 4
+"""A report counts for this many election timeouts after its request was sent."""
+CONTACTS_MAX: Final = 64
+
+
+@frozen
+class Founding:
+    """The cluster that the joiner's flags describe: its ID, and the initial members' IDs."""
+
+    cluster_id: int
+    ids_by_name: Mapping[str, int]
+
+
+@frozen
+class Found:
+    """The decision to start as an initial member of a new cluster."""
+
+
+@frozen
+class Joined:
+    """The decision to start as a member that the cluster has added.
+
+    The member `promotes_itself` unless an operator has added it.
+    """
+
+    member_id: int
+    cluster_id: int
+    members: tuple[Member, ...]
+    promotes_itself: bool = True
+
+
+Decision: TypeAlias = Found | Joined | Step | Obstacle
+"""A Step means that the joiner consents to it and waits for it to be applied."""
+
+
+class Joiner:
+    """The state of a process without data. Times are monotonic seconds.
+
+    The caller repeats a round until the decision is Found, Joined or a final Obstacle: it calls
+    `decide`, sends `request` to all `contacts`, and passes the answers to `receive`.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        peer_urls: tuple[str, ...],
+        seeds: Mapping[str, Iterable[str]],
+        founding: Founding | None,
+        *,
+        new_id: Callable[[], int],
+        election_seconds: float,
+        now: float,
+    ) -> None:
+        """`seeds` maps names to the peer URLs to ask first. Without `founding`, it never founds."""
+        self.name = name
+        self.member_id = new_id()
+        self.contacts: dict[str, str] = {}
+        """The peer URLs to send requests to, each with its member's name."""
+        self._peer_urls = peer_urls
+        self._founding = founding
+        self._new_id = new_id
+        self._fresh_seconds = FRESH_ELECTIONS * election_seconds
+        self._listens_until = now + LISTEN_ELECTIONS * election_seconds
+        self._reports: dict[tuple[int, str], JoinReport] = {}  # the newest of each sender
+        self._consent: Step | None = None
+        self._has_heard_of_data = False
+        self._is_founded = False
+        self._learn(Member(0, seed, tuple(urls)) for seed, urls in seeds.items())
+
+    def request(self, now: float) -> JoinRequest:
+        """Return the request to send to every contact in this round."""
+        return JoinRequest(self.member_id, self.name, self._peer_urls, now, self._consent)
+
+    def answer(self, request: JoinRequest, now: float) -> JoinReport:
+        """Return the report for another joiner."""
+        return JoinReport(
+            joiner_id=request.member_id,
+            sent_at=request.sent_at,
+            name=self.name,
+            cluster_id=self._founding.cluster_id if self._founding else 0,
+            may_found=self._is_founded or self._may_found(now),
+        )
+
+    def receive(self, report: JoinReport) -> None:
+        """Record a report, unless it is for another process or older than its sender's last."""
+        sender = report.member_id, report.name
+        known = self._reports.get(sender)
+        if report.joiner_id != self.member_id or (known and known.sent_at > report.sent_at):
+            return
+        if known or len(self._reports) < CONTACTS_MAX:
+            self._reports[sender] = report
+        if report.member_id:
+            self.hear_of(report.cluster_id, report.members)
+            self._has_heard_of_data |= not report.may_found
+
+    def hear_of(self, cluster_id: int, members: Iterable[Member]) -> None:
+        """Record a cluster's member list, such as one that a member has sent unasked."""
+        members, founding = tuple(members), self._founding
+        self._learn(members)
+        self._has_heard_of_data |= (
+            founding is None
+            or cluster_id != founding.cluster_id
+            or any(m.client_urls or m.id not in founding.ids_by_name.values() for m in members)
+        )
+
+    def _learn(self, members: Iterable[Member]) -> None:
+        for member in members:
+            for url in member.peer_urls:
+                has_room = url in self.contacts or len(self.contacts) < CONTACTS_MAX
+                if has_room and url not in self._peer_urls:
+                    self.contacts[url] = member.name or self.contacts.get(url, "")
+
+    def decide(self, now: float) -> Decision:
+        """Return what to do next, given the recent reports."""
+        self._reports = {
+            sender: report
+            for sender, report in self._reports.items()
+            if now - report.sent_at < self._fresh_seconds
+        }
+        if self._founding is not None and not self._has_heard_of_data:
+            decision: Decision = self._found(self._founding, now)
+        else:
+            decision = self._join([one for one in self._reports.values() if one.member_id])
+        self._is_founded = isinstance(decision, Found)
+        self._consent = decision if isinstance(decision, Step) else None
+        return decision
+
+    def _may_found(self, now: float) -> bool:
+        is_founder = self._founding is not None and not self._has_heard_of_data
+        return is_founder and now >= self._listens_until
+
+    def _found(self, founding: Founding, now: float) -> Found | Obstacle:
+        if not self._may_found(now):
+            return Obstacle("listening for a running cluster")
+        if missing := self._missing_founders(founding):
+            return Obstacle(
+                "a new cluster starts only when all initial members confirm that they have no "
+                f"data, and there is no confirmation from {', '.join(missing)}"
+            )
+        return Found()
+
+    def _missing_founders(self, founding: Founding) -> list[str]:
+        agreed = {
+            report.name
+            for report in self._reports.values()
+            if report.may_found and report.cluster_id == founding.cluster_id
+        }
+        return sorted(founding.ids_by_name.keys() - agreed - {self.name})
+
+    def _join(self, reports: list[JoinReport]) -> Joined | Step | Obstacle:
+        if not reports:
+            asked = ", ".join(self.contacts) or "any known peer URL"
+            return Obstacle(f"no member with data answers at {asked}")
+        if len({report.cluster_id for report in reports}) > 1:
+            return Obstacle("members of several clusters answer: check --initial-cluster")
+        if any(report.is_id_removed for report in reports):
+            self.member_id, self._reports = self._new_id(), {}
+            return Obstacle("another process with this name has removed this one")
+        newest = max(reports, key=lambda report: report.index)
+        if own := self._own_entry(newest):
+            return Joined(own.id, newest.cluster_id, newest.members)
+        leaders = [report for report in reports if report.is_leader]
+        leader = max(leaders, key=lambda report: (report.sent_at, report.index), default=None)
+        answered = {report.member_id for report in reports}
+        if added := self._added_by_operator(newest):
+            others = {member.id for member in newest.members} - {added.id}
+            if leader is not None or others <= answered:
+                return Joined(added.id, newest.cluster_id, newest.members, promotes_itself=False)
+        if leader is None:
+            names = ", ".join(sorted(report.name for report in reports))
+            return Obstacle(
+                f"the members with data that answer ({names}) have no leader: start the other "
+                "members, or recover the cluster from its lost quorum"
+            )
+        return self._follow(leader, reports)
+
+    def _own_entry(self, report: JoinReport) -> Member | None:
+        return next((member for member in report.members if member.id == self.member_id), None)
+
+    def _added_by_operator(self, report: JoinReport) -> Member | None:
+        """Return the member that `etcdctl member add` has created for this process, if any."""
+        founders = self._founding.ids_by_name.values() if self._founding else ()
+        for member in report.members:
+            is_unused = not (member.name or member.client_urls or member.id in founders)
+            if is_unused and sorted(member.peer_urls) == sorted(self._peer_urls):
+                return member
+        return None
+
+    def _follow(self, leader: JoinReport, reports: list[JoinReport]) -> Step | Obstacle:
+        """Return the leader's step if all other reports allow it (rule 4)."""
+        if leader.step is None:
+            return leader.obstacle or Obstacle("the leader has not decided yet")
+        for report in reports:
+            if report.hears_predecessor and leader.step.kind == "remove":
+                return Obstacle(f"{report.name} still hears from the member that has this name")
+        answered = {report.member_id for report in reports}
+        for member in leader.members:
+            if member.id in leader.responding and member.id not in answered:
+                return Obstacle(f"member {member.name or format(member.id, 'x')} does not answer")
+        return leader.step

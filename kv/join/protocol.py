@@ -1,0 +1,73 @@
+"""The messages between a joiner (a process without data) and the members that it asks.
+
+A membership change takes two round trips. The leader first reports which step it would take. The
+joiner returns that step as its `consent`, and the leader proposes the step if it would still take
+it. A step names the latest membership change that preceded it (kv/cluster.py), so a request that is
+delayed or repeated, or that reaches a later leader, cannot cause a second change.
+"""
+
+from __future__ import annotations
+
+from trouped.base.records import frozen
+from trouped.kv.cluster import Kind, Member
+
+
+@frozen
+class Step:
+    """A membership change that is valid only while `after` is the latest one (Past.newest)."""
+
+    kind: Kind
+    member_id: int
+    after: int
+
+
+@frozen
+class Obstacle:
+    """Why a joiner cannot proceed. An obstacle that `is_final` does not go away by waiting."""
+
+    reason: str
+    is_final: bool = False
+
+
+@frozen
+class JoinRequest:
+    """Asks a member for a JoinReport. `member_id` is the random ID that the joiner wants to have.
+
+    `sent_at` is a time on the joiner's clock, which the report echoes.
+    """
+
+    member_id: int
+    name: str
+    peer_urls: tuple[str, ...]
+    sent_at: float
+    consent: Step | None = None
+
+
+@frozen(kw_only=True)
+class JoinReport:
+    """The answer to a JoinRequest, from a member or from another joiner."""
+
+    joiner_id: int
+    """The request's `member_id`, so that a process ignores reports meant for an earlier one."""
+    sent_at: float
+    name: str
+    """The sender's name."""
+    member_id: int = 0
+    """The sender's ID, or 0 if the sender has no data."""
+    cluster_id: int = 0
+    may_found: bool = False
+    """Whether the sender knows of no data in cluster `cluster_id`, and so agrees to found it."""
+    members: tuple[Member, ...] = ()
+    index: int = 0
+    """The Raft log index at which `members` was read."""
+    is_leader: bool = False
+    responding: tuple[int, ...] = ()
+    """The IDs of the peers that answer the sender's pings."""
+    hears_predecessor: bool = False
+    """Whether the sender has recently heard from a member that has the joiner's name."""
+    is_id_removed: bool = False
+    """Whether the joiner's ID has already been added and removed again."""
+    step: Step | None = None
+    """The change that the leader would propose next. Followers report none."""
+    obstacle: Obstacle | None = None
+    """Why the leader would propose no change."""

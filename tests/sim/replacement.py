@@ -1,0 +1,368 @@
+"""Simulates `--manage-members`: members lose their disks, and joiners replace them.
+
+The decisions are those of the real members (kv/join/). This module stands in for their I/O: the
+joiner's rounds, the transports' pings, and the requests and reports between them, which the network
+loses, delays and repeats. A wiped member stays in the cluster's table, and never starts again.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from tests.sim.cluster import Cluster, Report
+from tests.sim.invariants import require
+from tests.sim.member import Member
+from tests.sim.nemesis import Nemesis
+from trouped.actors.peering.member_proposals import proposal_for
+from trouped.base.records import replaced
+from trouped.kv.cluster import Member as Facts
+from trouped.kv.cluster import MemberChange
+from trouped.kv.join.joiner import Found, Founding, Joined, Joiner
+from trouped.kv.join.protocol import JoinReport, JoinRequest, Obstacle
+from trouped.kv.join.steps import JOIN_RELEASE, JoinSteps, LocalState, Peer
+from trouped.kv.reconfiguration import quorum
+
+ELECTION_SECONDS: Final = 1.0
+ROUND_SECONDS: Final = 0.2
+PING_SECONDS: Final = 0.25
+CLUSTER_ID: Final = 1
+FIRST_JOINER_ID: Final = 100
+
+
+@dataclass
+class Host:
+    """A name and an address. It runs a member, or a joiner, or neither while it restarts."""
+
+    name: str
+    url: str
+    member: Member | None = None
+    joiner: Joiner | None = None
+    place: int = 0
+    """The member whose network faults apply to the joiner."""
+    is_duplicate: bool = False
+
+
+@dataclass
+class Transport:
+    """What one incarnation of a member's transport remembers."""
+
+    incarnation: int
+    steps: JoinSteps
+    heard: dict[int, float] = field(default_factory=dict)
+    responding_since: dict[int, float] = field(default_factory=dict)
+
+
+class WipingNemesis(Nemesis):
+    """A nemesis that changes the membership only through joiners."""
+
+    _cluster: Replacing
+
+    def start(self) -> None:
+        """Begin, with a wipe as the first fault."""
+        self._actions += [self._change_members] * max(1, len(self._actions) // 5)
+        self._world.after(self._chance.uniform(1.0, 3.0), self._cluster.wipe_one)
+        self._later()
+
+    def _change_members(self) -> None:
+        cluster = self._cluster
+        crash, wipe = cluster.crash_joiner, cluster.wipe_one
+        self._chance.choice((wipe, wipe, wipe, crash, crash, cluster.grow, cluster.duplicate))()
+
+
+class Replacing(Cluster):
+    """A cluster with --manage-members, in which no more disks are lost than it can bear."""
+
+    sizes: tuple[int, ...] = (3, 3, 5)
+    fault_seconds = (8.0, 16.0)
+    recovery_seconds_max = 80.0
+
+    def __init__(self, seed: int, *, tracing: bool = False) -> None:
+        self.hosts: dict[str, Host] = {}
+        self._names: dict[int, str] = {}
+        self._transports: dict[int, Transport] = {}
+        self._published: set[int] = set()
+        self._ids = itertools.count(FIRST_JOINER_ID)
+        super().__init__(seed, tracing=tracing)
+        self.nemesis = WipingNemesis(self)
+        for id_, member in self.members.items():
+            facts = self.initial_member(id_)
+            self._names[id_] = facts.name
+            self.hosts[facts.peer_urls[0]] = Host(facts.name, facts.peer_urls[0], member, place=id_)
+        self._founding = Founding(CLUSTER_ID, {name: id_ for id_, name in self._names.items()})
+        self._seeds = {host.name: (host.url,) for host in self.hosts.values()}
+        self.world.after(PING_SECONDS, self._ping)
+
+    def initial_member(self, id_: int) -> Facts:
+        """Give the initial members names and addresses."""
+        return Facts(id_, f"n{id_}", (f"u{id_}",))
+
+    def serving(self) -> list[int]:
+        """Return the members that a client may call."""
+        found = [id_ for id_ in super().serving() if id_ in self.members]
+        return [id_ for id_ in found if not self.members[id_].is_wiped] or sorted(self.members)
+
+    def agreed(self) -> bool:
+        """Also require that every host runs a voter, and that there is no other member."""
+        leader = self.leader()
+        if leader is None or leader.node is None:
+            return False
+        hosts = [host for host in self.hosts.values() if not host.is_duplicate]
+        for host in hosts:
+            if host.member is not None and host.member.id in _state(leader).past.removed:
+                self.wipe(host)  # a duplicate removed it while it was down; an operator would wipe
+        running = {host.member.id if host.member else 0 for host in hosts}
+        config = leader.node.core.raft.tracker.config
+        return config.voters == running and not config.learners and super().agreed()
+
+    # --- faults -----------------------------------------------------------------------------------
+
+    def wipe_one(self) -> None:
+        """Wipe a member, often the leader, if the others remain a quorum."""
+        hosts = [host for host in self.hosts.values() if host.member is not None]
+        leading = [host for host in hosts if host.member is self.leader()]
+        host = self.world.chance.choice(hosts + leading)
+        if self._can_lose(host):
+            self.wipe(host)
+
+    def _can_lose(self, host: Host) -> bool:
+        """Return whether the other disks are a quorum in every configuration that one may hold."""
+        leader = self.leader()
+        if leader is None or leader.node is None or self._duplicates():
+            return False
+        raft = leader.node.core.raft
+        left = [one.member for one in self.hosts.values() if one.member and one is not host]
+        ids = {member.id for member in left}
+        configs = [set(raft.tracker.config.voters)]
+        configs += [set(member.database.durable.state.conf_state.voters) for member in left]
+        is_settled = raft.pending_conf_index <= raft.log.applied
+        return is_settled and all(len(ids & one) >= quorum(len(one)) for one in configs)
+
+    def wipe(self, host: Host) -> None:
+        """Destroy a member's disk, and start a joiner in its place."""
+        member, host.member = host.member, None
+        assert member is not None
+        self.world.fault("disk lost", f"{member}")
+        member.is_wiped, host.place = True, member.id
+        if member.power:
+            member.kill(power=True)
+        self.world.after(self.world.chance.uniform(0.0, 1.0), self._start_joiner, host)
+
+    def crash_joiner(self) -> None:
+        """Kill a joiner. Its requests in flight still arrive."""
+        for host in self.hosts.values():
+            if host.joiner is not None and not host.is_duplicate and self.world.often(0.7):
+                self._restart_joiner(host)
+
+    def grow(self) -> None:
+        """Start a joiner with a new name."""
+        number = len(self.hosts) - len(self._duplicates()) + 1
+        if number <= 5:
+            self.world.fault("new member", f"n{number}")
+            host = self.hosts[f"u{number}"] = Host(f"n{number}", f"u{number}")
+            self._start_joiner(host)
+
+    def duplicate(self) -> None:
+        """For a few seconds, run a joiner at another address under the name of a live member."""
+        original = self.world.chance.choice(list(self.hosts.values()))
+        if original.member is not None and not self._duplicates() and self._can_lose(original):
+            self.world.fault("duplicate name", original.name)
+            host = self.hosts["elsewhere"] = Host(original.name, "elsewhere", is_duplicate=True)
+            self._start_joiner(host)
+            self.world.after(self.world.chance.uniform(1.0, 4.0), self._end_duplicate, host)
+
+    def _duplicates(self) -> list[Host]:
+        return [host for host in self.hosts.values() if host.is_duplicate]
+
+    def _end_duplicate(self, host: Host) -> None:
+        host.joiner = None
+        del self.hosts[host.url]
+
+    # --- joiners ----------------------------------------------------------------------------------
+
+    def _start_joiner(self, host: Host) -> None:
+        is_founder = host.name in self._seeds and not host.is_duplicate
+        host.joiner = Joiner(
+            host.name,
+            (host.url,),
+            self._seeds,
+            self._founding if is_founder else None,
+            new_id=lambda: next(self._ids),
+            election_seconds=ELECTION_SECONDS,
+            now=self.world.now,
+        )
+        self._round(host, host.joiner)
+
+    def _restart_joiner(self, host: Host) -> None:
+        self.world.fault("kill joiner", host.name)
+        host.joiner = None
+        self.world.after(self.world.chance.uniform(0.0, 1.0), self._start_joiner, host)
+
+    def _round(self, host: Host, joiner: Joiner) -> None:
+        if host.joiner is not joiner:
+            return
+        decision = joiner.decide(self.world.now)
+        self.world.trace(f"joiner {host.name} at {host.url}: {decision}")
+        if isinstance(decision, Found):
+            self.world.point("cluster founded")
+            founders = sorted(self._founding.ids_by_name.values())
+            self._start_member(host, self._founding.ids_by_name[host.name], founders)
+        elif host.is_duplicate and isinstance(decision, Joined):
+            return
+        elif isinstance(decision, Joined) and (self._final or self.world.often(0.8)):
+            self._start_member(host, decision.member_id, [])
+        elif isinstance(decision, Joined) or (isinstance(decision, Obstacle) and decision.is_final):
+            if not host.is_duplicate:
+                self._restart_joiner(host)
+        else:
+            request = joiner.request(self.world.now)
+            for url in joiner.contacts:
+                self._send(host.url, url, self._on_request, request)
+            self.world.after(ROUND_SECONDS, self._round, host, joiner)
+
+    def _start_member(self, host: Host, id_: int, founders: list[int]) -> None:
+        self._names[id_] = host.name
+        self._transports.pop(id_, None)
+        host.joiner, host.place = None, id_
+        host.member = self.add_member(id_, founders)
+
+    def _send(self, from_url: str, url: str, handle: Callable[..., None], message: Any) -> None:
+        """Send a request or a report to whatever runs at `url` when it arrives."""
+        source, target, chance = self.hosts.get(from_url), self.hosts.get(url), self.world.chance
+        if source and target and self.network.passes(source.place, target.place):
+            self.world.after(self.network.delay(), handle, url, message)
+            if self.world.often(0.1):
+                self.world.after(chance.uniform(0.0, 8.0), handle, url, message)
+
+    def _on_report(self, url: str, report: JoinReport) -> None:
+        host = self.hosts.get(url)
+        if host is not None and host.joiner is not None:
+            host.joiner.receive(report)
+
+    def _on_request(self, url: str, request: JoinRequest) -> None:
+        host = self.hosts.get(url)
+        if host is not None and host.joiner is not None:
+            report = host.joiner.answer(request, self.world.now)
+        elif host is not None and host.member and (transport := self._transport(host.member)):
+            state = self._local_state(host.member, transport)
+            report, change = transport.steps.answer(request, state, self.world.now)
+            self._propose(host.member, transport, change)
+        else:
+            return
+        self._send(url, request.peer_urls[0], self._on_report, report)
+
+    # --- members ----------------------------------------------------------------------------------
+
+    def _transport(self, member: Member) -> Transport | None:
+        """Return the state of a member's transport, or None while that does not run."""
+        process = member.processes["transport"]
+        if not process.alive or process.frozen_until > self.world.now:
+            return None
+        known = self._transports.get(member.id)
+        if known is None or known.incarnation != process.incarnation:
+            steps = JoinSteps(
+                self._names[member.id],
+                lambda: self.world.chance.getrandbits(63) | 1,
+                is_enabled=True,
+                election_seconds=ELECTION_SECONDS,
+                learners_max=1,
+            )
+            known = self._transports[member.id] = Transport(process.incarnation, steps)
+        return known
+
+    def _ping(self) -> None:
+        """Let every transport ping its peers, and let learners promote themselves."""
+        now = self.world.now
+        for member in list(self.members.values()):
+            if (transport := self._transport(member)) is None:
+                continue
+            listed = _state(member).members
+            if member.id in listed:
+                self._published.add(member.id)
+            for id_, facts in listed.items():
+                transport.heard.setdefault(id_, now)
+                peer, host = self.members.get(id_), self.hosts.get(facts.peer_urls[0])
+                passes = self.network.passes(member.id, id_)
+                if (
+                    peer
+                    and passes
+                    and self.network.passes(id_, member.id)
+                    and self._transport(peer)
+                ):
+                    transport.heard[id_] = now
+                    transport.responding_since.setdefault(id_, now)
+                elif now - transport.heard[id_] > ELECTION_SECONDS:
+                    transport.responding_since.pop(id_, None)
+                    if host is not None and host.joiner is not None and passes:
+                        host.joiner.hear_of(CLUSTER_ID, self._listed(member).values())
+            if member.id in listed and listed[member.id].is_learner:
+                change = transport.steps.promotion(self._local_state(member, transport))
+                self._propose(member, transport, change)
+        self.world.after(PING_SECONDS, self._ping)
+
+    def _listed(self, member: Member) -> dict[int, Facts]:
+        """Return a member's list, with the client URLs that real gateways would have published."""
+        return {
+            id_: replaced(facts, client_urls=("c",)) if id_ in self._published else facts
+            for id_, facts in _state(member).members.items()
+        }
+
+    def _local_state(self, member: Member, transport: Transport) -> LocalState:
+        now, state, node = self.world.now, _state(member), member.node
+        peers = {}
+        for id_ in state.members.keys() & transport.heard.keys() - {member.id}:
+            since, peer = transport.responding_since.get(id_), self.members.get(id_)
+            index = _state(peer).progress.applied_index if peer else 0
+            responding = None if since is None else now - since
+            peers[id_] = Peer(responding, now - transport.heard[id_], JOIN_RELEASE, index)
+        return LocalState(
+            member_id=member.id,
+            cluster_id=CLUSTER_ID,
+            leader=node.core.raft.lead if node else 0,
+            index=state.progress.applied_index,
+            members=self._listed(member),
+            past=state.past,
+            peers=peers,
+            is_pristine=node is not None and node.core.raft.term == 1,
+            release=JOIN_RELEASE,
+        )
+
+    def _propose(self, member: Member, transport: Transport, change: MemberChange | None) -> None:
+        if change is None:
+            return
+        if change.kind == "remove":
+            silent = self.world.now - transport.heard[change.member.id]
+            text = f"{member} removes m{change.member.id}, which it heard {silent:.1f} s ago"
+            require(silent > ELECTION_SECONDS, text)
+        self.world.point(f"proposed for a joiner: {change.kind}")
+        member.processes["raft-node"].deliver(proposal_for(change))
+
+
+class LosesItsMajority(Replacing):
+    """A majority loses its disks while the other members are down. The joiners must wait."""
+
+    def run(self) -> Report:
+        """Wipe a majority, bring the others back later, and require that nothing has changed."""
+        world = self.world
+        for client in self.clients:
+            client.start()
+        world.run(5.0)
+        hosts = world.chance.sample(list(self.hosts.values()), len(self.hosts))
+        wiped, kept = hosts[: quorum(len(hosts))], hosts[quorum(len(hosts)) :]
+        for host in kept:
+            assert host.member is not None
+            host.member.kill(power=True)
+            world.after(world.chance.uniform(3.0, 10.0), host.member.start_all)
+        for host in wiped:
+            self.wipe(host)
+        for _ in range(4):
+            world.run(world.now + world.chance.uniform(2.0, 5.0))
+            require(not any(host.member for host in wiped), "a joiner started without a quorum")
+            self.crash_joiner()
+        return self.report()
+
+
+def _state(member: Member) -> Any:
+    return member.database.store.committed.state

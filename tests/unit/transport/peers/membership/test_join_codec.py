@@ -1,0 +1,74 @@
+"""The messages of --manage-members survive the wire, and malformed ones raise only ValueError."""
+
+from __future__ import annotations
+
+import random
+from contextlib import suppress
+
+import msgpack
+import pytest
+
+from trouped.base.records import replaced
+from trouped.kv.cluster import Member
+from trouped.kv.join.protocol import JoinReport, JoinRequest, Obstacle, Step
+from trouped.transport.peers.membership.announce import MemberAnnouncement, MemberListRequest
+from trouped.transport.peers.membership.join_codec import (
+    decode_report,
+    decode_request,
+    encode_report,
+    encode_request,
+)
+
+REQUEST = JoinRequest(2**64 - 1, "m3", ("http://m3:2380",), 1.5, Step("remove", 3, 9))
+REPORT = JoinReport(
+    joiner_id=5,
+    sent_at=1.5,
+    name="m1",
+    member_id=1,
+    cluster_id=7,
+    members=(Member(1, "m1", ("http://m1:2380",), ("http://m1:2379",)),),
+    index=9,
+    is_leader=True,
+    responding=(2,),
+    is_id_removed=True,
+    step=Step("add", 5, 0),
+    obstacle=Obstacle("why", is_final=True),
+)
+
+
+def test_messages_are_decoded_as_they_were_encoded() -> None:
+    assert decode_request(MemberListRequest.decode(encode_request(REQUEST))) == REQUEST
+    assert decode_report(MemberAnnouncement.decode(encode_report(REPORT))) == REPORT
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"member_id": 0},
+        {"member_id": -1},
+        {"member_id": "1"},
+        {"name": ""},
+        {"name": "n" * 5000},
+        {"peer_urls": ()},
+        {"peer_urls": ("m3",)},
+        {"sent_at": float("nan")},
+        {"consent": Step("promote", 3, 0)},
+    ],
+)
+def test_an_invalid_request_is_rejected(change: dict[str, object]) -> None:
+    asked = MemberListRequest.decode(encode_request(replaced(REQUEST, **change)))
+
+    with pytest.raises(ValueError, match="malformed join request"):
+        decode_request(asked)
+
+
+def test_damaged_messages_raise_nothing_but_value_errors() -> None:
+    chance = random.Random(1)
+    samples = [encode_request(REQUEST), encode_report(REPORT), msgpack.packb((["u"], b"\x90"))]
+    for _ in range(3000):
+        data = bytearray(chance.choice(samples))
+        data[chance.randrange(len(data))] = chance.randrange(256)
+        with suppress(ValueError):
+            decode_request(MemberListRequest.decode(bytes(data)))
+        with suppress(ValueError):
+            decode_report(MemberAnnouncement.decode(bytes(data)))

@@ -1,0 +1,138 @@
+"""Connects a joiner, a process without data (kv/join/), to the peer ports of other processes.
+
+Peer connections are one-way, so a member answers by dialling the joiner's advertised peer URLs. An
+answer therefore also proves that those URLs reach the joiner. The channel passes no Raft message
+on, and answers no ping: a member that had the joiner's address before stays silent.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import time
+from typing import Final
+
+import zmq
+
+from trouped.base.records import replaced
+from trouped.kv.join.joiner import CONTACTS_MAX, Joiner
+from trouped.kv.join.steps import JOIN_RELEASE
+from trouped.transport.local.log import Logger
+from trouped.transport.peers.frame import (
+    ASK,
+    INTRODUCE,
+    PING,
+    Header,
+    Reason,
+    decode_header,
+    decode_payloads,
+    decode_probe,
+)
+from trouped.transport.peers.membership.announce import MemberAnnouncement, MemberListRequest
+from trouped.transport.peers.membership.join_codec import (
+    decode_report,
+    decode_request,
+    encode_report,
+    encode_request,
+    to_members,
+)
+from trouped.transport.peers.membership.one_shot import OneShotMessage, OneShotSender
+from trouped.transport.peers.membership.query import NO_MEMBERS, POLL_SECONDS
+from trouped.transport.peers.poll_loop import PollLoop
+from trouped.transport.peers.zeromq.connection import Context
+from trouped.transport.peers.zeromq.listener import Listener, PeerSettings, open_tunnel
+
+DELIVERIES_MAX: Final = 2 * CONTACTS_MAX
+
+
+class JoinChannel:
+    """Sends a Joiner's requests, and passes it what arrives at the peer port."""
+
+    def __init__(self, settings: PeerSettings, joiner: Joiner, log: Logger) -> None:
+        """Start listening. Raises PeerUrlError or PeerBindError.
+
+        The listening sockets in `settings` stay open after `close`.
+        """
+        self.older_member = 0
+        """The ID of a member that has shown itself to run a release without joiners, or 0."""
+        self._settings = replaced(settings, descriptors=tuple(map(os.dup, settings.descriptors)))
+        self._joiner = joiner
+        self._log = log
+        self._sessions: dict[tuple[str, bytes], int] = {}
+        self._loop = PollLoop()
+        self._context: Context = zmq.Context()
+        self._tunnel = open_tunnel(self._settings)
+        self._sender = OneShotSender(
+            self._context, self._loop, settings.timing, settings.keys, self._tunnel, DELIVERIES_MAX
+        )
+        self._listener = Listener(
+            self._context, self._settings, self._loop, log, self._on_frame, self._tunnel
+        )
+        try:
+            self._listener.open()
+        except (OSError, ValueError):
+            self.close()
+            raise
+
+    def close(self) -> None:
+        """Close all connections and end all threads, because the process will fork."""
+        self._sender.close()
+        self._listener.close()
+        if self._tunnel is not None:
+            self._tunnel.close()
+        self._context.term()
+
+    def ask(self) -> None:
+        """Send the joiner's current request to all of its contacts."""
+        body = encode_request(self._joiner.request(time.monotonic()))
+        for url, name in self._joiner.contacts.items():
+            for key in self._keys_of(name):
+                session = self._sessions.setdefault((url, key), random.getrandbits(64))
+                message = OneShotMessage((0, 0, 0, session), ASK, lambda: body)
+                self._sender.repeat(session, [url], key, message)
+
+    def listen(self, seconds: float) -> None:
+        """Handle the frames that arrive during the next `seconds`."""
+        deadline = time.monotonic() + seconds
+        while (now := time.monotonic()) < deadline:
+            self._sender.tick(now)
+            self._listener.tick(now)
+            self._loop.run_once(min(POLL_SECONDS, deadline - now))
+
+    def _keys_of(self, name: str) -> list[bytes]:
+        """Return the CURVE keys to try for a contact: that of its name, or else all."""
+        keys = self._settings.keys
+        return [b""] if keys is None else keys.of(name, ()) or keys.of("", [self._joiner.name])
+
+    def _on_frame(self, frame: bytes, key: str) -> None:
+        header = decode_header(frame)
+        payloads = decode_payloads(frame, header.payload_count) if header else None
+        if header is None or not payloads:
+            self._listener.reject(Reason.MALFORMED, f"{len(frame)} bytes")
+            return
+        try:
+            if header.lane == ASK:
+                self._answer(header, MemberListRequest.decode(payloads[-1]), key.encode())
+            elif header.lane == INTRODUCE:
+                self._on_member_list(header, MemberAnnouncement.decode(payloads[-1]))
+            elif header.lane == PING:
+                probe = decode_probe(payloads[0])
+                if probe is not None and probe.release < JOIN_RELEASE:
+                    self.older_member = header.sender
+        except ValueError:
+            self._listener.reject(Reason.MALFORMED, f"member {header.sender:x}")
+
+    def _answer(self, header: Header, asked: MemberListRequest, key: bytes) -> None:
+        body = NO_MEMBERS.encode()
+        if asked.join:
+            body = encode_report(self._joiner.answer(decode_request(asked), time.monotonic()))
+        message = OneShotMessage((0, 0, 0, header.session), INTRODUCE, lambda: body)
+        self._sender.repeat(header.session, asked.reply_urls(self._settings.urls), key, message)
+
+    def _on_member_list(self, header: Header, announcement: MemberAnnouncement) -> None:
+        if announcement.join:
+            self._joiner.receive(decode_report(announcement))
+        elif announcement.members:
+            self._joiner.hear_of(header.cluster_id, to_members(announcement.members))
+            if not header.receiver and header.session in self._sessions.values():
+                self.older_member = header.sender

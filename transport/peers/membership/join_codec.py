@@ -1,0 +1,138 @@
+"""Encodes the messages of `--manage-members` (kv/join/protocol.py) for the peer port.
+
+Each travels as an extra field of a message that every release knows: a JoinRequest in a request for
+the member list, and a JoinReport in the reply. An older member ignores the field and replies with
+its plain member list, from which the joiner can tell that the member is older.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Any, Final, TypeVar
+
+import msgpack
+
+from trouped.kv.cluster import Member
+from trouped.kv.join.protocol import JoinReport, JoinRequest, Obstacle, Step
+from trouped.net.urls import parse_url
+from trouped.transport.peers.membership.announce import (
+    IDS,
+    REPLY_URLS_MAX,
+    MemberAnnouncement,
+    MemberListRequest,
+)
+from trouped.transport.peers.peer import PeerMember
+
+REQUEST_BYTES_MAX: Final = 4096
+"""The limit of an encoded JoinRequest, which bounds the name and URLs that a joiner can add."""
+_MALFORMED: Final = (TypeError, ValueError, msgpack.UnpackException)
+T = TypeVar("T")
+
+
+def to_peer_members(members: Iterable[Member]) -> tuple[PeerMember, ...]:
+    """Convert members from the state machine's form to the transport's."""
+    return tuple(
+        PeerMember(m.id, m.name, m.peer_urls, bool(m.client_urls), m.client_urls, m.is_learner)
+        for m in members
+    )
+
+
+def to_members(members: Iterable[PeerMember]) -> tuple[Member, ...]:
+    """Convert members from the transport's form to the state machine's."""
+    return tuple(Member(m.id, m.name, m.urls, m.client_urls, m.is_learner) for m in members)
+
+
+def encode_request(request: JoinRequest) -> bytes:
+    """Return the payload of an ASK frame that carries a JoinRequest."""
+    fields = (request.member_id, request.name, request.sent_at, _step_fields(request.consent))
+    return MemberListRequest(request.peer_urls, msgpack.packb(fields)).encode()
+
+
+def decode_request(asked: MemberListRequest) -> JoinRequest:
+    """Return the JoinRequest in a request for the member list. Raises ValueError."""
+    try:
+        if len(asked.join) + sum(map(len, asked.urls)) > REQUEST_BYTES_MAX:
+            raise ValueError("too long")
+        member_id, name, sent_at, consent, *_ = msgpack.unpackb(asked.join)
+        urls = tuple(sorted(str(parse_url(url)) for url in asked.urls))
+        if _typed(member_id, int) not in IDS or not _typed(name, str) or not urls:
+            raise ValueError("no ID, name or URL")
+        return JoinRequest(member_id, name, urls, _time(sent_at), _step(consent))
+    except _MALFORMED as error:
+        raise ValueError("malformed join request") from error
+
+
+def fits_request(name: str, peer_urls: tuple[str, ...]) -> bool:
+    """Return whether members accept a JoinRequest with this name and these URLs."""
+    size = len(name.encode()) + sum(map(len, peer_urls))
+    return bool(name) and len(peer_urls) <= REPLY_URLS_MAX and size <= REQUEST_BYTES_MAX // 2
+
+
+def encode_report(report: JoinReport) -> bytes:
+    """Return the payload of an INTRODUCE frame that carries a JoinReport."""
+    obstacle = report.obstacle and (report.obstacle.reason, report.obstacle.is_final)
+    fields = (
+        (report.joiner_id, report.sent_at, report.name, report.member_id, report.cluster_id),
+        (report.may_found, report.is_leader, report.hears_predecessor, report.is_id_removed),
+        report.responding,
+        _step_fields(report.step),
+        obstacle,
+    )
+    members = to_peer_members(report.members)
+    return MemberAnnouncement(report.index, members, 0, msgpack.packb(fields)).encode()
+
+
+def decode_report(announcement: MemberAnnouncement) -> JoinReport:
+    """Return the JoinReport in a member list. Raises ValueError."""
+    try:
+        sender, flags, responding, step, obstacle, *_ = msgpack.unpackb(announcement.join)
+        joiner_id, sent_at, name, member_id, cluster_id, *_ = sender
+        may_found, is_leader, hears_predecessor, is_id_removed, *_ = flags
+        if obstacle is not None:
+            reason, is_final, *_ = obstacle
+            obstacle = Obstacle(_typed(reason, str), _typed(is_final, bool))
+        return JoinReport(
+            joiner_id=_typed(joiner_id, int),
+            sent_at=_time(sent_at),
+            name=_typed(name, str),
+            member_id=_typed(member_id, int),
+            cluster_id=_typed(cluster_id, int),
+            may_found=_typed(may_found, bool),
+            members=to_members(announcement.members),
+            index=announcement.index,
+            is_leader=_typed(is_leader, bool),
+            responding=tuple(_typed(peer, int) for peer in responding),
+            hears_predecessor=_typed(hears_predecessor, bool),
+            is_id_removed=_typed(is_id_removed, bool),
+            step=_step(step),
+            obstacle=obstacle,
+        )
+    except _MALFORMED as error:
+        raise ValueError("malformed join report") from error
+
+
+def _step_fields(step: Step | None) -> tuple[str, int, int] | None:
+    return None if step is None else (step.kind, step.member_id, step.after)
+
+
+def _step(fields: Any) -> Step | None:
+    if fields is None:
+        return None
+    kind, member_id, after = fields
+    if kind not in ("add", "remove"):
+        raise ValueError("unknown step")
+    return Step(kind, _typed(member_id, int), _typed(after, int))
+
+
+def _time(value: object) -> float:
+    seconds = _typed(value, float)
+    if not math.isfinite(seconds):
+        raise ValueError("not a time")
+    return seconds
+
+
+def _typed(value: object, kind: type[T]) -> T:
+    if type(value) is not kind:
+        raise TypeError(f"not of type {kind.__name__}")
+    return value
