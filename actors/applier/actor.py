@@ -53,6 +53,7 @@ from trouped.storage.db.database import (
     generation,
     open_installed,
     open_or_create,
+    open_writer,
     parse_file_name,
     set_current,
     snapshot_name,
@@ -87,7 +88,9 @@ class Applier(Actor):
         self._shared = ApplierStateWriter(self.shm)
         self._speculation = Speculation(RaftState(self.shm), self._roll_back)
         self._publisher = Publisher(self, self._shared)
-        self._maintenance = Maintenance(self, self._shared, self._record_operations)
+        self._maintenance = Maintenance(
+            self, self._shared, self._record_operations, self._open_rewritten
+        )
 
     def on_start(self) -> None:
         """Open or create the database. Runs on the actor's thread."""
@@ -205,6 +208,7 @@ class Applier(Actor):
     @handles(Tick)
     def tick(self, message: Tick) -> None:
         """Report progress and update metrics, even if no more entries arrive."""
+        self._maintenance.tick(in_transaction=self._transaction is not None)
         self._maintenance.report_wal_size(message.now)
         self._times.count()
         for slot, count in enumerate(self._machine.v2_counts, ApplierMetric.V2_COUNTS):
@@ -404,6 +408,15 @@ class Applier(Actor):
             return SqliteStore(connection)
 
         return retry_while_disk_full(switch, self._disk.free_or_sleep)
+
+    def _open_rewritten(self) -> None:
+        """Switch to the file that a rewrite has made current. It holds the same state."""
+        self._store.abandon()
+        self._store = SqliteStore(
+            retry_while_disk_full(partial(open_writer, self._directory), self._disk.free_or_sleep)
+        )
+        self._load_machine()
+        self._publish_generation()  # before any commit that the old file lacks
 
     def _load_machine(self) -> None:
         """Build the state machine on top of the store that has just been opened."""

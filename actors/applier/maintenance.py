@@ -5,6 +5,7 @@ short steps, called slices, so that client writes never wait long.
 
 - Pruning deletes compacted history. The compactor requests each slice.
 - Vacuuming defragments the database file. The compactor requests each slice.
+- A rewrite (rewriting.py) replaces the database file. Pruning and vacuuming wait for its end.
 - The SQLite WAL is reset once it is long and the snapshotter has checkpointed nearly all of it.
 """
 
@@ -13,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from trouped.actors.applier.rewriting import Rewriting
 from trouped.actors.messages import (
     Committed,
     CompactionScheduled,
@@ -47,9 +49,20 @@ class Maintenance:
     _machine: Machine
 
     def __init__(
-        self, actor: Actor, shared: ApplierStateWriter, record_operations: Callable[[int], None]
+        self,
+        actor: Actor,
+        shared: ApplierStateWriter,
+        record_operations: Callable[[int], None],
+        open_rewritten: Callable[[], None],
     ) -> None:
-        """`record_operations(bits)` tells the flight recorder which operations are running."""
+        """Create the applier's maintenance.
+
+        - `record_operations(bits)` tells the flight recorder which operations are running.
+        - `open_rewritten()` switches the applier to the file that a rewrite has made current.
+        """
+        self.rewriting = Rewriting(actor, open_rewritten)
+        self._checks_growth = False
+        self._checked_revision = 0
         self._actor = actor
         self._shared = shared
         self._record_operations = record_operations
@@ -63,22 +76,37 @@ class Maintenance:
         self._wal_reset = WalReset(shared, self._request_checkpoint)
 
     def attach(self, store: SqliteStore, machine: Machine) -> None:
-        """Work on this database from now on. Called at startup and after a snapshot install."""
+        """Work on this database from now on. Called whenever a database file is opened."""
         self._store, self._machine = store, machine
         self._checkpointed_bytes = 0
+        self.rewriting.attach(store)
 
     def between_transactions(self) -> None:
         """Run the database upkeep that is possible only while no transaction is open.
 
         This resets the SQLite WAL if that is due, lets the store read ahead, and runs a pending
-        step of defragmentation.
+        step of a rewrite or a defragmentation.
         """
         self._wal_reset.go_on(self._store)
         self._store.read_ahead()
-        if self.pending_vacuum is not None:
-            request, self.pending_vacuum = self.pending_vacuum, None
-            outcome = self._truncate_file() if request.shorten else self._move_pages()
-            self._actor.send("compactor", Vacuumed(int(outcome)))
+        if self.rewriting.running:
+            self.rewriting.step()
+        elif self._checks_growth:
+            self._checks_growth = False
+            self.rewriting.start_if_grown()
+        if self.pending_vacuum is not None and not self.rewriting.running:
+            self._vacuum(self.pending_vacuum)
+
+    def tick(self, *, in_transaction: bool) -> None:
+        """Check the database's growth after writes, and continue a rewrite without them."""
+        if self._machine.revision != self._checked_revision:
+            self._checked_revision, self._checks_growth = self._machine.revision, True
+        if in_transaction:
+            return
+        if self.rewriting.running or self._checks_growth:
+            self.between_transactions()
+        if self.pending_prune is not None:  # it may have waited for a rewrite
+            self.prune()
 
     # --- pruning ----------------------------------------------------------------------------------
 
@@ -101,8 +129,10 @@ class Maintenance:
     def prune(self) -> None:
         """Delete the requested amount of compacted history, and answer the compactor.
 
-        No transaction may be open.
+        No transaction may be open. During a rewrite, the request stays pending.
         """
+        if self.rewriting.running:
+            return
         request, self.pending_prune = self.pending_prune, None
         assert request is not None
         actor, store = self._actor, self._store
@@ -131,6 +161,14 @@ class Maintenance:
         self._shared.pruned_to = max(0, self._store.pruned_to())
 
     # --- vacuuming --------------------------------------------------------------------------------
+
+    def _vacuum(self, request: Vacuum) -> None:
+        """Answer a request for one step of defragmentation, or start a rewrite in its place."""
+        if not request.shorten and self.rewriting.start_if_useful(defragments=True):
+            return
+        self.pending_vacuum = None
+        outcome = self._truncate_file() if request.shorten else self._move_pages()
+        self._actor.send("compactor", Vacuumed(int(outcome)))
 
     def _move_pages(self) -> Vacuuming:
         """Run one step of defragmentation, which moves some database pages into free ones.

@@ -159,7 +159,7 @@ class Gateway(LoopActor):
         return pause
 
     def _reopen_if_replaced(self, serving: Components) -> None:
-        """Switch to the new database file if a Raft snapshot has replaced the open one.
+        """Switch to the new database file if a snapshot or a rewrite has replaced the open one.
 
         Pending writes and reads are then checked against the new file, because the snapshot may
         already include the entries that they are waiting for.
@@ -181,6 +181,7 @@ class Gateway(LoopActor):
         serving = self._serving
         if serving is None:
             return
+        self._reopen_if_replaced(serving)
         backend, hub = serving.backend, serving.watches.hub
         backend.header.term = self._status.term
         serving.session.applied(message)

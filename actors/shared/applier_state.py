@@ -55,11 +55,11 @@ class ApplierState(SharedState):
 
     generation = Slot(
         Cell.SHARED + 3,
-        readers="gateways, lessor",
-        ordering=Ordering.DATABASE,
+        readers="gateways, lessor, snapshotter",
+        ordering=Ordering.MESSAGE,
         if_stale=(
-            "The reader stays on the previous file, whose applied index is too low to serve a "
-            "linearizable read. The CURRENT file, synced earlier, names the file to open."
+            "The reader stays on the previous file. The value is stored before any write that this "
+            "file lacks is acknowledged. The CURRENT file, synced earlier, names the file to open."
         ),
         why_shared="Polled in every iteration of a gateway's event loop.",
     )

@@ -54,7 +54,7 @@ from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.files import scaled
 from trouped.storage.maintenance.checkpoint import Checkpointer
 from trouped.storage.maintenance.snapshot import sort_leftovers
-from trouped.storage.maintenance.snapshot_purge import purge
+from trouped.storage.maintenance.snapshot_purge import purge, replaced
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.peers.lanes import Lane
@@ -70,6 +70,8 @@ LOG_BYTES_MAX: Final = scaled(24 << 20)
 SECONDS_MAX: Final = 2.0
 RETRY_SECONDS: Final = 0.2
 PURGE_SECONDS: Final = 10.0
+PURGE_RETRY_SECONDS: Final = 0.5
+"""The time between purges while a replaced database file still takes space."""
 PROBLEM_SECONDS: Final = 1.0
 
 
@@ -88,6 +90,8 @@ class Snapshotter(Actor):
         self._durable_index = 0
         self._copied = 0  # bytes of the SQLite WAL that the last checkpoint covered
         self._raft = RaftState(self.shm)
+        self._applier = ApplierState(self.shm)
+        self._generation = self._applier.generation
         self._raft_log_bytes_at_checkpoint = self._raft.wal_bytes
         self._next_checkpoint = 0.0
         self._next_purge = time.monotonic() + PURGE_SECONDS
@@ -167,9 +171,13 @@ class Snapshotter(Actor):
                 self._checkpoint()
         if self._open():
             self._transfer(time.monotonic())
+        if self._applier.generation != self._generation:
+            self._generation = self._applier.generation
+            self._next_purge = min(self._next_purge, message.now + PURGE_RETRY_SECONDS)
         if message.now >= self._next_purge:
-            self._next_purge = message.now + PURGE_SECONDS
-            self._purge()
+            self._next_purge = message.now + (
+                PURGE_RETRY_SECONDS if self._purge() else PURGE_SECONDS
+            )
 
     # --- checkpoints ------------------------------------------------------------------------------
 
@@ -214,7 +222,6 @@ class Snapshotter(Actor):
         if not exists(self._directory):
             return False
         left = sort_leftovers(self._directory, self._files)
-        applier = ApplierState(self.shm)
         self._sender = SnapshotSender(
             self._directory,
             self._files,
@@ -228,7 +235,7 @@ class Snapshotter(Actor):
             self._emit,
             self._deliver,
             own_id=lambda: self._raft.member_id,
-            applied_index=lambda: applier.applied_index,
+            applied_index=lambda: self._applier.applied_index,
             leftover=left.incoming,
             on_progress=self.note_progress,
         )
@@ -301,16 +308,19 @@ class Snapshotter(Actor):
             self.log.warning("rejected a snapshot message from a peer", error=receiver.problem)
             receiver.problem = ""
 
-    def _purge(self) -> None:
-        """Delete the databases that snapshots have replaced, once no process has them open."""
+    def _purge(self) -> bool:
+        """Delete the replaced databases that no process has open; return whether any is left."""
         checkpointer = self._current_checkpointer()
         if checkpointer is None:
-            return
+            return False
+        if self._sender is not None and self._sender.is_copying:
+            return True  # locks do not reveal that this process is reading a replaced file
         applied = checkpointer.applied_index()  # must be read before CURRENT; see snapshot_purge
         removed = purge(self._directory, applied, self._files, checkpointer.generation)
         if removed:
             self.count(SnapshotterMetric.PURGED, len(removed))
             self.log.info("purged database files", files=removed)
+        return bool(replaced(self._directory, applied, self._files))
 
     def stats(self) -> dict[str, Any]:
         """Return the checkpoint progress and the number of transfers in flight."""

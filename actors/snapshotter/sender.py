@@ -147,6 +147,11 @@ class SnapshotSender:
     def __len__(self) -> int:
         return len(self._waiting) + len(self._transfers)
 
+    @property
+    def is_copying(self) -> bool:
+        """Whether a snapshot file is being made, which keeps a database file open."""
+        return self._making is not None
+
     def receivers(self) -> list[int]:
         """Return the IDs of the peers that are being sent a file or are waiting for one."""
         return [*self._waiting, *self._transfers]

@@ -67,7 +67,7 @@ def run(argv: Sequence[str]) -> int:
         parser.error('required flag(s) "data-dir" not set')
     try:
         _defragment_data_dir(become_data_owner(Path(arguments.data_dir)), arguments.timeout)
-    except (RunDirectoryError, StartError, DatabaseError, TimeoutError, *FAILURES) as error:
+    except (RunDirectoryError, StartError, DatabaseError, OSError, *FAILURES) as error:
         parser.error(f"Failed to defragment etcd data[{arguments.data_dir}] ({error})")
     return 0
 

@@ -4,8 +4,8 @@ Rules:
 
 1. The file `CURRENT` in the database directory holds the name of the database file in use.
    Installing a Raft snapshot creates a new database file, `db.<term>-<index>`, and then points
-   CURRENT at it. A database file is never renamed. Neither the database file nor its -wal file is
-   unlinked while a process may have it open.
+   CURRENT at it, and so does a rewrite (maintenance/rewrite.py). A database file is never renamed.
+   Neither the database file nor its -wal file is unlinked while a process may have it open.
 2. One connection writes and one checkpoints; all others are read-only. This module sets the
    standard pragmas for each kind of connection. read/scan.py, read/events.py,
    maintenance/snapshot.py, bolt/dump.py and bolt/restore.py override the cache size or journaling
@@ -35,7 +35,7 @@ SQLITE_VERSION_MIN: Final = (3, 51, 3)
 CURRENT: Final = "CURRENT"
 FIRST_FILE: Final = "db.0-0"
 PAGE_BYTES: Final = 2048
-"""The page size of a new database; an existing database keeps its page size.
+"""The page size of a new database. A rewrite changes it if the rows fit badly (page_size.py).
 
 Small pages make puts cheaper, because each changed page is written in full twice: to the SQLite WAL
 and to the database file. Even smaller pages would cost more in B-tree depth than they save.
@@ -106,7 +106,7 @@ def exists(directory: Path) -> bool:
     return (directory / CURRENT).exists()
 
 
-def create(directory: Path, files: Files | None = None) -> None:
+def create(directory: Path, files: Files | None = None, page_bytes: int = PAGE_BYTES) -> None:
     """Create an empty database in a directory.
 
     The database counts as existing only once the file CURRENT, which is written last, names it.
@@ -122,7 +122,7 @@ def create(directory: Path, files: Files | None = None) -> None:
     for name in files.list(directory):
         files.unlink(directory / name)
     connection = _connect(directory / FIRST_FILE, writable=True, make=True)
-    connection.pragma("page_size", PAGE_BYTES)
+    connection.pragma("page_size", page_bytes)
     connection.pragma("auto_vacuum", "INCREMENTAL")
     _set_up_writer(connection)
     with connection:
@@ -238,6 +238,31 @@ def open_copy(path: Path) -> apsw.Connection:
     return connection
 
 
+def open_rewrite(path: Path, source: Path, page_bytes: int) -> apsw.Connection:
+    """Create a database file without tables, with `source` attached read-only under that name.
+
+    The new file has no journal, and stays locked exclusively until the connection is closed.
+    """
+    while True:
+        connection = _connect(path, writable=True, make=True, flags=apsw.SQLITE_OPEN_URI)
+        try:
+            connection.pragma("locking_mode", "EXCLUSIVE", schema="main")
+            connection.pragma("page_size", page_bytes)
+            connection.pragma("journal_mode", "OFF")
+            connection.pragma("synchronous", "OFF")
+            connection.pragma("auto_vacuum", "INCREMENTAL")
+            connection.pragma("application_id", APPLICATION_ID)
+            connection.pragma("user_version", FORMAT)
+            connection.pragma("temp_store", "MEMORY")
+            connection.execute("ATTACH ? AS source", (f"{sqlite_path(source).as_uri()}?mode=ro",))
+        except BaseException:
+            connection.close(force=True)
+            raise
+        if path.exists():
+            return connection
+        connection.close()  # the file was purged before it was locked
+
+
 def open_snapshot(path: Path) -> apsw.Connection:
     """Open an immutable database file, without locks or sidecar files. Raises DatabaseError."""
     check_sqlite(apsw.sqlite_lib_version())
@@ -259,8 +284,8 @@ def open_snapshot(path: Path) -> apsw.Connection:
     return connection
 
 
-def _connect(path: Path, *, writable: bool, make: bool = False) -> apsw.Connection:
-    flags = apsw.SQLITE_OPEN_READWRITE if writable else apsw.SQLITE_OPEN_READONLY
+def _connect(path: Path, *, writable: bool, make: bool = False, flags: int = 0) -> apsw.Connection:
+    flags |= apsw.SQLITE_OPEN_READWRITE if writable else apsw.SQLITE_OPEN_READONLY
     if make:
         flags |= apsw.SQLITE_OPEN_CREATE
     try:

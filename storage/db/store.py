@@ -75,7 +75,7 @@ class SqliteStore(SessionTable):
         self._connection.close()
 
     def abandon(self) -> None:
-        """Close the connection to a database that a snapshot has replaced, without a checkpoint."""
+        """Close the connection to a database that has been replaced, without a checkpoint."""
         self.rollback()
         self._connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         self._connection.close()
@@ -133,13 +133,18 @@ class SqliteStore(SessionTable):
         self._frames = 0
         return True
 
+    def sizes(self) -> tuple[int, int]:
+        """Return the database's (total size, bytes in use)."""
+        pages: int = self.execute("PRAGMA page_count").get
+        free: int = self.execute("PRAGMA freelist_count").get
+        return pages * self.page_bytes, (pages - free) * self.page_bytes
+
     def is_file_shrunk(self) -> bool:
         """Return whether the database file has no unused tail left to truncate.
 
         Call this between transactions.
         """
-        pages: int = self.execute("PRAGMA page_count").get
-        return os.stat(self._path()).st_size <= pages * self.page_bytes
+        return os.stat(self._path()).st_size <= self.sizes()[0]
 
     def _path(self) -> bytes:
         """Return the database's path as bytes; apsw's `filename` fails if it is not UTF-8."""

@@ -21,7 +21,6 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable, Generator
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -225,7 +224,7 @@ def verify(
         raise SnapshotError("the checksum differs")
     try:
         connection = open_snapshot(path)
-        connection.set_progress_handler(partial(_report_progress, report_progress), PROGRESS_STEPS)
+        watch_progress(connection, report_progress)
         try:
             ((answer,),) = connection.execute("PRAGMA quick_check(1)").fetchall()
         finally:
@@ -240,10 +239,14 @@ def verify(
         raise SnapshotError(f"holds {found}, not index {announced.index} of {announced.term}")
 
 
-def _report_progress(report_progress: Callable[[], None]) -> bool:
-    """Report progress, and return False so that SQLite continues."""
-    report_progress()
-    return False
+def watch_progress(connection: apsw.Connection, report_progress: Callable[[], None]) -> None:
+    """Call `report_progress()` periodically during the connection's long statements."""
+
+    def report() -> bool:
+        report_progress()
+        return False  # SQLite continues
+
+    connection.set_progress_handler(report, PROGRESS_STEPS)
 
 
 def publish(directory: Path, announced: Announced, files: Files) -> Path:

@@ -1,4 +1,4 @@
-"""Removes database files that snapshots have replaced, once no process has them open.
+"""Removes database files that have been replaced, once no process has them open.
 
 Each received snapshot becomes a database file named `db.<term>-<index>`, and the file CURRENT names
 the one in use. Any other database file is obsolete if its index is at or below the applied index,
@@ -6,13 +6,16 @@ because installing it would have no effect. A file with a higher index is kept: 
 still record it in the Raft log, and the applier may still install it.
 
 Locks show whether a file is in use: in WAL mode, every connection holds a shared lock on the
-database file for as long as it is open.
+database file for as long as it is open. An unfinished rewrite (rewrite.py) locks its file too.
 """
 
 from __future__ import annotations
 
 import fcntl
+import os
 import re
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -51,16 +54,20 @@ def replaced(directory: Path, applied_index: int, files: Files) -> list[str]:
     ]
 
 
-def purge(directory: Path, applied_index: int, files: Files, own: str) -> list[str]:
+def purge(
+    directory: Path, applied_index: int, files: Files, own: str, *, gradually: bool = True
+) -> list[str]:
     """Remove the obsolete database files that no process has open; return their names.
 
     `own` is the file that this process has open through SQLite. It is skipped, because opening and
-    closing it here would drop SQLite's locks on it.
+    closing it here would drop SQLite's locks on it. Freeing the space `gradually`, on a thread,
+    spares the writes of a running member.
     """
+    unlink = partial(unlink_gradually, files=files) if gradually else files.unlink
     removed = [
         name
         for name in replaced(directory, applied_index, files)
-        if name != own and _remove_unused(directory, name, files)
+        if name != own and _remove_unused(directory, name, files, unlink)
     ]
     removed += _remove_orphans(directory, files)
     if removed:
@@ -68,22 +75,35 @@ def purge(directory: Path, applied_index: int, files: Files, own: str) -> list[s
     return removed
 
 
+def used_indexes(directory: Path, files: Files) -> set[int]:
+    """Return the indexes in the names of all database files and their sidecar files."""
+    found = map(_DATABASE.fullmatch, files.list(directory))
+    return {parse_file_name(match[1])[1] for match in found if match}
+
+
 def _databases(directory: Path, files: Files) -> list[str]:
     found = map(_DATABASE.fullmatch, files.list(directory))
     return [match[0] for match in found if match and not match[2]]
 
 
-def _remove_unused(directory: Path, name: str, files: Files) -> bool:
-    descriptor = files.open(directory / name)
+def _remove_unused(
+    directory: Path, name: str, files: Files, unlink: Callable[[Path], object]
+) -> bool:
+    try:
+        descriptor = files.open(directory / name)
+    except FileNotFoundError:
+        return False  # a failed rewrite has removed its file
     try:
         try:
             fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, SHARED_BYTES, SHARED_FIRST)
         except OSError:
             return False  # another process has it open
+        if not os.fstat(descriptor).st_nlink or name == generation(directory):
+            return False  # a rewrite has just failed or finished
         for suffix in SIDECAR_SUFFIXES:  # these go first: a WAL must never outlive its database
             if (directory / (name + suffix)).exists():
-                unlink_gradually(directory / (name + suffix), files)
-        unlink_gradually(directory / name, files)
+                unlink(directory / (name + suffix))
+        unlink(directory / name)
     finally:
         files.close(descriptor)
     return True

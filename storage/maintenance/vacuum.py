@@ -1,4 +1,8 @@
-"""Defragments the database with SQLite's incremental vacuum.
+"""Defragments the database in place, with SQLite's incremental vacuum.
+
+SQLite searches its list of free pages for each page that it moves, so the time grows with the
+square of the free space. Much free space is therefore released by a rewrite (rewrite.py) instead,
+unless the disk has no room for one.
 
 The work is done in short transactions, called *slices*, each of which moves pages from the end of
 the file into free pages. A running member applies writes between the slices; offline
@@ -12,6 +16,7 @@ database, because only that process can hold back commits.
 from __future__ import annotations
 
 import time
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +27,8 @@ from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import DISK_ERRORS, is_failed_sync
 from trouped.storage.maintenance.failed_sync import note_failed_sync
+from trouped.storage.maintenance.rewrite import begin_rewrite
+from trouped.storage.maintenance.snapshot_purge import purge
 from trouped.storage.read.reader import Reader
 
 SLICE_SECONDS: Final = 0.005
@@ -68,11 +75,29 @@ def sizes(directory: Path) -> tuple[int, int]:
     return max(size, (directory / generation(directory)).stat().st_size), in_use
 
 
+def _rewrite_if_useful(directory: Path) -> None:
+    files = default_files()
+    store = SqliteStore(open_writer(directory))
+    try:
+        applied_index: int = store.execute("SELECT applied_index FROM progress").get
+        purge(directory, applied_index, files, own=generation(directory), gradually=False)
+        rewrite = begin_rewrite(directory, store, files, defragments=True)
+        if rewrite is None:
+            return
+        with closing(rewrite):
+            while not rewrite.step():
+                pass
+    finally:
+        store.abandon()
+    purge(directory, applied_index, files, own=generation(directory), gradually=False)
+
+
 def vacuum_all(directory: Path) -> None:
     """Fully defragment a database that no process has open.
 
-    Killing the process midway loses no data. Raises DatabaseError or one of FAILURES.
+    Killing the process midway loses no data. Raises DatabaseError, OSError or one of FAILURES.
     """
+    _rewrite_if_useful(directory)
     store = SqliteStore(open_writer(directory))
     try:
         while not vacuum_slice(store):

@@ -34,7 +34,7 @@ def defragment_at_start(database: Path, threshold_megabytes: int, sink: LogSink)
         return
     try:
         defragment(database, sink)
-    except (DatabaseError, *FAILURES) as error:
+    except (DatabaseError, OSError, *FAILURES) as error:
         raise StartError.as_etcd(f"failed to defragment: {error}") from error
 
 

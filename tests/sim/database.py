@@ -78,6 +78,10 @@ class SimStore(MemoryStore):
 
     wal_bytes = wal_frames
 
+    def sizes(self) -> tuple[int, int]:
+        """See SqliteStore."""
+        return 0, 0
+
     def read_ahead(self) -> None:
         """There is no cache to fill."""
 

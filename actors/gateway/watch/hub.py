@@ -157,6 +157,7 @@ class WatchHub:
         cancels a watcher whose start revision had not been written when it was added, as long as
         the watcher keeps up.
         """
+        self.reopen()  # a replaced file may lack writes that the client has seen acknowledged
         revision = self._newest = self._reader.revision()
         if not self._all:
             self._live_scan = self._catch_up_scan = None
@@ -271,7 +272,7 @@ class WatchHub:
             self._schedule()
 
     def reopen(self) -> None:
-        """Switch to the new database file, if a snapshot has replaced the old one."""
+        """Switch to the new database file, if the old one has been replaced."""
         if self._reader.reopen():
             self.hurry()
 

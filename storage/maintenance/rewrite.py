@@ -1,0 +1,226 @@
+"""Rewrites the database into a new file, in slices between the writer's transactions.
+
+A rewrite leaves out the free pages and can change the page size. Its time is proportional to the
+data in use. The steps are:
+
+1. Copy the key table in key order.
+2. Copy the history in order, including the rows appended since step 1 began. Each of those rows
+   also updates the copy of the key table.
+3. In the slice that reaches the end of the history, copy the remaining tables, sync the file, and
+   name it in CURRENT. Readers then switch to it as they do after a snapshot.
+
+Rules:
+
+- Only the process that writes the database runs a rewrite, so nothing commits during a slice.
+- The history must not be pruned during a rewrite, because the copy would miss the deletions.
+- The file is named `db.0-<index>`. No snapshot has term 0, and the index is at most the applied
+  index. snapshot_purge.py therefore removes the file if a crash leaves it behind. Until CURRENT
+  names the file, only an exclusive lock protects it from that removal.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, TypeVar
+
+import apsw
+
+from trouped.storage.db.database import (
+    DatabaseError,
+    DiskFullError,
+    generation,
+    open_rewrite,
+    set_current,
+    snapshot_name,
+)
+from trouped.storage.db.page_size import choose_page_bytes, sample_history
+from trouped.storage.db.store import SqliteStore
+from trouped.storage.fs.failures import DISK_ERRORS
+from trouped.storage.fs.files import Files
+from trouped.storage.fs.write_behind import begin_writing, descriptor_of
+from trouped.storage.maintenance.snapshot import SPARE_BYTES, watch_progress
+from trouped.storage.maintenance.snapshot_purge import used_indexes
+
+Position = TypeVar("Position", bytes, int)
+
+DATABASE_BYTES_MIN: Final = 4 << 20
+"""A smaller database keeps its page size."""
+FREE_BYTES_MIN: Final = 16 << 20
+FREE_PART_MIN: Final = 32
+"""Free space below FREE_BYTES_MIN, or below one part in this many, is vacuumed in place."""
+FAILURES: Final = (*DISK_ERRORS, apsw.CorruptError, DatabaseError, OSError)
+SLICE_SECONDS: Final = 0.005
+CHUNK_ROWS: Final = 256
+CHUNK_BYTES: Final = 512 << 10
+"""One statement copies at most CHUNK_ROWS rows, and stops at the row that reaches this size."""
+SYNC_BYTES: Final = 32 << 20
+"""The copy is synced whenever it has grown by this much, so that the last sync is short."""
+
+_SLICED: Final = ("key", "history")
+_KEY_SIZES: Final = "SELECT key, length(key) FROM source.key WHERE key > ? ORDER BY key LIMIT ?"
+_ROW_SIZES: Final = (
+    "SELECT id, length(key) + length(value) FROM source.history WHERE id > ? ORDER BY id LIMIT ?"
+)
+_COPY_KEYS: Final = (
+    "INSERT OR FAIL INTO main.key SELECT * FROM source.key WHERE key > ? AND key <= ?"
+)
+_COPY_ROWS: Final = (
+    "INSERT OR FAIL INTO main.history SELECT * FROM source.history WHERE id > ? AND id <= ?"
+)
+_UPDATE_KEYS: Final = (
+    "INSERT OR REPLACE INTO main.key SELECT * FROM source.key "
+    "WHERE key IN (SELECT key FROM source.history WHERE id > ? AND id <= ?)"
+)
+_SCHEMA: Final = (
+    "SELECT type, name, tbl_name, sql FROM source.sqlite_schema "
+    "WHERE sql IS NOT NULL AND name NOT IN (SELECT name FROM main.sqlite_schema) ORDER BY rowid"
+)
+
+
+def begin_rewrite(
+    directory: Path, store: SqliteStore, files: Files, *, defragments: bool
+) -> Rewrite | None:
+    """Begin a rewrite if one is worth its cost and the disk has room. Raises one of FAILURES.
+
+    A rewrite is worth its cost if the page size should change, or if the caller `defragments` and
+    the free pages are too many to vacuum in place.
+    """
+    size, in_use = store.sizes()
+    if size < DATABASE_BYTES_MIN:
+        return None
+    if files.free_bytes(directory) < in_use + in_use // 8 + 2 * SPARE_BYTES:
+        return None
+    page_bytes = store.page_bytes
+    if in_use >= DATABASE_BYTES_MIN:
+        page_bytes = choose_page_bytes(sample_history(store), page_bytes)
+    frees_much = size - in_use >= max(FREE_BYTES_MIN, size // FREE_PART_MIN)
+    if page_bytes == store.page_bytes and not (defragments and frees_much):
+        return None
+    applied_index: int = store.execute("SELECT applied_index FROM progress").get
+    used = used_indexes(directory, files)  # readers tell database files apart by their index
+    for index in range(applied_index, -1, -1):
+        if index not in used:
+            return Rewrite(directory / snapshot_name(0, index), store, page_bytes, files)
+    return None
+
+
+class Rewrite:
+    """One rewrite of the database. Call `step` until it returns True, and `close` in any case.
+
+    The constructor and `step` raise one of FAILURES if the disk is full or broken. The old file is
+    then still the current database, unless `is_current` says otherwise.
+    """
+
+    def __init__(self, path: Path, store: SqliteStore, page_bytes: int, files: Files) -> None:
+        """Create the file `path` for a copy of `store`, which is the current database."""
+        self._directory = directory = path.parent
+        self._store = store
+        self._files = files
+        self._path = path
+        self.page_bytes = page_bytes
+        self._last_key: bytes | None = b""  # None once the key table has been copied
+        self._last_row = -1
+        self._newest_row_at_start: int = store.execute("SELECT max(id) FROM history").get or 0
+        _, self._source_bytes = store.sizes()
+        self._synced_bytes = 0
+        self._copy = open_rewrite(self._path, directory / generation(directory), page_bytes)
+        try:
+            self._descriptor = descriptor_of(self._path)
+            for _, _, table, sql in self._copy.execute(_SCHEMA).fetchall():
+                if table in _SLICED:
+                    self._copy.execute(sql)
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def is_current(self) -> bool:
+        """Whether CURRENT names the new file. If so, the old one must not be written again."""
+        return generation(self._directory) == self._path.name
+
+    def step(self, report_progress: Callable[[], None] = lambda: None) -> bool:
+        """Copy one slice; return True if the new file has become the current database.
+
+        A slice takes a few milliseconds, or longer if that is needed to copy twice as much as has
+        been written since the last one. The rewrite therefore ends under any load.
+        """
+        if self._files.free_bytes(self._directory) < SPARE_BYTES:
+            raise DiskFullError("the copy would leave no space for writes")
+        _, source_bytes = self._store.sizes()
+        goal = self._size() + 2 * (source_bytes - self._source_bytes)
+        self._source_bytes = source_bytes
+        end = time.monotonic() + SLICE_SECONDS
+        syncs = self._size() - self._synced_bytes >= SYNC_BYTES
+        self._copy.pragma("synchronous", "FULL" if syncs else "OFF", schema="main")
+        self._copy.execute("BEGIN")
+        while more := self._copy_keys() or self._copy_history():
+            report_progress()
+            if time.monotonic() >= end and self._size() >= goal:
+                break
+        self._copy.execute("COMMIT")
+        if syncs:
+            self._synced_bytes = self._size()
+        begin_writing(self._descriptor)
+        if not more:
+            self._finish(report_progress)
+        return not more
+
+    def close(self) -> None:
+        """Close the new file, and remove it unless it has become the current database."""
+        try:
+            if not self.is_current:
+                self._files.unlink(self._path)
+        finally:
+            self._copy.close(force=True)
+
+    def _size(self) -> int:
+        pages: int = self._copy.execute("PRAGMA main.page_count").get
+        return pages * self.page_bytes
+
+    def _copy_keys(self) -> bool:
+        """Copy the next chunk of the key table; return False if none is left."""
+        if self._last_key is not None:
+            after, self._last_key = self._last_key, self._chunk_end(_KEY_SIZES, self._last_key)
+            if self._last_key is not None:
+                self._copy.execute(_COPY_KEYS, (after, self._last_key))
+        return self._last_key is not None
+
+    def _copy_history(self) -> bool:
+        """Copy the next chunk of the history; return False if none is left."""
+        last = self._chunk_end(_ROW_SIZES, self._last_row)
+        if last is None:
+            return False
+        self._copy.execute(_COPY_ROWS, (self._last_row, last))
+        if last > self._newest_row_at_start:
+            self._copy.execute(_UPDATE_KEYS, (max(self._last_row, self._newest_row_at_start), last))
+        self._last_row = last
+        return True
+
+    def _chunk_end(self, sizes: str, after: Position) -> Position | None:
+        """Return the primary key of the last row in the chunk after `after`; None at the end."""
+        last: Position | None = None
+        total = 0
+        rows = self._copy.execute(sizes, (after, CHUNK_ROWS))
+        for position, size in rows:
+            last, total = position, total + size
+            if total >= CHUNK_BYTES:
+                break
+        rows.close()
+        return last
+
+    def _finish(self, report_progress: Callable[[], None]) -> None:
+        copy = self._copy
+        watch_progress(copy, report_progress)
+        copy.pragma("synchronous", "FULL", schema="main")
+        copy.execute("BEGIN")
+        for kind, name, _, sql in copy.execute(_SCHEMA).fetchall():
+            copy.execute(sql)
+            if kind == "table":
+                copy.execute(f'INSERT INTO main."{name}" SELECT * FROM source."{name}"')
+        copy.execute("COMMIT")
+        copy.execute("DETACH source")
+        copy.pragma("journal_mode", "WAL")
+        self._files.sync_directory(self._directory)
+        set_current(self._directory, self._path.name, self._files)

@@ -1,0 +1,113 @@
+"""The applier's rewrites of the database: when they start, and what waits for them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.actors.applier import Bench, opening, put
+from trouped.actors.applier import rewriting, speculation
+from trouped.actors.messages import Prune, Pruned, Vacuum, Vacuumed, Vacuuming
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.etcdpb.rpc_pb2 import CompactionRequest
+from trouped.kv.batch import Op, encode_batch
+from trouped.storage.db.database import DiskFullError, generation, parse_file_name
+from trouped.storage.maintenance import rewrite
+from trouped.transport.local.mailbox import Flush, Tick
+
+
+@pytest.fixture
+def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
+    monkeypatch.setattr(speculation, "POLL_NS", 0)
+    monkeypatch.setattr(rewriting, "PAUSE_SECONDS_MAX", 0.0)
+    monkeypatch.setattr(rewrite, "DATABASE_BYTES_MIN", 100_000)
+    monkeypatch.setattr(rewrite, "FREE_BYTES_MIN", 100_000)
+    monkeypatch.setattr(rewrite, "SLICE_SECONDS", 0.0)
+    monkeypatch.setattr(rewrite, "CHUNK_ROWS", 4)
+    bench = Bench(tmp_path)
+    bench.apply(opening())
+    yield bench
+    bench.reader.close()
+    bench.actor.links.close()
+
+
+def current(bench: Bench) -> str:
+    return generation(bench.actor._directory)
+
+
+def idle(bench: Bench) -> None:
+    for _ in range(200):
+        bench.actor.tick(Tick(0.0))
+
+
+def compact(bench: Bench, revision: int) -> None:
+    request = CompactionRequest(revision=revision).SerializeToString()
+    bench.apply(encode_batch(0, 0, 0, bytes([Op.COMPACT]), [request]))
+    bench.actor.prune(Prune(1000, revision))
+    bench.actor.flush(Flush())
+
+
+def defragment_sparse_database(bench: Bench) -> None:
+    bench.apply(*(put(n, b"%d" % (n % 30), b"x" * 10_000) for n in range(1, 91)))
+    compact(bench, 91)
+    bench.sent.clear()
+    bench.actor.vacuum(Vacuum(False))
+    bench.actor.flush(Flush())
+
+
+def replies(bench: Bench) -> list[object]:
+    return [message for _, message in bench.sent if isinstance(message, Pruned | Vacuumed)]
+
+
+def test_writes_go_on_during_a_defragmentation_and_pruning_waits(bench: Bench) -> None:
+    defragment_sparse_database(bench)
+    before = bench.reader.sizes()[0]
+
+    bench.apply(put(91, b"0", b"during"))
+    compact(bench, 92)
+    early = replies(bench), bench.value(b"0")
+    idle(bench)
+    bench.apply(put(92, b"1", b"after"))
+
+    assert early == ([], b"during")
+    assert replies(bench) == [Vacuumed(int(Vacuuming.DONE)), Pruned(92, 2, 1, True)]
+    assert bench.word(ApplierState.generation) == parse_file_name(current(bench))[1] > 0
+    assert bench.reader.reopen()
+    assert (bench.value(b"0"), bench.value(b"1")) == (b"during", b"after")
+    assert bench.reader.sizes()[0] < before / 2
+
+
+def test_a_rewrite_waits_for_the_open_transaction(bench: Bench) -> None:
+    defragment_sparse_database(bench)
+
+    bench.apply(put(91, b"0", b"speculative"), committed=0)
+    idle(bench)
+
+    assert (current(bench), replies(bench)) == ("db.0-0", [])
+
+
+def test_a_failed_rewrite_falls_back_to_vacuuming_in_place(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: object) -> None:
+        raise DiskFullError("database or disk is full")
+
+    monkeypatch.setattr(rewrite, "set_current", full)
+    defragment_sparse_database(bench)
+    idle(bench)
+
+    assert replies(bench) in ([Vacuumed(int(Vacuuming.DONE))], [Vacuumed(int(Vacuuming.GOES_ON))])
+    assert [path.name for path in bench.actor._directory.glob("db.*[0-9]")] == ["db.0-0"]
+
+
+@pytest.mark.parametrize(("key_bytes", "page_bytes"), [(20, 2048), (1000, 8192)])
+def test_a_growing_database_gets_pages_that_fit_its_keys(
+    bench: Bench, key_bytes: int, page_bytes: int
+) -> None:
+    bench.apply(*(put(n, b"%0*d" % (key_bytes, n), b"x" * 256) for n in range(1, 301)))
+    idle(bench)
+
+    assert bench.actor._store.page_bytes == page_bytes
+    assert (current(bench) == "db.0-0") == (page_bytes == 2048)

@@ -1,0 +1,72 @@
+"""The choice of a page size, and the size estimates behind it."""
+
+from __future__ import annotations
+
+import random
+from contextlib import closing
+
+import apsw
+import pytest
+
+from trouped.storage.db.page_size import (
+    PAGE_SIZES,
+    choose_page_bytes,
+    estimate_bytes,
+    sample_history,
+)
+from trouped.storage.db.queries import Queries
+from trouped.storage.db.schema import TABLES
+
+ROWS = 1000
+
+
+def uniform(key: int, value: int) -> list[tuple[int, int, bool]]:
+    return [(key, value, True)] * 512
+
+
+@pytest.mark.parametrize("page", PAGE_SIZES)
+@pytest.mark.parametrize(
+    ("key", "value"), [(20, 256), (50, 1024), (450, 8), (500, 100), (1000, 256), (50, 4096)]
+)
+def test_the_estimate_is_close_to_what_sqlite_needs(page: int, key: int, value: int) -> None:
+    with closing(apsw.Connection(":memory:")) as connection:
+        connection.pragma("page_size", page)
+        connection.execute(TABLES)
+        empty = connection.pragma("page_count")
+        numbers = random.Random(1).sample(range(ROWS), ROWS)
+        connection.executemany(
+            "INSERT INTO history VALUES (?1 << 24, ?2, 0, ?1, 1, 0, zeroblob(?3))",
+            [(50_000 + row, b"%0*d" % (key, number), value) for row, number in enumerate(numbers)],
+        )
+        connection.execute("INSERT INTO key SELECT key, id, create_revision, 1, 0 FROM history")
+        sample = sample_history(Queries(connection))
+        needed = (connection.pragma("page_count") - empty) * page
+
+    assert sample == uniform(key, value)
+    assert estimate_bytes(sample, page) / len(sample) == pytest.approx(needed / ROWS, rel=0.1)
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "page"),
+    [
+        (20, 8, 2048),
+        (20, 256, 2048),
+        (100, 8, 2048),  # larger pages would save nothing
+        (50, 4096, 2048),
+        (50, 10_000, 2048),
+        (50, 1024, 4096),
+        (500, 100, 8192),
+        (1000, 256, 8192),
+    ],
+)
+def test_pages_grow_only_for_rows_that_fit_badly(key: int, value: int, page: int) -> None:
+    assert choose_page_bytes(uniform(key, value), 2048) == page
+    assert choose_page_bytes(uniform(key, value), page) == page
+
+
+def test_old_versions_of_a_key_do_not_count_for_the_key_table() -> None:
+    assert choose_page_bytes([(500, 100, False)] * 512, 2048) == 2048
+
+
+def test_an_empty_history_keeps_its_page_size() -> None:
+    assert choose_page_bytes([], 4096) == 4096

@@ -1,0 +1,170 @@
+"""Rewriting the database into a new file while it is being written."""
+
+from __future__ import annotations
+
+import json
+import random
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import apsw
+import pytest
+
+from tests.support.storage.compaction import prune_all
+from tests.support.storage.database_driver import Filled, filled
+from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, PutRequest
+from trouped.storage.db.database import generation, open_reader
+from trouped.storage.fs.files import FAULT_VARIABLE, OsFiles
+from trouped.storage.maintenance import rewrite
+from trouped.storage.maintenance.rewrite import FAILURES, Rewrite, begin_rewrite
+from trouped.storage.maintenance.vacuum import vacuum_all
+
+FILES = OsFiles()
+PURGE = """
+import sys
+from pathlib import Path
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.maintenance.snapshot_purge import purge
+purge(Path(sys.argv[1]), 1000, OsFiles(), own="")
+"""
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rewrite, "DATABASE_BYTES_MIN", 100_000)
+    monkeypatch.setattr(rewrite, "FREE_BYTES_MIN", 100_000)
+    monkeypatch.setattr(rewrite, "SLICE_SECONDS", 0.0)
+    monkeypatch.setattr(rewrite, "CHUNK_ROWS", 8)
+
+
+def half_emptied(folder: Path) -> Filled:
+    driver = filled(folder)
+    driver.put(*(f"{number:03}" for number in range(400)), value=b"x" * 2500)
+    driver.delete("100", "300")
+    driver.put("last")
+    driver.compact(driver.machine.revision)
+    prune_all(driver, 1000)
+    return driver
+
+
+@pytest.fixture
+def driver(tmp_path: Path) -> Iterator[Filled]:
+    with closing(half_emptied(tmp_path)) as driver:
+        yield driver
+
+
+def begin(driver: Filled) -> Rewrite:
+    begun = begin_rewrite(driver.directory, driver.store, FILES, defragments=True)
+    assert begun is not None
+    return begun
+
+
+def contents(path: Path) -> dict[str, Any]:
+    """Return the schema and all rows of a database file, after checking its integrity."""
+    with closing(open_reader(path)) as connection:
+        assert connection.pragma("integrity_check") == "ok"
+        schema = connection.execute("SELECT type, name, sql FROM sqlite_schema").fetchall()
+        tables = [name for kind, name, _ in schema if kind == "table"]
+        found = {name: connection.execute(f"SELECT * FROM {name}").fetchall() for name in tables}
+        modes = connection.pragma("journal_mode"), connection.pragma("auto_vacuum")
+        return {"schema": sorted(schema, key=str), "modes": modes, **found}
+
+
+def databases(directory: Path) -> list[str]:
+    return sorted(path.name for path in directory.glob("db.*[0-9]"))
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_new_file_has_every_write_made_during_the_rewrite(driver: Filled, seed: int) -> None:
+    chance = random.Random(seed)
+    driver.propose(LeaseGrantRequest(ID=7, TTL=60))
+    slices = 0
+    with closing(begin(driver)) as running:
+        while not running.step():
+            slices += 1
+            first = chance.randrange(500)
+            driver.put(f"{first:03}", f"{chance.randrange(500):03}")
+            driver.propose(PutRequest(key=b"%03d" % chance.randrange(500), lease=7))
+            driver.delete(f"{first:03}", f"{first + chance.randrange(4):03}")
+            if slices == 5:  # tables that appear late are copied too
+                driver.store.v2_rows(make=True)
+                driver.compact(driver.machine.revision)
+    new = driver.directory / generation(driver.directory)
+
+    assert slices > 20
+    assert new.name != "db.0-0"
+    assert contents(new) == contents(driver.directory / "db.0-0")
+    assert new.stat().st_size < 0.7 * driver.store.sizes()[0]
+
+
+def test_a_rewrite_ends_although_more_is_written_than_a_slice_copies(driver: Filled) -> None:
+    with closing(begin(driver)) as running:
+        for round_ in range(20):
+            driver.put(*(f"new/{round_}/{number}" for number in range(100)), value=b"x" * 2500)
+            if running.step():
+                return
+    pytest.fail("the rewrite has not caught up")
+
+
+def test_a_rewrite_needs_a_reason_and_room(driver: Filled, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert begin_rewrite(driver.directory, driver.store, FILES, defragments=False) is None
+
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda *_: driver.store.sizes()[1])
+
+    assert begin_rewrite(driver.directory, driver.store, FILES, defragments=True) is None
+    assert databases(driver.directory) == ["db.0-0"]
+
+
+def test_a_full_disk_leaves_the_database_as_it_was(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    control = tmp_path / "faults.json"
+    monkeypatch.setenv(FAULT_VARIABLE, str(control))
+    with closing(half_emptied(tmp_path)) as driver:
+        before = contents(driver.directory / "db.0-0")
+        with closing(begin(driver)) as running:
+            control.write_text(json.dumps({"growth_errno": 28}))
+            with pytest.raises(FAILURES) as full:
+                any(running.step() for _ in range(1000))
+            control.write_text("{}")
+
+        assert isinstance(full.value, apsw.FullError)
+        assert databases(driver.directory) == [generation(driver.directory)] == ["db.0-0"]
+        assert contents(driver.directory / "db.0-0") == before
+
+
+@pytest.mark.e2e
+def test_a_purge_spares_the_file_until_it_is_current(
+    driver: Filled, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def purge_elsewhere() -> None:
+        subprocess.run([sys.executable, "-c", PURGE, driver.directory], check=True)
+        assert len(databases(driver.directory)) == 2
+
+    def set_current(*arguments: Any, real: Any = rewrite.set_current) -> None:
+        purge_elsewhere()
+        real(*arguments)
+
+    monkeypatch.setattr(rewrite, "set_current", set_current)
+    with closing(begin(driver)) as running:
+        purge_elsewhere()
+        while not running.step():
+            pass
+
+
+def test_offline_defragmentation_leaves_only_the_new_file(tmp_path: Path) -> None:
+    half_emptied(tmp_path).close()
+    directory = tmp_path / "db"
+    before, size = contents(directory / "db.0-0"), (directory / "db.0-0").stat().st_size
+    (directory / "db.0-1").write_bytes(b"left by an interrupted rewrite")
+
+    vacuum_all(directory)
+
+    (name,) = databases(directory)
+    assert name == generation(directory)
+    assert contents(directory / name) == before
+    assert (directory / name).stat().st_size < 0.6 * size
