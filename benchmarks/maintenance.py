@@ -1,220 +1,239 @@
-"""`make bench-maintenance`: measures put latency during a backup and a defragmentation.
+"""`make bench-maintenance`: times the upkeep of a large store, and its effect on writes.
 
-trouped and etcd are each measured with a million keys, using the same `etcdctl`. Puts are sent on a
-schedule, at a quarter of the server's measured maximum rate, and each is timed from its scheduled
-time. Latency is measured before and during each maintenance task.
+One member is filled with `--megabytes` of 10 KB values and restarted. Under a steady trickle of
+puts, it then saves a backup and brings a new member up to date. Half of its keys are deleted, in
+runs spread over the file, and it is compacted and defragmented. Last, the backup is restored.
 
-First a snapshot is saved, and restored into a separate directory. The snapshot is saved to memory
-(/dev/shm), because a real backup would not be written to the member's own disk. Then four fifths of
-the keys are deleted, their history is compacted, and the database is defragmented. The benchmark
-rewrites its section of docs/benchmarks.md.
+etcd goes through the same steps afterwards, unless `--alone` is given. The disk needs room for five
+times the data.
 """
 
 from __future__ import annotations
 
-import argparse
 import os
+import shutil
 import subprocess
 import sys
-import tempfile
-import threading
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from benchmarks import bench, report, results
 from benchmarks.children import tied_to_parent
-from benchmarks.compaction import IN_FLIGHT, KEYS, MARGIN_SECONDS, saturation
-from benchmarks.generator import GeneratorError, Options, running
+from benchmarks.cluster_members import Cluster, Node, status_of
+from benchmarks.generator import GeneratorError, Options, load, running
 from benchmarks.latency import percentile, read_samples
-from benchmarks.members import Member, members
+from benchmarks.members import MemberError, Server, answers_reads, folder_for_servers
 from benchmarks.payloads import frame, key
 from benchmarks.unary import call, compact, put
-from benchmarks.workloads import VALUE_BYTES
 from trouped.etcdpb import rpc_pb2
 from trouped.pytest_trouped.member import distro_binary
 
-STORED: Final = 1_000_000
-LEFT: Final = 5  # one key in this many is kept
-WINDOW_SECONDS: Final = 10.0
-WORK_SECONDS: Final = 600.0  # longer than any of the work takes
-DELETED_AT_ONCE: Final = 10_000
-SETTLE_SECONDS: Final = 3.0
-LOOK_SECONDS: Final = 0.25
-ELSEWHERE: Final = Path("/dev/shm")
-DELETE_PATH: Final = "/etcdserverpb.KV/DeleteRange"
-IN_USE: Final = "etcd_mvcc_db_total_size_in_use_in_bytes"
-SIZE: Final = "etcd_mvcc_db_total_size_in_bytes"
+VALUE_BYTES: Final = 10_000
+PUTS_PER_SECOND: Final = 100
+PUT_KEYS: Final = 100
+"""The trickle of puts overwrites this many keys."""
+QUIET_SECONDS: Final = 4.0
+WORK_SECONDS: Final = 3600.0  # longer than all the steps take
+DELETED_AT_ONCE: Final = 500
+POLL_SECONDS: Final = 0.05
+FLAGS: Final = ("--quota-backend-bytes", str(1 << 40), "--snapshot-count", "1000")
+"""The snapshot count ensures that a new member gets a snapshot, and not the whole Raft log."""
+STEPS: Final = {
+    "backup": "Backup",
+    "catch_up": "Catch-up of a new member",
+    "compaction": "Compaction",
+    "defragmentation": "Defragmentation",
+}
+ROWS: Final = {
+    "database_mb": "Database, MB",
+    "empty_start_seconds": "Start when empty, s",
+    "start_seconds": "Start, s",
+    "empty_memory_mb": "Memory when empty, MB",
+    "filled_memory_mb": "Memory after the fill, MB",
+    "memory_mb": "Memory after a restart, MB",
+    "quiet_p99_ms": "Write p99, ms",
+    "restore_seconds": "Restore, s",
+    **{
+        f"{step}_{figure}": text
+        for step, title in STEPS.items()
+        for figure, text in (("seconds", f"{title}, s"), ("p99_ms", "… write p99 meanwhile, ms"))
+    },
+    "defragmented_mb": "Database after defragmentation, MB",
+    "failed_puts": "Failed puts",
+}
 
 
-class Memory:
-    """Records a member's peak memory use during a `with` block."""
-
-    def __init__(self, member: Member) -> None:
-        self.most = 0
-        self._member = member
-        self._ended = threading.Event()
-        self._thread = threading.Thread(target=self._look)
-
-    def __enter__(self) -> Memory:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._ended.set()
-        self._thread.join()
-
-    def _look(self) -> None:
-        while not self._ended.wait(LOOK_SECONDS):
-            self.most = max(self.most, self._member.pss_bytes())
+def tool(server: Server, name: str) -> Path:
+    """Return the program of this name next to the server, or else the packaged etcdctl."""
+    beside = server.program.with_name(name)
+    found = beside if beside.exists() else distro_binary("etcdctl")
+    if found is None:
+        raise GeneratorError("etcdctl is missing: pip install -e '.[dev]'")
+    return Path(found)
 
 
-def run(*command: str | Path) -> float:
-    """Run a program and return the seconds it took. Raises GeneratorError if it fails."""
-    began = time.monotonic()
-    done = subprocess.run(
-        tied_to_parent(command),
-        capture_output=True,
-        text=True,
-        env={**os.environ, "ETCDCTL_API": "3"},
-    )
+def run(*command: str | Path) -> None:
+    """Run a program. Raises GeneratorError if it fails."""
+    environment = {name: text for name, text in os.environ.items() if not name.startswith("ETCD")}
+    done = subprocess.run(tied_to_parent(command), capture_output=True, text=True, env=environment)
     if done.returncode:
         raise GeneratorError(f"{command[0]}: {done.stderr}")
-    return time.monotonic() - began
 
 
-def beside_puts(
-    member: Member, rate: float, window: float, work: Callable[[], float]
-) -> dict[str, float]:
-    """Call `work` while puts are sent at a steady `rate`.
+def request(member: Node, method: str, message: Any) -> bytes:
+    """Make one call, such as "KV/DeleteRange", and return the encoded response."""
+    body = frame(message.SerializeToString())
+    return call(member.endpoint, f"/etcdserverpb.{method}", body, WORK_SECONDS)
 
-    Returns the duration of `work`, the put latencies before and during it, and the growth in the
-    member's memory.
-    """
-    samples = member.folder / "samples"
+
+def database_mb(member: Node) -> float:
+    """Return the size of the member's database."""
+    answer = request(member, "Maintenance/Status", rpc_pb2.StatusRequest())
+    return rpc_pb2.StatusResponse.FromString(answer).dbSize / 1e6
+
+
+def restart(member: Node) -> tuple[float, float]:
+    """Restart a member; return the seconds until it answers a read, and its memory in MB."""
+    member.stop()
+    seconds = member.start(answers_reads)
+    return seconds, member.pss_bytes() / 1e6
+
+
+def add_learner(leader: Node, folder: Path) -> tuple[Node, int]:
+    """Add a learner to the cluster, without starting it; return it and its id."""
+    folder.mkdir()
+    joining = replace(leader.server, extra=(*FLAGS, "--initial-cluster-state", "existing"))
+    learner = Node(joining, folder, name="new")
+    learner.peers = f"{leader.peers},new={learner.peer_url}"
+    adding = rpc_pb2.MemberAddRequest(peerURLs=[learner.peer_url], isLearner=True)
+    answer = request(leader, "Cluster/MemberAdd", adding)
+    return learner, rpc_pb2.MemberAddResponse.FromString(answer).member.ID
+
+
+def catch_up(learner: Node, revision: int) -> None:
+    """Start a learner, and wait until its store has reached `revision`."""
+    learner.spawn()
+    while (status := status_of(learner.endpoint)) is None or status.header.revision < revision:
+        if learner.process is None or learner.process.poll() is not None:
+            raise MemberError(f"the new member has exited:\n{learner.log.read_text()}")
+        time.sleep(POLL_SECONDS)
+
+
+def delete_half(member: Node, keys: int) -> None:
+    """Delete every other run of DELETED_AT_ONCE keys."""
+    for first in range(DELETED_AT_ONCE, keys, 2 * DELETED_AT_ONCE):
+        run_of_keys = {"key": key(first), "range_end": key(first + DELETED_AT_ONCE)}
+        request(member, "KV/DeleteRange", rpc_pb2.DeleteRangeRequest(**run_of_keys))
+
+
+def maintain(member: Node, keys: int, backup: Path, quiet: float) -> dict[str, tuple[float, float]]:
+    """Go through the steps; return when each began and ended."""
+    spans: dict[str, tuple[float, float]] = {}
+
+    def timed(step: str, work: Callable[..., object], *arguments: object) -> None:
+        began = time.monotonic()
+        work(*arguments)
+        spans[step] = began, time.monotonic()
+
+    timed("quiet", time.sleep, quiet)
+    etcdctl = tool(member.server, "etcdctl"), f"--endpoints={member.endpoint}"
+    timed("backup", run, *etcdctl, "snapshot", "save", backup)
+    learner, learner_id = add_learner(member, member.folder / "learner")
+    try:
+        timed("catch_up", catch_up, learner, put(member.endpoint, timeout=WORK_SECONDS))
+    finally:
+        learner.kill()
+    request(member, "Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=learner_id))
+    delete_half(member, keys)
+    timed("compaction", compact, member.endpoint, put(member.endpoint, timeout=WORK_SECONDS))
+    timed("defragmentation", request, member, "Maintenance/Defragment", rpc_pb2.DefragmentRequest())
+    return spans
+
+
+def maintain_under_puts(member: Node, keys: int, backup: Path, quiet: float) -> dict[str, float]:
+    """Return the duration of each step, and the p99 of the puts that were due during it."""
     options = Options(
         op="put",
-        in_flight=IN_FLIGHT,
-        rate=rate,
-        seconds=window + WORK_SECONDS,
-        warmup=1.0,
-        keys=KEYS,
-        samples=samples,
+        in_flight=1000,
+        rate=PUTS_PER_SECOND,
+        seconds=WORK_SECONDS,
+        warmup=0.5,
+        keys=PUT_KEYS,
+        value_bytes=VALUE_BYTES,
+        samples=member.folder / "samples",
     )
-    before = member.pss_bytes()
-    with running(member.endpoint, options) as load:
-        time.sleep(max(load.started + window - time.monotonic(), 0))
-        with Memory(member) as memory:
-            begun = time.monotonic()
-            took = work()
-            ended = time.monotonic()
-        load.end()
-    if took > WORK_SECONDS:
-        raise GeneratorError(f"it took {took:.0f} s, puts went on for {WORK_SECONDS:g}")
-    if load.result is None or load.result.errors:
-        raise GeneratorError(f"puts failed: {load.result and load.result.errors}")
-    found = read_samples(samples)
-    split = begun - MARGIN_SECONDS
-    quiet = sorted(took for due, took in found if load.started <= due < split)
-    busy = sorted(took for due, took in found if split <= due < ended)
-    return {
-        "seconds": round(took, 3),
-        "before_p99_ms": round(1e3 * percentile(quiet, 99), 2),
-        "before_max_ms": round(1e3 * percentile(quiet, 100), 2),
-        "during_p99_ms": round(1e3 * percentile(busy, 99), 2),
-        "during_max_ms": round(1e3 * percentile(busy, 100), 2),
-        "more_memory_bytes": max(0, memory.most - before),
-    }
+    with running(member.endpoint, options) as puts:
+        time.sleep(max(0.0, puts.started - time.monotonic()))
+        spans = maintain(member, keys, backup, quiet)
+        puts.end()
+    assert puts.result is not None
+    samples = read_samples(member.folder / "samples")
+    found: dict[str, float] = {"failed_puts": puts.result.failed}
+    for step, (began, ended) in spans.items():
+        latencies = sorted(took for due, took in samples if began <= due < ended)
+        found[f"{step}_seconds"] = ended - began
+        found[f"{step}_p99_ms"] = 1e3 * percentile(latencies, 99)
+    return found
 
 
-def delete_most(member: Member, keys: int) -> None:
-    """Delete all but the last fifth of the keys, and compact their history."""
-    left = keys // LEFT
-    for first in range(0, keys - left, DELETED_AT_ONCE):
-        end = min(first + DELETED_AT_ONCE, keys - left)
-        request = rpc_pb2.DeleteRangeRequest(key=key(first), range_end=key(end))
-        call(member.endpoint, DELETE_PATH, frame(request.SerializeToString()), timeout=60.0)
-    compact(member.endpoint, put(member.endpoint))
+def measure(server: Server, folder: Path, keys: int, quiet: float) -> dict[str, float]:
+    """Return the figures of ROWS for one server."""
+    (member,) = Cluster.of(replace(server, extra=FLAGS), folder, 1).nodes
+    backup = folder / "backup.db"
+    found: dict[str, float] = {}
+    try:
+        member.start()
+        found["empty_start_seconds"], found["empty_memory_mb"] = restart(member)
+        fill = Options(op="fill", in_flight=200, count=keys, keys=keys, value_bytes=VALUE_BYTES)
+        load(member.endpoint, fill)
+        found["filled_memory_mb"] = member.pss_bytes() / 1e6
+        found["start_seconds"], found["memory_mb"] = restart(member)
+        found["database_mb"] = database_mb(member)
+        found |= maintain_under_puts(member, keys, backup, quiet)
+        found["defragmented_mb"] = database_mb(member)
+    finally:
+        member.kill()
+    shutil.rmtree(member.folder)
+    os.sync()  # freeing the space must not slow the restore
+    restorer = tool(server, "troupectl" if "trouped" in server.program.name else "etcdutl")
+    began = time.monotonic()
+    run(restorer, "snapshot", "restore", backup, f"--data-dir={folder / 'restored'}")
+    found["restore_seconds"] = time.monotonic() - began
+    return found
 
 
-def settle(member: Member) -> None:
-    """Wait until the server has finished deleting compacted history.
-
-    The deletion counts as finished when the database's size in use stops changing.
-    """
-    before, in_use = 0.0, member.metrics()[IN_USE]
-    while in_use != before:
-        time.sleep(SETTLE_SECONDS)
-        before, in_use = in_use, member.metrics()[IN_USE]
-
-
-def measure(member: Member, keys: int, window: float) -> dict[str, Any]:
-    """Measure backup, restore and defragmentation on one server.
-
-    Raises GeneratorError if a put or a command-line tool failed.
-    """
-    etcdctl = distro_binary("etcdctl")
-    if etcdctl is None:
-        raise GeneratorError("etcdctl is missing: pip install -e '.[dev]'")
-    bench.fill(member, keys)
-    rate = saturation(member, min(window, 3.0)) / 4
-    time.sleep(SETTLE_SECONDS)
-    client = etcdctl, f"--endpoints={member.endpoint}"
-    restore = etcdctl if member.server.label.startswith("etcd") else trouped_ctl(member)
-    into = f"--data-dir={member.folder / 'restored'}"
-    with tempfile.TemporaryDirectory(dir=ELSEWHERE) as elsewhere:
-        backup = Path(elsewhere, "backup.db")
-        saved = beside_puts(member, rate, window, lambda: run(*client, "snapshot", "save", backup))
-        backup_bytes = backup.stat().st_size
-        restored = run(restore, "snapshot", "restore", backup, into)
-    delete_most(member, keys)
-    settle(member)
-    full = member.metrics()[SIZE]
-    shrunk = beside_puts(
-        member,
-        rate,
-        window,
-        lambda: run(*client, "--command-timeout=10m", "defrag"),
-    )
-    return {
-        "label": member.server.label,
-        "rate": round(rate),
-        "snapshot": saved,
-        "backup_bytes": backup_bytes,
-        "restore_seconds": round(restored, 3),
-        "defragment": shrunk,
-        "database_bytes": [full, member.metrics()[SIZE]],
-    }
-
-
-def trouped_ctl(member: Member) -> Path:
-    """Return the path of the troupectl that is installed next to the member's trouped."""
-    return member.server.program.with_name("troupectl")
+def render(result: dict[str, Any]) -> str:
+    """Return the result as a Markdown table."""
+    columns = result["servers"]
+    rows = [
+        [title, *(report.figure(column[name]) for column in columns.values())]
+        for name, title in ROWS.items()
+    ]
+    return report.table([f"{result['megabytes']:,} MB of 10 KB values", *columns], rows)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark."""
     options = bench.parser(__doc__)
-    options.add_argument("--keys", type=int, help=f"default {STORED:,}; 20,000 with --quick")
-    given: argparse.Namespace = options.parse_args(arguments)
-    keys = given.keys or (20_000 if given.quick else STORED)
-    window = 2.0 if given.quick else WINDOW_SECONDS
-    both = bench.servers(given)
-    result: dict[str, Any] = {
-        "facts": results.facts(*both),
-        "keys": keys,
-        "left": LEFT,
-        "value_bytes": VALUE_BYTES,
-        "window_seconds": window,
-        "servers": [],
-    }
-    for server in both:  # one after the other: the second would share the disk's cache
-        with members([server], given.directory) as (member,):
-            result["servers"].append(measure(member, keys, window))
-    print(report.maintenance_section(result))
+    options.add_argument(
+        "--megabytes", type=bench.positive(int), help="size of the data (1000; 100 with --quick)"
+    )
+    options.add_argument("--alone", action="store_true", help="do not measure etcd")
+    given = options.parse_args(arguments)
+    megabytes = given.megabytes or (100 if given.quick else 1000)
+    servers = bench.servers(given)[: 1 if given.alone else 2]
+    result = {"facts": results.facts(*servers), "megabytes": megabytes, "servers": {}}
+    for server in servers:  # one after the other: they would compete for the page cache
+        with folder_for_servers(given.directory) as folder:
+            keys, quiet = megabytes * 10**6 // VALUE_BYTES, 1.0 if given.quick else QUIET_SECONDS
+            result["servers"][server.label] = measure(server, folder, keys, quiet)
+        os.sync()
+    print(render(result))
     if not (given.quick or given.no_docs):
-        results.save("maintenance", result)
+        results.save(f"maintenance-{megabytes}", result)
     return 0
 
 

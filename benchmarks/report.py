@@ -144,41 +144,6 @@ def compaction_section(result: Mapping[str, Any]) -> str:
     )
 
 
-def maintenance_section(result: Mapping[str, Any]) -> str:
-    """Return the report of `make bench-maintenance`."""
-    servers = result["servers"]
-    rows = []
-    for work, title in (("snapshot", "`snapshot save`"), ("defragment", "`defrag`")):
-        found = [server[work] for server in servers]
-        rows.append([f"{title}, s", *(f"{each['seconds']:.1f}" for each in found)])
-        for name, words in (("p99", "p99 of puts"), ("max", "slowest put")):
-            cells = (f"{x[f'before_{name}_ms']:.1f} → {x[f'during_{name}_ms']:.1f}" for x in found)
-            rows.append([f"{words}, before → during, ms", *cells])
-        rows.append(["more memory, MB", *(f"{x['more_memory_bytes'] / 1e6:.0f}" for x in found)])
-        if work == "snapshot":
-            rows.append(
-                ["`snapshot restore`, s", *(f"{x['restore_seconds']:.1f}" for x in servers)]
-            )
-    sizes = (" → ".join(f"{x / 1e6:.0f}" for x in server["database_bytes"]) for server in servers)
-    rows.append(["file, before → after, MB", *sizes])
-    rates = " and ".join(f"{server['rate']:,}" for server in servers)
-    return "\n".join(
-        [
-            "## Backups and defragmentation\n",
-            facts_line(result["facts"]),
-            "This benchmark measures how much a backup and a defragmentation delay puts. It "
-            f"saves and restores a backup of {result['keys']:,} keys with values of "
-            f"{result['value_bytes']} bytes. It then deletes all but one in {result['left']} of "
-            "the keys, compacts the history, and defragments the database.\n",
-            "Puts are sent at a fixed rate, a quarter of each server's maximum throughput "
-            f"({rates} per second, in the order of the columns). A put's latency counts from the "
-            "time at which it was scheduled to be sent. The table compares the "
-            f"{result['window_seconds']:g} s before each task with the time during it.\n",
-            table(["", *(server["label"] for server in servers)], rows),
-        ]
-    )
-
-
 def watch_floors(
     scenes: Mapping[str, Sequence[Sequence[Mapping[str, Any]]]],
 ) -> list[tuple[str, str, bool, str]]:

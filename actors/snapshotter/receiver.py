@@ -43,6 +43,7 @@ from trouped.raft.state import Snapshot, SnapshotMetadata
 from trouped.storage.db.database import parse_file_name
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.gradual_removal import unlink_gradually
+from trouped.storage.fs.write_behind import begin_writing
 from trouped.storage.maintenance.snapshot import (
     SPARE_BYTES,
     UNREADABLE,
@@ -54,7 +55,7 @@ from trouped.storage.maintenance.snapshot import (
 )
 from trouped.storage.maintenance.snapshot_purge import waiting
 
-SYNC_BYTES: Final = 16 << 20
+SYNC_BYTES: Final = 64 << 20
 IDLE_SECONDS_MAX: Final = 60.0
 WAITING_MAX: Final = 2
 """The maximum number of complete files waiting to be installed. Further offers are refused."""
@@ -305,8 +306,9 @@ class SnapshotReceiver:
         try:
             self._files.pwrite(incoming.descriptor, [data], incoming.offset)
             incoming.offset += len(data)
+            # Write and sync the file as it arrives, to avoid an I/O burst at the end.
+            begin_writing(incoming.descriptor, incoming.offset - len(data), incoming.offset)
             if incoming.offset - incoming.synced >= SYNC_BYTES:
-                # sync as it arrives, to avoid an I/O burst at the end
                 self._files.fdatasync(incoming.descriptor)
                 incoming.synced = incoming.offset
         except OSError as error:

@@ -19,7 +19,6 @@ Invariants:
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Callable, Generator
 from dataclasses import field
 from pathlib import Path
@@ -50,10 +49,11 @@ from trouped.storage.maintenance.snapshot import SnapshotFile, make, recheck
 
 TRANSFERS_MAX: Final = 16
 FILES_MAX: Final = 2
-RATE_BYTES_MAX: Final = 48 << 20
+RATE_BYTES_MAX: Final = 512 << 20
 """The limit on the total rate of all snapshot transfers, in bytes per second.
 
-The limit keeps transfers from slowing down the leader's responses to clients.
+The limit leaves room for Raft on a 10 Gbit/s link. On a slower link, the send window keeps the
+queue short.
 """
 BURST_SECONDS: Final = 0.01
 LINGER_SECONDS: Final = 30.0
@@ -140,7 +140,6 @@ class SnapshotSender:
         self._transfers: dict[int, _Transfer] = {}
         self._making: Generator[None, None, SnapshotFile | None] | None = None
         self._making_began = 0.0
-        self._next_step = 0.0
         self._next_chunk = 0.0
         self.counts = SenderCounts()
 
@@ -197,7 +196,7 @@ class SnapshotSender:
             self._run_timers(transfer, now)
         self._send_chunks(now)
         self._drop_unused(now)
-        return self._next_time()
+        return self._next_time(now)
 
     def close(self) -> None:
         """Stop all work. Finished files stay on disk for the next process to reuse."""
@@ -218,9 +217,6 @@ class SnapshotSender:
                 self._making = recheck(self._leftover, self._storage)
             else:
                 self._making = make(self._directory, self._storage)
-        if now < self._next_step:
-            return
-        started = time.monotonic()
         try:
             next(self._making)
         except StopIteration as stop:
@@ -228,9 +224,6 @@ class SnapshotSender:
         except DiskFullError:
             self._making = None
             self._refuse_waiting("no space for the snapshot file")
-        else:
-            # Pause for as long as the step took, because copying saturates a core and the disk.
-            self._next_step = now + (time.monotonic() - started)
 
     def _made(self, facts: SnapshotFile | None, now: float) -> None:
         self._making = None
@@ -386,10 +379,10 @@ class SnapshotSender:
         del self._transfers[transfer.to]
         transfer.file.unused_since = now
 
-    def _next_time(self) -> float | None:
+    def _next_time(self, now: float) -> float | None:
         times = [transfer.repeat_at for transfer in self._transfers.values()]
         if self._making is not None or (self._waiting and len(self._files) < FILES_MAX):
-            times.append(self._next_step)
+            times.append(now)
         if any(map(_may_send, self._transfers.values())):
             times.append(self._next_chunk)
         times += [file.unused_since + LINGER_SECONDS for file in self._files]

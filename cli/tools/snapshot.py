@@ -10,6 +10,7 @@ import json
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
@@ -140,14 +141,18 @@ def _restore(arguments: Arguments) -> None:
         "wal-dir": str(wal_dir or data_dir / "member" / "wal"),
         "data-dir": str(data_dir),
     }
-    with _open(name, "open") as file:
-        if not flags["skip-hash-check"]:
-            if not file.has_sha:
-                raise BoltError("snapshot missing hash but --skip-hash-check=false")
-            file.check_sha()
-        check(file)
-        _log("restoring snapshot", paths)
-        restore(file, data_dir, founding, wal_dir=wal_dir, bump=flags["bump-revision"])
+    with _open(name, "open") as file, ThreadPoolExecutor(1) as pool:
+        if not (flags["skip-hash-check"] or file.has_sha):
+            raise BoltError("snapshot missing hash but --skip-hash-check=false")
+        hashing = pool.submit((lambda: None) if flags["skip-hash-check"] else file.check_sha)
+        try:
+            check(file)
+            _log("restoring snapshot", paths)
+            bump = flags["bump-revision"]
+            restore(file, data_dir, founding, wal_dir=wal_dir, bump=bump, confirm=hashing.result)
+        except BoltError:
+            hashing.result()  # a wrong hash explains any other damage
+            raise
     if any(url.startswith("https:") for url in founding.members[founding.name]):
         from trouped.actors.peering.plaintext_fallback import mark
 

@@ -6,7 +6,8 @@ work. The old cluster's members, Raft indexes and versions are not imported.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import Final
 from zlib import crc32
 
@@ -14,7 +15,7 @@ import msgpack
 
 from trouped.etcdpb.auth_pb2 import Role, User
 from trouped.kv.auth.state import ROLE_ROW, USER_ROW
-from trouped.kv.store import REVISION_MAX, HistoryRow, Latest, Progress
+from trouped.kv.store import REVISION_MAX, SUB_BITS, HistoryRow, Latest, Progress, row_id
 from trouped.kv.writer import NO_ROW
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
@@ -27,6 +28,7 @@ from trouped.storage.bolt.records import (
     COUNTER_MAX,
     KEY,
     META,
+    Change,
     Entry,
     compact_revision,
     decode_alarms,
@@ -35,11 +37,13 @@ from trouped.storage.bolt.records import (
     decode_leases,
     decode_revision,
 )
+from trouped.storage.db.page_size import Lengths
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.read.history_hash import BLANKS
 
 RESTORED_REVISION_MAX: Final = REVISION_MAX - (1 << 32)
 """The highest revision that can be restored. It leaves headroom for writes below REVISION_MAX."""
+_SAMPLE_LEAVES: Final = 128
 _BATCH_BYTES: Final = 1 << 20
 _ROW_BYTES: Final = 100  # minimum memory overhead of a row, in addition to its data
 
@@ -51,22 +55,38 @@ def check(file: BoltFile) -> None:
             raise BoltError(f"not a snapshot of etcd: it has no bucket {name.decode()!r}")
 
 
-def load(file: BoltFile, store: SqliteStore, bump: int = 0) -> Progress:
+def sample_lengths(file: BoltFile) -> list[Lengths]:
+    """Return the lengths of some of the history's rows, to choose a page size. Raises BoltError.
+
+    Each row counts as its key's newest, because finding out would take a pass over the file.
+    """
+    changes = map(decode_change, file.sample(KEY, _SAMPLE_LEAVES))
+    return [(len(change[1]), len(change[5]), True) for change in changes if change is not None]
+
+
+def load(
+    file: BoltFile,
+    store: SqliteStore,
+    bump: int = 0,
+    after_batch: Callable[[], object] = lambda: None,
+) -> Progress:
     """Import a backup that passed `check` into an empty store. Raises BoltError.
 
     Returns a Progress with the imported revision, compact revision and hash. A non-zero `bump`
     raises the revision by that amount and marks all earlier history as compacted. A client that
     resumes a watch from the old cluster then gets a "compacted" error, instead of silently missing
-    events.
+    events. `after_batch()` is called after each megabyte.
     """
     progress = Progress(compact_revision=compact_revision(file))
     progress.revision = max(1, progress.compact_revision)
     blanks: list[int] = []
+    last = b""
     for batch in _batches(file):
-        _write(store, batch, blanks)
-        for revision_bytes, value in batch:
-            progress.hash = crc32(value, crc32(revision_bytes, progress.hash))
-        progress.revision = max(progress.revision, decode_revision(batch[-1][0])[0])
+        _write(store, _decode(batch, last, blanks))
+        progress.hash = crc32(b"".join(chain.from_iterable(batch)), progress.hash)
+        last = batch[-1][0]
+        progress.revision = max(progress.revision, decode_revision(last)[0])
+        after_batch()
     if bump:
         progress.revision += bump
         progress.compact_revision = progress.revision
@@ -100,15 +120,9 @@ def _load_auth(file: BoltFile, store: SqliteStore) -> None:
 def _batches(file: BoltFile) -> Iterator[list[Entry]]:
     batch: list[Entry] = []
     size = 0
-    last = (-1, -1)
-    for rows in file.leaves(KEY):
-        for revision_bytes, _ in rows:
-            previous, last = last, decode_revision(revision_bytes)
-            # bbolt keys are unique, but two may differ only in the tombstone mark
-            if last <= previous:
-                raise BoltError(f"snapshot file corrupted: revision {last[0]} is there twice")
-        batch += rows
-        size += sum(len(value) + _ROW_BYTES for _, value in rows)
+    for entry in file.entries(KEY):
+        batch.append(entry)
+        size += len(entry[1]) + _ROW_BYTES
         if size >= _BATCH_BYTES:
             yield batch
             batch, size = [], 0
@@ -116,14 +130,25 @@ def _batches(file: BoltFile) -> Iterator[list[Entry]]:
         yield batch
 
 
-def _write(store: SqliteStore, batch: list[Entry], blanks: list[int]) -> None:
+def _decode(batch: list[Entry], previous: bytes, blanks: list[int]) -> list[Change]:
+    """Decode the entries that follow the entry with the key `previous`; collect the blanks."""
     changes = []
+    last = row_id(*decode_revision(previous)) if previous else -1
     for entry in batch:
         change = decode_change(entry)
         if change is None:
             blanks.append(decode_revision(entry[0])[0])
+            row = row_id(blanks[-1])
         else:
             changes.append(change)
+            row = change[0]
+        if row <= last:  # bbolt keys are unique, but two may differ only in the tombstone mark
+            raise BoltError(f"snapshot file corrupted: revision {row >> SUB_BITS} is there twice")
+        last = row
+    return changes
+
+
+def _write(store: SqliteStore, changes: list[Change]) -> None:
     known = store.latest({change[1] for change in changes}) if changes else {}
     history: list[HistoryRow] = []
     latest: dict[bytes, Latest] = {}

@@ -114,6 +114,24 @@ class BoltFile:
                 rows.append((key, value))
             yield rows
 
+    def sample(self, bucket: bytes, places: int) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the (key, value) pairs of up to `places` leaves, spread evenly over a bucket."""
+        header = self._buckets.get(bucket)
+        root = BUCKET.unpack_from(header)[0] if header is not None else 0
+        if not root:
+            return
+        previous = b""
+        for place in range(places):
+            reached = bytearray(self._pages)
+            kind, page = self._page(root, reached)
+            position = place / places
+            while kind == BRANCH_PAGE and (children := _children(page)):
+                child, position = divmod(position * len(children), 1)
+                kind, page = self._page(children[int(child)], reached)
+            if page != previous:
+                yield from ((key, value) for _, key, value in _elements(page))
+            previous = page
+
     def _read_root(self, root: int) -> Iterator[tuple[bytes, bytes]]:
         for page in self._tree(root):
             for flags, name, header in _elements(page):
@@ -143,7 +161,7 @@ class BoltFile:
         beyond = number + overflow + 1
         if own != number or kind not in (BRANCH_PAGE, LEAF_PAGE) or beyond > self._pages:
             raise BoltError(f"{_DAMAGED}: page {number} is not what it should be")
-        if any(reached[number:beyond]):
+        if reached.find(1, number, beyond) >= 0:
             raise BoltError(f"{_DAMAGED}: page {number} is used twice")
         reached[number:beyond] = b"\1" * (beyond - number)
         if overflow:

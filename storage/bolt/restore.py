@@ -10,7 +10,7 @@ then send a full snapshot of the database to any member that lacks the data.
 from __future__ import annotations
 
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -21,12 +21,14 @@ from trouped.base.records import frozen
 from trouped.kv.cluster import Member
 from trouped.kv.identity import cluster_id, member_id
 from trouped.raft.state import ConfState, HardState, SnapshotMetadata
-from trouped.storage.bolt.load import load
+from trouped.storage.bolt.load import load, sample_lengths
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
-from trouped.storage.db.database import create, generation, open_writer
+from trouped.storage.db.database import PAGE_BYTES, create, generation, open_writer
+from trouped.storage.db.page_size import DATABASE_BYTES_MIN, choose_page_bytes
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.files import Files, OsFiles, sync_ancestors
+from trouped.storage.fs.write_behind import WriteBehind, descriptor_of
 from trouped.storage.wal.log import Wal
 
 UNFINISHED: Final = "member.restoring"
@@ -47,12 +49,19 @@ class NewCluster:
 
 
 def restore(
-    file: BoltFile, data_dir: Path, founding: NewCluster, *, wal_dir: Path | None, bump: int = 0
+    file: BoltFile,
+    data_dir: Path,
+    founding: NewCluster,
+    *,
+    wal_dir: Path | None,
+    bump: int = 0,
+    confirm: Callable[[], object] = lambda: None,
 ) -> None:
     """Fill an empty or missing data directory from a file that passed `load.check`.
 
     On return the result is complete and durable. If BoltError, OSError or apsw.Error is raised,
-    nothing is left behind.
+    nothing is left behind. `confirm()` is called before the result becomes a data directory, and
+    can prevent that by raising an exception.
     """
     files = OsFiles()
     is_new = not data_dir.exists()
@@ -62,6 +71,7 @@ def restore(
     try:
         files.make_directory(unfinished)
         _make_database(file, unfinished / "db", founding, files, bump)
+        confirm()
         log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         _make_raft_log(log, founding, files)
         files.rename(unfinished, data_dir / "member")
@@ -80,7 +90,10 @@ def restore(
 def _make_database(
     file: BoltFile, directory: Path, founding: NewCluster, files: Files, bump: int
 ) -> None:
-    create(directory, files)
+    is_large = file.size >= DATABASE_BYTES_MIN
+    create(
+        directory, files, choose_page_bytes(sample_lengths(file) if is_large else [], PAGE_BYTES)
+    )
     path = directory / generation(directory)
     connection = open_writer(directory)
     # The database has no readers yet and is discarded on failure, so it needs no journal or syncs.
@@ -88,7 +101,7 @@ def _make_database(
     connection.pragma("synchronous", "OFF")
     store = SqliteStore(connection)
     store.begin()
-    progress = load(file, store, bump)
+    progress = load(file, store, bump, WriteBehind(descriptor_of(path)).follow)
     ids = founding.ids()
     for one, name in ids.items():
         store.save_member(Member(one, name, tuple(founding.members[name])))

@@ -106,7 +106,7 @@ def exists(directory: Path) -> bool:
     return (directory / CURRENT).exists()
 
 
-def create(directory: Path, files: Files | None = None, page_bytes: int = PAGE_BYTES) -> None:
+def create(directory: Path, files: Files | None = None, page_bytes: int | None = None) -> None:
     """Create an empty database in a directory.
 
     The database counts as existing only once the file CURRENT, which is written last, names it.
@@ -122,7 +122,7 @@ def create(directory: Path, files: Files | None = None, page_bytes: int = PAGE_B
     for name in files.list(directory):
         files.unlink(directory / name)
     connection = _connect(directory / FIRST_FILE, writable=True, make=True)
-    connection.pragma("page_size", page_bytes)
+    connection.pragma("page_size", page_bytes or PAGE_BYTES)
     connection.pragma("auto_vacuum", "INCREMENTAL")
     _set_up_writer(connection)
     with connection:

@@ -19,14 +19,25 @@ Lengths: TypeAlias = tuple[int, int, bool]
 """A history row's key length and value length, and whether it is its key's newest row."""
 
 PAGE_SIZES: Final = (2048, 4096, 8192, 16384)
+DATABASE_BYTES_MIN: Final = 4 << 20
+"""A smaller database keeps its page size."""
 ETCD_RATIO_MAX: Final = 1.25
 """A page size is good enough if the data takes at most this multiple of its space in etcd."""
 SAVING_MIN: Final = 0.08
-"""The fraction of the space that another page size must save to be worth a rewrite."""
+"""The fraction of the space that larger pages must save to be worth a rewrite."""
+GROWTH_MAX: Final = 0.12
+"""The fraction by which the database may grow in return for smaller pages."""
+LARGE_BYTES: Final = 8192
+LARGE_SHARE_MIN: Final = 0.75
+"""If this share of the rows has LARGE_BYTES or more, so do the pages.
+
+Such rows span many small pages, and each page costs a system call whenever it is read or written.
+"""
 SAMPLE_PLACES: Final = 16
 SAMPLE_ROWS: Final = 32
 """A sample has this many consecutive rows from each of SAMPLE_PLACES places in the history."""
 
+_NOISE: Final = 1.03  # estimates within this factor count as equal
 _HISTORY_ROW_BYTES: Final = 12  # the record header and the integer columns
 _HISTORY_CELL_BYTES: Final = 10  # the cell pointer, the length and the row id
 _KEY_ROW_BYTES: Final = 16
@@ -55,13 +66,18 @@ def sample_history(queries: Queries) -> list[Lengths]:
 
 
 def choose_page_bytes(sample: Sequence[Lengths], current: int) -> int:
-    """Return the page size for data like `sample`; `current` unless another is clearly better."""
-    sizes = {page: estimate_bytes(sample, page) for page in sorted({*PAGE_SIZES, current})}
-    enough = max(ETCD_RATIO_MAX * estimate_etcd_bytes(sample), min(sizes.values()) * 1.03)
-    best = next(page for page, size in sizes.items() if size <= enough)
-    if sizes[current] <= enough or sizes[best] > (1 - SAVING_MIN) * sizes[current]:
+    """Return the smallest page size that suits `sample`, or `current` if a change gains little."""
+    if not sample:
         return current
-    return best
+    large = sum(key + value >= LARGE_BYTES for key, value, _ in sample)
+    least = LARGE_BYTES if large >= LARGE_SHARE_MIN * len(sample) else 0
+    sizes = {page: estimate_bytes(sample, page) for page in PAGE_SIZES if page >= least}
+    enough = max(ETCD_RATIO_MAX * estimate_etcd_bytes(sample), min(sizes.values()) * _NOISE)
+    best = min(page for page, size in sizes.items() if size <= enough)
+    if current not in sizes:
+        return best
+    limit = 1 - SAVING_MIN if best > current else 1 + GROWTH_MAX
+    return best if sizes[best] <= limit * sizes[current] else current
 
 
 def estimate_bytes(sample: Sequence[Lengths], page_bytes: int) -> float:

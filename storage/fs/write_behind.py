@@ -43,6 +43,21 @@ def begin_writing_at(path: Path, start: int, end: int) -> bool:
         os.close(descriptor)
 
 
+class WriteBehind:
+    """Starts the writeback of a growing file's new end, and leaves its older pages alone."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._start = 0
+
+    def follow(self) -> None:
+        """Start writeback if the file has grown by a few megabytes."""
+        end = os.fstat(self._descriptor).st_size
+        if end - self._start >= _PIECE_BYTES:
+            begin_writing(self._descriptor, self._start, end)
+            self._start = end
+
+
 def write_in_pieces(descriptor: int) -> None:
     """Write a file's dirty pages to disk in pieces, leaving gaps for syncs of other files.
 

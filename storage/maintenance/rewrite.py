@@ -35,7 +35,7 @@ from trouped.storage.db.database import (
     set_current,
     snapshot_name,
 )
-from trouped.storage.db.page_size import choose_page_bytes, sample_history
+from trouped.storage.db.page_size import DATABASE_BYTES_MIN, choose_page_bytes, sample_history
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.failures import DISK_ERRORS
 from trouped.storage.fs.files import Files
@@ -45,8 +45,6 @@ from trouped.storage.maintenance.snapshot_purge import used_indexes
 
 Position = TypeVar("Position", bytes, int)
 
-DATABASE_BYTES_MIN: Final = 4 << 20
-"""A smaller database keeps its page size."""
 FREE_BYTES_MIN: Final = 16 << 20
 FREE_PART_MIN: Final = 32
 """Free space below FREE_BYTES_MIN, or below one part in this many, is vacuumed in place."""

@@ -276,16 +276,12 @@ def test_the_rate_limit_is_respected(start_link: Start) -> None:
     assert size / (1 << 20) - 0.5 <= link.now - began <= size / (1 << 20) + 1.0
 
 
-def test_creating_a_file_pauses_between_steps(start_link: Start) -> None:
+def test_a_file_is_created_in_steps(start_link: Start) -> None:
     link = start_link()
     link.leader.sender.start(snap_request(), link.now)
 
-    first = link.leader.sender.tick(link.now)
-    again = link.leader.sender.tick(link.now)
-
-    assert first is not None
-    assert first > link.now
-    assert again == first  # no work was done before it was due
+    assert link.leader.sender.tick(link.now) == link.now
+    assert link.leader.sender.is_copying
 
 
 def test_an_unused_file_is_deleted_after_a_while(start_link: Start) -> None:

@@ -107,7 +107,8 @@ def test_wrong_checksum_is_reported_unless_the_check_is_skipped(
     restore = ["restore", file, f"--data-dir={file}.new"]
 
     assert run(restore) == 1
-    assert capsys.readouterr().err.startswith("Error: expected sha256 [")
+    assert capsys.readouterr().err.splitlines()[-1].startswith("Error: expected sha256 [")
+    assert not Path(f"{file}.new").exists()
     assert run([*restore, "--skip-hash-check=false"]) == 1
     assert run([*restore, "--skip-hash-check=true"]) == 0
     assert run(["restore", "--skip-hash-check", file, "--data", f"{file}.abbreviated"]) == 0

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import os
 from base64 import b64decode
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support.storage.bolt_file import rows, written
+from tests.support.storage.database_driver import filled
 from trouped.kv.auth.state import USERS_AND_ROLES, AuthState
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.hashkv import KeysHash, hash_keys
@@ -229,3 +231,24 @@ def test_bbolt_file_of_another_application_is_refused(missing: bytes, tmp_path: 
 
     with pytest.raises(BoltError, match=r"^not a snapshot of etcd"):
         restored(written(tmp_path / "db", buckets), tmp_path / "data")
+
+
+@pytest.mark.parametrize(
+    ("key_bytes", "value_bytes", "page_bytes"), [(20, 256, 2048), (1000, 256, 8192)]
+)
+def test_a_restored_database_has_pages_that_fit_its_rows(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    key_bytes: int,
+    value_bytes: int,
+    page_bytes: int,
+) -> None:
+    monkeypatch.setattr("trouped.storage.bolt.restore.DATABASE_BYTES_MIN", 0)
+    with closing(filled(tmp_path)) as driver:
+        driver.put(*(f"{n:0{key_bytes}}" for n in range(1000)), value=bytes(value_bytes))
+
+    directory = restored(saved(driver.directory, tmp_path / "backup"), tmp_path / "new")
+
+    with closing(open_writer(directory)) as connection:
+        assert connection.pragma("page_size") == page_bytes
+    assert keys(directory) == keys(driver.directory)

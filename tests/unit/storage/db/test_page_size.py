@@ -53,7 +53,7 @@ def test_the_estimate_is_close_to_what_sqlite_needs(page: int, key: int, value: 
         (20, 256, 2048),
         (100, 8, 2048),  # larger pages would save nothing
         (50, 4096, 2048),
-        (50, 10_000, 2048),
+        (50, 10_000, 8192),
         (50, 1024, 4096),
         (500, 100, 8192),
         (1000, 256, 8192),
@@ -62,6 +62,10 @@ def test_the_estimate_is_close_to_what_sqlite_needs(page: int, key: int, value: 
 def test_pages_grow_only_for_rows_that_fit_badly(key: int, value: int, page: int) -> None:
     assert choose_page_bytes(uniform(key, value), 2048) == page
     assert choose_page_bytes(uniform(key, value), page) == page
+
+
+def test_pages_shrink_when_small_rows_prevail_again() -> None:
+    assert choose_page_bytes(uniform(50, 10_000)[:200] + uniform(50, 256), 8192) == 2048
 
 
 def test_old_versions_of_a_key_do_not_count_for_the_key_table() -> None:

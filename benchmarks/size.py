@@ -1,0 +1,85 @@
+"""`make bench-size`: prints the size of trouped's database as a multiple of etcd's.
+
+For each length of key and of value, a new member of each server gets the same keys, each once. That
+is the worst case for trouped, which stores a key once more than etcd does. The keys arrive in
+random order, or in ascending order with `--ascending`; etcd's size does not depend on the order.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+import time
+from collections.abc import Sequence
+from typing import Final
+
+from benchmarks import bench, report
+from benchmarks.members import Member, members
+from benchmarks.payloads import frame
+from benchmarks.unary import call
+from trouped.etcdpb import rpc_pb2
+
+KEY_BYTES: Final = (20, 50, 100, 250, 500, 1000)
+VALUE_BYTES: Final = (8, 256, 1024, 4096)
+DATA_BYTES: Final = 8 << 20
+KEYS_MAX: Final = 30_000
+PUTS_PER_TXN: Final = 100
+SETTLE_SECONDS: Final = 1.3
+"""Longer than either server takes to update the size that it reports."""
+
+
+def transactions(key_bytes: int, value_bytes: int, *, ascending: bool) -> list[bytes]:
+    """Return framed Txn requests that together put the keys of one measurement."""
+    chance = random.Random(1)
+    count = min(KEYS_MAX, DATA_BYTES // (key_bytes + value_bytes))
+    keys = [chance.randbytes(key_bytes) for _ in range(count)]
+    if ascending:
+        keys.sort()
+    value = chance.randbytes(value_bytes)
+    bodies = []
+    for first in range(0, count, PUTS_PER_TXN):
+        txn = rpc_pb2.TxnRequest()
+        for key in keys[first : first + PUTS_PER_TXN]:
+            txn.success.add(request_put=rpc_pb2.PutRequest(key=key, value=value))
+        bodies.append(frame(txn.SerializeToString()))
+    return bodies
+
+
+def settled_sizes(pair: Sequence[Member]) -> list[int]:
+    """Return the members' database sizes in use, once they have stopped changing."""
+    path = "/etcdserverpb.Maintenance/Status"
+    before: list[int] = []
+    while True:
+        answers = [call(member.endpoint, path, frame(b""), 60.0) for member in pair]
+        sizes = [rpc_pb2.StatusResponse.FromString(answer).dbSizeInUse for answer in answers]
+        if sizes == before:
+            return sizes
+        before = sizes
+        time.sleep(SETTLE_SECONDS)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the benchmark."""
+    options = bench.parser(__doc__)
+    lengths = {"type": bench.positive(int), "nargs": "+", "metavar": "BYTES"}
+    options.add_argument("--keys", default=KEY_BYTES, help="lengths of keys", **lengths)
+    options.add_argument("--values", default=VALUE_BYTES, help="lengths of values", **lengths)
+    options.add_argument("--ascending", action="store_true", help="put the keys in order")
+    given = options.parse_args(arguments)
+    servers = bench.servers(given)
+    rows = []
+    for key_bytes in given.keys[-1:] if given.quick else given.keys:
+        rows.append([f"{key_bytes:,}"])
+        for value_bytes in given.values:
+            with members(servers, given.directory) as pair:
+                for body in transactions(key_bytes, value_bytes, ascending=given.ascending):
+                    for member in pair:
+                        call(member.endpoint, "/etcdserverpb.KV/Txn", body, 60.0)
+                ours, theirs = settled_sizes(pair)
+            rows[-1].append(f"{ours / theirs:.2f}")
+    print(report.table(["Key, bytes", *(f"Value of {size:,}" for size in given.values)], rows))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
