@@ -1,6 +1,6 @@
 # Side by side with etcd; see docs/benchmarks.md. ETCD_3_7=PATH names the etcd to compare with.
 .PHONY: bench bench-quick bench-kubernetes bench-idle bench-scale bench-compaction bench-watch \
-	bench-maintenance bench-size bench-leases bench-users bench-v2 bench-docs
+	bench-maintenance bench-leases bench-users bench-v2 bench-docs
 
 bench:             ## the loads of real clients, on three members and on one: seven minutes
 	$(PYTHON) -m benchmarks.throughput
@@ -20,11 +20,8 @@ bench-scale:       ## starts and memory with a million keys
 bench-compaction:  ## the slowest put before and while half a million revisions are compacted
 	$(PYTHON) -m benchmarks.compaction
 
-bench-maintenance: ## start, backup, restore, catch-up and defragmentation with 1 GB of data
+bench-maintenance: ## puts while a million keys are backed up, and while the file is defragmented
 	$(PYTHON) -m benchmarks.maintenance
-
-bench-size:        ## the database's size beside etcd's, for keys and values of many lengths
-	$(PYTHON) -m benchmarks.size
 
 bench-watch:       ## watchers: latency, events a second, ten thousand idle, catching up: 15 minutes
 	$(PYTHON) -m benchmarks.watch

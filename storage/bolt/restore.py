@@ -25,7 +25,7 @@ from trouped.storage.bolt.load import load, sample_lengths
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.db.database import PAGE_BYTES, create, generation, open_writer
-from trouped.storage.db.page_size import DATABASE_BYTES_MIN, choose_page_bytes
+from trouped.storage.db.page_size import choose_page_bytes
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.files import Files, OsFiles, sync_ancestors
 from trouped.storage.fs.write_behind import WriteBehind, descriptor_of
@@ -90,10 +90,7 @@ def restore(
 def _make_database(
     file: BoltFile, directory: Path, founding: NewCluster, files: Files, bump: int
 ) -> None:
-    is_large = file.size >= DATABASE_BYTES_MIN
-    create(
-        directory, files, choose_page_bytes(sample_lengths(file) if is_large else [], PAGE_BYTES)
-    )
+    create(directory, files, choose_page_bytes(sample_lengths(file), file.size, PAGE_BYTES))
     path = directory / generation(directory)
     connection = open_writer(directory)
     # The database has no readers yet and is discarded on failure, so it needs no journal or syncs.

@@ -28,8 +28,9 @@ SAVING_MIN: Final = 0.08
 GROWTH_MAX: Final = 0.12
 """The fraction by which the database may grow in return for smaller pages."""
 LARGE_BYTES: Final = 8192
+LARGE_DATABASE_BYTES: Final = 64 << 20
 LARGE_SHARE_MIN: Final = 0.75
-"""If this share of the rows has LARGE_BYTES or more, so do the pages.
+"""If this share of a large database's rows has LARGE_BYTES or more, so do its pages.
 
 Such rows span many small pages, and each page costs a system call whenever it is read or written.
 """
@@ -65,12 +66,16 @@ def sample_history(queries: Queries) -> list[Lengths]:
     return list(found.values())
 
 
-def choose_page_bytes(sample: Sequence[Lengths], current: int) -> int:
-    """Return the smallest page size that suits `sample`, or `current` if a change gains little."""
-    if not sample:
+def choose_page_bytes(sample: Sequence[Lengths], data_bytes: int, current: int) -> int:
+    """Return the smallest page size that suits `sample`, or `current` if a change gains little.
+
+    `data_bytes` is the size of the data from which the sample was taken.
+    """
+    if not sample or data_bytes < DATABASE_BYTES_MIN:
         return current
     large = sum(key + value >= LARGE_BYTES for key, value, _ in sample)
-    least = LARGE_BYTES if large >= LARGE_SHARE_MIN * len(sample) else 0
+    is_large = data_bytes >= LARGE_DATABASE_BYTES and large >= LARGE_SHARE_MIN * len(sample)
+    least = LARGE_BYTES if is_large else 0
     sizes = {page: estimate_bytes(sample, page) for page in PAGE_SIZES if page >= least}
     enough = max(ETCD_RATIO_MAX * estimate_etcd_bytes(sample), min(sizes.values()) * _NOISE)
     best = min(page for page, size in sizes.items() if size <= enough)

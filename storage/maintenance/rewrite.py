@@ -23,7 +23,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import apsw
 
@@ -35,7 +35,7 @@ from trouped.storage.db.database import (
     set_current,
     snapshot_name,
 )
-from trouped.storage.db.page_size import DATABASE_BYTES_MIN, choose_page_bytes, sample_history
+from trouped.storage.db.page_size import choose_page_bytes, sample_history
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.failures import DISK_ERRORS
 from trouped.storage.fs.files import Files
@@ -86,13 +86,9 @@ def begin_rewrite(
     the free pages are too many to vacuum in place.
     """
     size, in_use = store.sizes()
-    if size < DATABASE_BYTES_MIN:
-        return None
     if files.free_bytes(directory) < in_use + in_use // 8 + 2 * SPARE_BYTES:
         return None
-    page_bytes = store.page_bytes
-    if in_use >= DATABASE_BYTES_MIN:
-        page_bytes = choose_page_bytes(sample_history(store), page_bytes)
+    page_bytes = choose_page_bytes(sample_history(store), in_use, store.page_bytes)
     frees_much = size - in_use >= max(FREE_BYTES_MIN, size // FREE_PART_MIN)
     if page_bytes == store.page_bytes and not (defragments and frees_much):
         return None
@@ -126,7 +122,7 @@ class Rewrite:
         self._copy = open_rewrite(self._path, directory / generation(directory), page_bytes)
         try:
             self._descriptor = descriptor_of(self._path)
-            for _, _, table, sql in self._copy.execute(_SCHEMA).fetchall():
+            for _, _, table, sql in self._missing_schema():
                 if table in _SLICED:
                     self._copy.execute(sql)
         except BaseException:
@@ -173,6 +169,10 @@ class Rewrite:
         finally:
             self._copy.close(force=True)
 
+    def _missing_schema(self) -> list[Any]:
+        """Return (type, name, table, SQL) of the tables and indexes that the copy still lacks."""
+        return self._copy.execute(_SCHEMA).fetchall()
+
     def _size(self) -> int:
         pages: int = self._copy.execute("PRAGMA main.page_count").get
         return pages * self.page_bytes
@@ -213,7 +213,7 @@ class Rewrite:
         watch_progress(copy, report_progress)
         copy.pragma("synchronous", "FULL", schema="main")
         copy.execute("BEGIN")
-        for kind, name, _, sql in copy.execute(_SCHEMA).fetchall():
+        for kind, name, _, sql in self._missing_schema():
             copy.execute(sql)
             if kind == "table":
                 copy.execute(f'INSERT INTO main."{name}" SELECT * FROM source."{name}"')

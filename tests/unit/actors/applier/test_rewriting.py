@@ -13,6 +13,7 @@ from trouped.actors.messages import Prune, Pruned, Vacuum, Vacuumed, Vacuuming
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.etcdpb.rpc_pb2 import CompactionRequest
 from trouped.kv.batch import Op, encode_batch
+from trouped.storage.db import page_size
 from trouped.storage.db.database import DiskFullError, generation, parse_file_name
 from trouped.storage.maintenance import rewrite
 from trouped.transport.local.mailbox import Flush, Tick
@@ -22,7 +23,7 @@ from trouped.transport.local.mailbox import Flush, Tick
 def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
     monkeypatch.setattr(speculation, "POLL_NS", 0)
     monkeypatch.setattr(rewriting, "PAUSE_SECONDS_MAX", 0.0)
-    monkeypatch.setattr(rewrite, "DATABASE_BYTES_MIN", 100_000)
+    monkeypatch.setattr(page_size, "DATABASE_BYTES_MIN", 100_000)
     monkeypatch.setattr(rewrite, "FREE_BYTES_MIN", 100_000)
     monkeypatch.setattr(rewrite, "SLICE_SECONDS", 0.0)
     monkeypatch.setattr(rewrite, "CHUNK_ROWS", 4)

@@ -243,7 +243,7 @@ def test_a_restored_database_has_pages_that_fit_its_rows(
     value_bytes: int,
     page_bytes: int,
 ) -> None:
-    monkeypatch.setattr("trouped.storage.bolt.restore.DATABASE_BYTES_MIN", 0)
+    monkeypatch.setattr("trouped.storage.db.page_size.DATABASE_BYTES_MIN", 0)
     with closing(filled(tmp_path)) as driver:
         driver.put(*(f"{n:0{key_bytes}}" for n in range(1000)), value=bytes(value_bytes))
 

@@ -18,6 +18,7 @@ from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import TABLES
 
 ROWS = 1000
+GIGABYTE = 10**9
 
 
 def uniform(key: int, value: int) -> list[tuple[int, int, bool]]:
@@ -60,17 +61,19 @@ def test_the_estimate_is_close_to_what_sqlite_needs(page: int, key: int, value: 
     ],
 )
 def test_pages_grow_only_for_rows_that_fit_badly(key: int, value: int, page: int) -> None:
-    assert choose_page_bytes(uniform(key, value), 2048) == page
-    assert choose_page_bytes(uniform(key, value), page) == page
+    assert choose_page_bytes(uniform(key, value), GIGABYTE, 2048) == page
+    assert choose_page_bytes(uniform(key, value), GIGABYTE, page) == page
 
 
 def test_pages_shrink_when_small_rows_prevail_again() -> None:
-    assert choose_page_bytes(uniform(50, 10_000)[:200] + uniform(50, 256), 8192) == 2048
+    assert choose_page_bytes(uniform(50, 10_000)[:200] + uniform(50, 256), GIGABYTE, 8192) == 2048
 
 
 def test_old_versions_of_a_key_do_not_count_for_the_key_table() -> None:
-    assert choose_page_bytes([(500, 100, False)] * 512, 2048) == 2048
+    assert choose_page_bytes([(500, 100, False)] * 512, GIGABYTE, 2048) == 2048
 
 
-def test_an_empty_history_keeps_its_page_size() -> None:
-    assert choose_page_bytes([], 4096) == 4096
+def test_a_small_database_keeps_its_page_size() -> None:
+    assert choose_page_bytes(uniform(1000, 256), 10**6, 2048) == 2048
+    assert choose_page_bytes(uniform(50, 10_000), 10**7, 2048) == 2048
+    assert choose_page_bytes([], GIGABYTE, 4096) == 4096

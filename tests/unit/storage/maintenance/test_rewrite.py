@@ -18,6 +18,7 @@ from tests.support.storage.compaction import prune_all
 from tests.support.storage.database_driver import Filled, filled
 from tests.support.storage.power import Disk
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, PutRequest
+from trouped.storage.db import page_size
 from trouped.storage.db.database import generation, open_reader
 from trouped.storage.fs.files import FAULT_VARIABLE, RECORD_VARIABLE, OsFiles
 from trouped.storage.fs.recording import JOURNAL_NAME, read_journal
@@ -37,7 +38,7 @@ purge(Path(sys.argv[1]), 1000, OsFiles(), own="")
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rewrite, "DATABASE_BYTES_MIN", 100_000)
+    monkeypatch.setattr(page_size, "DATABASE_BYTES_MIN", 100_000)
     monkeypatch.setattr(rewrite, "FREE_BYTES_MIN", 100_000)
     monkeypatch.setattr(rewrite, "SLICE_SECONDS", 0.0)
     monkeypatch.setattr(rewrite, "CHUNK_ROWS", 8)
