@@ -71,6 +71,8 @@ class ActorConfig:
     auth_token: str = "simple"
     bcrypt_cost: int = 10
     auth_token_ttl_seconds: int = 300
+    audit_log: str = ""
+    audit_log_prefix: tuple[str, ...] = ()
     metrics: str = "basic"
     enable_distributed_tracing: bool = False
     distributed_tracing_address: str = "localhost:4317"

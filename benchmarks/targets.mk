@@ -1,6 +1,6 @@
 # Side by side with etcd; see docs/benchmarks.md. ETCD_3_7=PATH names the etcd to compare with.
 .PHONY: bench bench-quick bench-kubernetes bench-idle bench-scale bench-compaction bench-watch \
-	bench-maintenance bench-leases bench-users bench-v2 bench-docs
+	bench-maintenance bench-leases bench-users bench-audit bench-v2 bench-docs
 
 bench:             ## the loads of real clients, on three members and on one: seven minutes
 	$(PYTHON) -m benchmarks.throughput
@@ -31,6 +31,9 @@ bench-leases:      ## 100,000 leases kept alive, and expiry under load: about 20
 
 bench-users:       ## what users and permissions cost: five minutes
 	$(PYTHON) -m benchmarks.users
+
+bench-audit:       ## what the audit log costs: a minute and a half
+	$(PYTHON) -m benchmarks.audit
 
 bench-v2:          ## puts and gets by the v2 API: about 12 minutes
 	$(PYTHON) -m benchmarks.v2

@@ -120,6 +120,10 @@ def wire(resources: Resources, reader: Reader) -> Components:
     endpoints = _http_endpoints(resources, components, passwords)
     if config.enable_v2:
         _add_v2(resources, components, endpoints)
+    if config.audit_log:
+        from trouped.actors.gateway.audit.wiring import attach_audit_log
+
+        attach_audit_log(resources, router, watches.watch, endpoints)
     resources.listeners.begin(
         actor.loop,
         router,

@@ -109,6 +109,11 @@ _COUNTERS: Final[tuple[tuple[str, str, _Value], ...]] = (
         "Unexpected exceptions that failed one client's request or connection; each is a defect.",
         _of_gateways(GatewayMetric.CONTAINED_EXCEPTIONS),
     ),
+    (
+        "trouped_actor_audit_lines_dropped",
+        "Lines that are missing from the audit log, as when its disk was too slow (gateways only).",
+        _of_gateways(GatewayMetric.AUDIT_DROPPED),
+    ),
 )
 _GAUGES: Final[tuple[tuple[str, str, _Value], ...]] = (
     (

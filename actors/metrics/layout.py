@@ -90,6 +90,9 @@ class GatewayMetric(IntConstants):
     V2_WATCHERS = 26
     V2_GETS_RECURSIVE = 27  # successful or failed
     V2_WATCHES = 28  # watch requests in total
+    AUDIT_DROPPED = 37  # these three count lines of the audit log
+    AUDIT_QUEUED = 38
+    AUDIT_SENT = 39
     CLIENT_REQUESTS = 40  # pairs, see client_versions.py
     CALLS = 64  # pairs, see grpc_counts.py
     REQUEST_TIMES = 512  # these three are Timings, see request.py

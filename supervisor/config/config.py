@@ -126,6 +126,8 @@ class Config:
     log_format: str
     enable_log_rotation: bool
     log_rotation_config_json: str
+    audit_log: str
+    audit_log_prefix: tuple[str, ...]
     warning_unary_request_duration_seconds: float
     warning_apply_duration_seconds: float
     # Maintenance

@@ -559,7 +559,7 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "enable-log-rotation",
             _B,
             "false",
-            "Rotate the log file; --log-outputs must name exactly one.",
+            "Rotate the one file in --log-outputs, and the file of --audit-log.",
         ),
         Flag("log-rotation-config-json", _S, _ROTATION, "Log rotation settings, as JSON."),
         Flag(
@@ -678,6 +678,18 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "authentication or client certificates are required. Exposes the command line "
             "(without secrets), member addresses, lease IDs, message metadata and crash reports "
             "to every client of those URLs; never keys or values.",
+        ),
+        Flag(
+            "audit-log",
+            _S,
+            "",
+            "File, or stdout, that gets a JSON line for each write, login and denied request.",
+        ),
+        Flag(
+            "audit-log-prefix",
+            Kind.STRINGS,
+            "",
+            "Audit only keys with one of these prefixes; requests without keys are always logged.",
         ),
         Flag("enable-faults", _B, "false", "Allow troupectl to inject faults; for testing only."),
         Flag(

@@ -103,6 +103,7 @@ def _check_logging(config: Config) -> None:
     outputs = config.log_outputs
     if len(outputs) > 1 and "default" in outputs:
         raise ConfigError('multi logoutput for "default" is not supported yet')
+    _check_audit_log(config)
     if config.enable_log_rotation:
         _check_log_rotation(config)
     if config.log_level.lower() not in LOG_LEVELS:
@@ -119,9 +120,21 @@ def _check_logging(config: Config) -> None:
         )
 
 
+def _check_audit_log(config: Config) -> None:
+    path = config.audit_log
+    if config.audit_log_prefix and not path:
+        raise ConfigError("--audit-log-prefix needs --audit-log, the file to write")
+    if path in ("default", "stderr") or (path and path in config.log_outputs):
+        raise ConfigError(
+            f"--audit-log={path} would mix the audit log with the member's log; "
+            "name a file of its own, or stdout"
+        )
+
+
 def _check_log_rotation(config: Config) -> None:
     paths = [name for name in config.log_outputs if name not in ("default", "stderr", "stdout")]
-    if len(paths) > 1 or (not paths and len(config.log_outputs) == 1):
+    has_file = bool(paths) or config.audit_log not in ("", "stdout")
+    if len(paths) > 1 or (not has_file and len(config.log_outputs) == 1):
         raise ConfigError(
             "--log-outputs requires a single file path when --log-rotate-config-json is defined"
         )

@@ -21,6 +21,7 @@ class Outlet:
         self._poller.register(descriptor, select.POLLOUT)
         self._waiting: deque[bytes] = deque()
         self._waiting_bytes = 0
+        self.chunk_bytes = CHUNK_BYTES
         self.dropped = 0
 
     def put(self, line: bytes) -> bool:
@@ -39,7 +40,7 @@ class Outlet:
         """Write as much of the buffer as the descriptor accepts."""
         while self._waiting:
             line = self._waiting.popleft()
-            written = self._write(line[:CHUNK_BYTES])
+            written = self._write(line[: self.chunk_bytes])
             self._waiting_bytes -= written
             if written < len(line):
                 self._waiting.appendleft(line[written:])

@@ -11,7 +11,7 @@ import os
 import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from trouped import __version__
 from trouped.actors.metrics.layout import (
@@ -40,9 +40,13 @@ from trouped.supervisor.spawn.child import become_subreaper
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.listen import BoundSocket
 from trouped.supervisor.tree import MESSAGE_NAMES, children
-from trouped.transport.local.run_directory import INFO_FILE, KEY_FILE, SHM_FILE
+from trouped.transport.local.log import Logger
+from trouped.transport.local.run_directory import AUDIT_SOCKET, INFO_FILE, KEY_FILE, SHM_FILE
 from trouped.transport.shm.int_constants import IntConstants
 from trouped.transport.shm.table import Cell, SharedTable
+
+if TYPE_CHECKING:
+    from trouped.supervisor.logs.audit_writer import AuditWriter
 
 
 def serve(
@@ -53,6 +57,7 @@ def serve(
     run_dir: Path,
     *,
     initialized: bool,
+    audit: AuditWriter | None = None,
 ) -> int:
     """Run the supervisor until the member has stopped, and return the exit code."""
     specs = children(config.gateways, config.standby_gateways)
@@ -88,7 +93,11 @@ def serve(
         from trouped.supervisor.faults.gofail import Gofail
 
         Gofail(run_dir, os.environ, sink, enabled=config.enable_faults)
+    if audit is not None:  # only now, because the zygote cannot be forked beside a thread
+        audit.start(run_dir / AUDIT_SOCKET, Logger(log_write_fd, "root"))
     root.serve()
+    if audit is not None and (unwritten := audit.close(shm)):
+        sink.log("warn", "dropped lines of the audit log", lines=unwritten)
     if root.failure is not None:
         raise root.failure
     return root.exit_code

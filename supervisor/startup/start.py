@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
 from trouped.net.go_syntax import SECOND, format_duration
@@ -31,6 +32,9 @@ from trouped.supervisor.startup.data_directory import (
 from trouped.supervisor.startup.listen import BoundSocket, bind_urls
 from trouped.supervisor.startup.member import serve
 from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
+
+if TYPE_CHECKING:
+    from trouped.supervisor.logs.audit_writer import AuditWriter
 
 TAKES_LONG_SECONDS = 10.0
 
@@ -84,6 +88,7 @@ def start(config: Config, sink: LogSink) -> int:
     refuse_root_password(os.environ)
     warn_if_unreachable(config, os.environ, sink)
     config = _checked(config, sink)
+    audit = _open_audit_log(config)
     raise_descriptor_limit()
     # Bind the ports first, so that an accidental second start fails instead of waiting for the
     # lock.
@@ -112,9 +117,18 @@ def start(config: Config, sink: LogSink) -> int:
         _rule_out_fallback(config)
     run_dir = run_directory(config, os.environ)
     try:
-        return serve(config, sink, lock_fd, bound, run_dir, initialized=initialized)
+        return serve(config, sink, lock_fd, bound, run_dir, initialized=initialized, audit=audit)
     finally:
         remove_run_directory(run_dir)
+
+
+def _open_audit_log(config: Config) -> AuditWriter | None:
+    if not config.audit_log:
+        return None
+    from trouped.supervisor.logs.audit_writer import AuditWriter
+
+    rotation = config.log_rotation_config_json if config.enable_log_rotation else ""
+    return AuditWriter(config.audit_log, rotation)
 
 
 def _checked(config: Config, sink: LogSink) -> Config:

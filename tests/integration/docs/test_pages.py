@@ -17,7 +17,8 @@ ROOT = Path(__file__).parents[3]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), ROOT / "storage" / "DESIGN.md"])
 FOREIGN = {
     "build", "cluster", "command-timeout", "consistency", "endpoints", "home-dir", "learner",
-    "load", "now", "peer-urls", "shell", "sort-by", "stream", "system", "user",
+    "entrypoint", "load", "now", "peer-urls", "profile", "shell", "sort-by", "stream", "system",
+    "user",
 }  # fmt: skip
 """Options of etcdctl, pip, docker and systemctl that the pages use."""
 

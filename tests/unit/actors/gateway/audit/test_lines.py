@@ -1,0 +1,125 @@
+"""The audit log's line format, its prefix filter, and the coverage of its table of operations."""
+
+from __future__ import annotations
+
+import json
+import re
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from trouped.actors.gateway.audit.lines import (
+    SPANS_MAX,
+    Entry,
+    PrefixFilter,
+    Result,
+    line_of,
+)
+from trouped.actors.gateway.audit.log import AuditLog
+from trouped.actors.gateway.audit.operations import OPERATIONS
+from trouped.actors.gateway.audit.put_fast_path import PutFastPath
+from trouped.api.header import HeaderWriter
+from trouped.etcdpb import election_pb2, lock_pb2
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.grpc.call import Call, Method
+from trouped.supervisor.logs.audit_writer import READ_BYTES
+from trouped.supervisor.logs.outlet import BUFFER_BYTES_MAX
+
+READS_WITHOUT_DETAILS = {
+    "AuthStatus", "Hash", "HashKV", "LeaseKeepAlive", "LeaseLeases", "MemberList", "RoleList",
+    "Status", "UserList", "Watch",
+}  # fmt: skip
+
+
+def test_every_method_is_described_or_known_to_be_a_read() -> None:
+    methods = {
+        method.name: method.input_type
+        for module in (pb, lock_pb2, election_pb2)
+        for service in module.DESCRIPTOR.services_by_name.values()
+        for method in service.methods
+    }
+
+    assert methods.keys() - OPERATIONS.keys() == READS_WITHOUT_DETAILS
+    for name, operation in OPERATIONS.items():
+        assert operation.request_type.DESCRIPTOR is methods[name]
+        for response in (None, b""):
+            entry = Entry("", "", "grpc", name, Result.OK)
+            operation.describe(entry, operation.request_type(), response)
+            assert json.loads(line_of(entry, "now"))["operation"] == name
+
+
+@given(st.binary(), st.binary(), st.binary().map(lambda data: data.decode(errors="replace")))
+def test_a_line_is_one_line_of_printable_ascii(key: bytes, end: bytes, text: str) -> None:
+    entry = Entry(text, text, "grpc", "Put", Result.FAILED, text, spans=[(key, end)])
+
+    line = line_of(entry, "now")
+
+    assert re.fullmatch(r"[ -~]+\n", line)
+    assert json.loads(line)["user"] == text
+
+
+def test_the_fast_path_for_puts_writes_the_same_lines() -> None:
+    log = AuditLog(PrefixFilter([]), lambda lines: None, lambda flush: None)
+    general: list[Any] = []
+    path = PutFastPath(log, lambda call: 'an"na', lambda call, response: general.append(response))
+    header, key = HeaderWriter(2**63, 5), bytes(range(128))
+    call = Call(SimpleNamespace(peer="a:1"), 1, Method.unary(print), b"", None)
+
+    for revision in (*range(1, 300), 129, 16383, 16384, 4096, 2**40):
+        header.term = revision // 200
+        call.request_bytes = pb.PutRequest(key=key).SerializeToString()
+        path.replied(call, header(revision))
+
+        entry = Entry('an"na', "a:1", "grpc", "Put", Result.OK, "", revision, [(key, b"")])
+        assert log.lines.pop() == line_of(entry, log.time)
+    path.replied(call, header(2**40) + pb.PutResponse(prev_kv={"key": key}).SerializeToString())
+    assert (len(general), log.lines) == (1, [])
+
+
+def test_the_longest_line_is_marked_as_truncated_and_fits_the_writers_buffer() -> None:
+    spans = [(b"\xff" + b"\0" * 5000, b"\0")] * 2000
+
+    line = line_of(Entry("", "", "grpc", "Txn", Result.OK, spans=spans), "now")
+
+    assert json.loads(line)["truncated"] is True
+    assert len(line) + READ_BYTES < BUFFER_BYTES_MAX
+
+
+def test_describing_a_huge_txn_is_bounded() -> None:
+    entry = Entry("", "", "grpc", "Txn", Result.FAILED)
+
+    OPERATIONS["Txn"].describe(entry, pb.TxnRequest(success=[{"request_txn": {}}] * 5000), None)
+
+    assert len(entry.spans) == SPANS_MAX + 1
+
+
+def test_credentials_in_a_peer_url_are_hidden() -> None:
+    entry = Entry("", "", "grpc", "MemberAdd", Result.FAILED)
+
+    OPERATIONS["MemberAdd"].describe(entry, pb.MemberAddRequest(peerURLs=["http://a:b@c:1"]), None)
+
+    assert entry.details["peer_urls"] == ["http://***@c:1"]
+
+
+@pytest.mark.parametrize(
+    ("spans", "is_logged"),
+    [
+        ([], True),
+        ([(b"/in/a", b"")], True),
+        ([(b"/out", b""), (b"/in/", b"")], True),
+        ([(b"/in", b"")], False),
+        ([(b"/", b"0")], True),
+        ([(b"\0", b"\0")], True),
+        ([(b"/a", b"/in/")], False),
+        ([(b"/in0", b"\0")], False),
+        ([(b"/out", b"")] * (SPANS_MAX + 1), True),
+    ],
+)
+def test_the_filter_admits_whatever_may_touch_a_prefix(
+    spans: list[tuple[bytes, bytes]], is_logged: bool
+) -> None:
+    assert PrefixFilter(["/in/"]).admits(spans) is is_logged
+    assert PrefixFilter([]).admits(spans)
