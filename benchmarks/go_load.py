@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.children import tied_to_parent
+from benchmarks.cluster_members import Cluster
 from benchmarks.generator import GeneratorError
 
 SOURCE: Final = Path(__file__).resolve().parent / "goload"
@@ -36,6 +37,13 @@ def program() -> Path:
     if subprocess.run(tied_to_parent(build), cwd=SOURCE, check=False).returncode:
         raise GeneratorError(f"`go build` failed in {SOURCE}")
     return partial.replace(built)
+
+
+def target(cluster: Cluster) -> dict[str, object]:
+    """Return the generator's flags that send the load to all members of a cluster."""
+    if cluster.certificate is None:
+        return {"endpoints": cluster.endpoint}
+    return {"endpoints": cluster.tls_endpoint, "certificate": cluster.certificate}
 
 
 def command(name: str, flags: Mapping[str, object]) -> list[str]:

@@ -126,8 +126,8 @@ def run_trial(
 ) -> dict[str, Any]:
     """Run K(`nodes`) once on a new cluster, and return its measurements. Raises GeneratorError."""
     with clusters([server], 3, directory, tls=True) as (cluster,):
-        flags = {"endpoints": cluster.tls_endpoint, "certificate": cluster.certificate}
-        flags |= {"nodes": str(nodes), "time-scale": str(time_scale), "p99-limit": str(P99_MS)}
+        flags = go_load.target(cluster)
+        flags |= {"nodes": nodes, "time-scale": time_scale, "p99-limit": P99_MS}
         with subprocess.Popen(
             tied_to_parent(go_load.command("kube", flags)),
             stdin=subprocess.PIPE,

@@ -232,8 +232,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             result["servers"][server.label] = measure(server, folder, keys, quiet)
         os.sync()
     print(render(result))
-    if not (given.quick or given.no_docs):
-        results.save(f"maintenance-{megabytes}", result)
+    if megabytes in (1000, 10_000) and not (given.quick or given.no_docs):
+        report.publish(f"maintenance-{megabytes}", result, render(result))
     return 0
 
 

@@ -22,7 +22,7 @@ from typing import Final
 
 import grpc
 
-from benchmarks import counted_member
+from benchmarks import counted_member, report
 from benchmarks.cluster_members import Cluster, clusters
 from benchmarks.members import Server
 from trouped.etcdpb import rpc_pb2
@@ -154,7 +154,7 @@ def measure(loads: list[str], requests: int) -> dict[str, Work]:
 
 
 def main() -> None:
-    """Print the counts as a Markdown table."""
+    """Print the counts. With the default loads, also fill their table in docs/benchmarks.md."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("loads", nargs="*", help="put, update or get (default: all three)")
     parser.add_argument("--requests", type=int, default=90)
@@ -166,12 +166,15 @@ def main() -> None:
     works = measure(
         [load for load in known if load in (arguments.loads or known)], arguments.requests
     )
-    print("| per request | bytecodes | " + " | ".join(ACTORS) + " | peer messages | iterations |")
-    print("|---" + "|---:" * (len(ACTORS) + 3) + "|")
+    rows = []
     for load, work in works.items():
         cells = [f"{round(work.bytecodes_of(actor), -2):,.0f}" for actor in ("", *ACTORS)]
         cells += [f"{work.peer_messages:.1f}", f"{work.iterations:.1f}"]
-        print(f"| {load} | " + " | ".join(cells) + " |")
+        rows.append([load, *cells])
+    table = report.table(["per request", "bytecodes", *ACTORS, "peer messages", "iterations"], rows)
+    print(table)
+    if not (arguments.loads or arguments.functions):
+        report.publish("rounds", {}, table)
     for load, work in works.items():
         for (actor, function), count in work.bytecodes.most_common(arguments.functions):
             calls = work.calls[actor, function] / work.requests

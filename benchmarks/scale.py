@@ -1,7 +1,7 @@
 """`make bench-scale`: measures the startup time and memory of trouped and etcd at a million keys.
 
 The two servers run side by side, and are restarted alternately. Startup time lasts until the server
-answers its first linearizable read. The benchmark rewrites its section of docs/benchmarks.md.
+answers its first linearizable read.
 """
 
 from __future__ import annotations

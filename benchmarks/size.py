@@ -13,7 +13,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from benchmarks import bench, report
+from benchmarks import bench, report, results
 from benchmarks.members import Member, members
 from benchmarks.payloads import frame
 from benchmarks.unary import call
@@ -77,7 +77,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
                         call(member.endpoint, "/etcdserverpb.KV/Txn", body, 60.0)
                 ours, theirs = settled_sizes(pair)
             rows[-1].append(f"{ours / theirs:.2f}")
-    print(report.table(["Key, bytes", *(f"Value of {size:,}" for size in given.values)], rows))
+    table = report.table(["Key, bytes", *(f"Value of {size:,}" for size in given.values)], rows)
+    print(table)
+    if not (given.quick or given.no_docs or given.ascending):
+        report.publish("size", {"facts": results.facts(*servers)}, table)
     return 0
 
 

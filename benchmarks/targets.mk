@@ -1,6 +1,7 @@
 # Side by side with etcd; see docs/benchmarks.md. ETCD_3_7=PATH names the etcd to compare with.
-.PHONY: bench bench-quick bench-kubernetes bench-idle bench-scale bench-compaction bench-watch \
-	bench-maintenance bench-leases bench-users bench-audit bench-v2 bench-docs
+.PHONY: bench bench-quick bench-kubernetes bench-idle bench-rounds bench-size bench-scale \
+	bench-compaction bench-watch bench-maintenance bench-leases bench-users bench-audit \
+	bench-v2 bench-docs
 
 bench:             ## the loads of real clients, on three members and on one: seven minutes
 	$(PYTHON) -m benchmarks.throughput
@@ -14,13 +15,19 @@ bench-kubernetes:  ## the largest Kubernetes-shaped load that three members sust
 bench-idle:        ## CPU, wake-ups and memory of an idle member: half a minute
 	$(PYTHON) -m benchmarks.idle
 
+bench-rounds:      ## the bytecodes and messages that one request costs three members
+	$(PYTHON) -m benchmarks.rounds
+
+bench-size:        ## the size of the database as a multiple of etcd's, by key and value length
+	$(PYTHON) -m benchmarks.size
+
 bench-scale:       ## starts and memory with a million keys
 	$(PYTHON) -m benchmarks.scale
 
 bench-compaction:  ## the slowest put before and while half a million revisions are compacted
 	$(PYTHON) -m benchmarks.compaction
 
-bench-maintenance: ## puts while a million keys are backed up, and while the file is defragmented
+bench-maintenance: ## start, backup, restore, catch-up, compaction and defragmentation of 1 GB
 	$(PYTHON) -m benchmarks.maintenance
 
 bench-watch:       ## watchers: latency, events a second, ten thousand idle, catching up: 15 minutes

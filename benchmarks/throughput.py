@@ -43,14 +43,14 @@ class KeySets:
         for cluster in self._pair:
             request = frame(delete.SerializeToString())
             call(cluster.nodes[0].endpoint, "/etcdserverpb.KV/DeleteRange", request, 60.0)
-            go_load.run("fill", scene.data() | {"endpoints": cluster.endpoint})
+            go_load.run("fill", scene.data() | go_load.target(cluster))
         self._filled[scene.set] = scene.data()
 
 
 def measure(cluster: Cluster, scene: scenes.Scene, seconds: float) -> dict[str, Any]:
     """Run a scene once; return its throughput, latency and the servers' CPU per operation."""
     cpu = cluster.cpu_seconds()
-    run = go_load.run("scene", scene.flags() | {"endpoints": cluster.endpoint, "seconds": seconds})
+    run = go_load.run("scene", scene.flags() | go_load.target(cluster) | {"seconds": seconds})
     time.sleep(SETTLE_SECONDS)
     return run | {"cpu_ms": (cluster.cpu_seconds() - cpu) / run["count"] * 1000}
 
@@ -62,10 +62,12 @@ def compare(
     pairs: int,
     seconds: float,
     directory: Path | None = None,
+    *,
+    tls: bool = False,
 ) -> list[dict[str, Any]]:
     """Measure the named scenes on a cluster of `size` members of each server."""
     measured = []
-    with clusters(servers, size, directory) as pair:
+    with clusters(servers, size, directory, tls=tls) as pair:
         key_sets = KeySets(pair)
         for name in names:
             scene = scenes.parse(name)
@@ -111,6 +113,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options.add_argument("--members", type=int, choices=(1, 3, 5), help="(3, then 1)")
     options.add_argument("--pairs", type=bench.positive(int), help="pairs of runs of a scene (5)")
     options.add_argument("--seconds", type=bench.positive(float), help="length of a run (1.5)")
+    options.add_argument("--tls", action="store_true", help="use mTLS; write no file")
     given = options.parse_intermixed_args(arguments)
     try:
         for name in given.scenes:
@@ -124,9 +127,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     for size in [given.members] if given.members else scenes.TARGETS:
         names = given.scenes or list(scenes.TARGETS.get(size, scenes.TARGETS[3]))
         result = {"facts": results.facts(*servers), "pairs": pairs, "seconds": seconds}
-        result["scenes"] = compare(servers, size, names, pairs, seconds, given.directory)
+        result["scenes"] = compare(
+            servers, size, names, pairs, seconds, given.directory, tls=given.tls
+        )
         print(f"Members: {size}\n\n{render(result)}", flush=True)
-        if size in TABLES and not (given.scenes or given.quick or given.no_docs):
+        if size in TABLES and not (given.scenes or given.tls or given.quick or given.no_docs):
             report.publish(TABLES[size], result, render(result))
         passed &= not any(map(missed, result["scenes"]))
     return 0 if passed or given.quick else 1

@@ -58,6 +58,14 @@ def test_the_page_can_be_filled_again_from_the_saved_results(tmp_path: Path) -> 
     assert "using Python 3.11.9 and etcd 3.5.1." in published
 
 
+def test_the_page_has_a_place_for_every_table() -> None:
+    page = report.PAGE.read_text()
+    names = ["kubernetes", "control-plane", "idle", "rounds", "size", *throughput.TABLES.values()]
+
+    for name in (*names, "maintenance-1000", "maintenance-10000"):
+        assert "a new table" in report.put(page, name, "a new table")
+
+
 def test_starts_and_memory_stand_side_by_side() -> None:
     names = ("empty", "full", "killed")
     server: dict[str, Any] = {f"{name}_start_seconds": [0.3, 0.1] for name in names}
