@@ -308,3 +308,25 @@ def test_a_range_of_a_client_that_does_not_read_is_not_even_begun(tmp_path: Path
     assert RangeResponse.FromString(callers[7].outcome).count == 2
     assert len(scans) == SCANS_MAX - 1
     driver.close()
+
+
+@pytest.mark.parametrize(("seconds", "at_once"), [(60.0, True), (0.0, False)])
+def test_a_short_range_is_answered_from_the_view_while_its_slice_lasts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seconds: float, at_once: bool
+) -> None:
+    monkeypatch.setattr("trouped.actors.gateway.kv.scans.Call", Caller)
+    monkeypatch.setattr("trouped.actors.gateway.kv.scans.STEP_SECONDS", seconds)
+    driver = filled(tmp_path)
+    driver.put("a", "b")
+    loop, caller = Loop(), Caller()
+    scans = Scans(driver.reader, HeaderWriter(1, 2), loop.call_soon)
+
+    with driver.reader.view() as view:
+        request = RangeRequest(key=b"\0", range_end=b"\0")
+        scans.start_range(caller, request, view, stream=False)  # type: ignore[arg-type]
+    assert (caller.closed, len(scans)) == (at_once, 0 if at_once else 1)
+    while not caller.closed:
+        loop.run_once()
+
+    assert RangeResponse.FromString(caller.outcome).count == 2
+    driver.close()
