@@ -53,8 +53,9 @@ def _decode(data: bytes) -> str:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise ScenarioError("the file is not valid UTF-8; save it as UTF-8", line) from None
-    # PyYAML refuses tabs in two places where YAML allows them: after a colon, and at a line's end.
     text = re.sub(r"\r\n?", "\n", text).removesuffix("\x1a")
+    text = text.replace("\N{NO-BREAK SPACE}", " ")  # as in text copied from a web page
+    # PyYAML refuses tabs in two places where YAML allows them: after a colon, and at a line's end.
     lines = (line.rstrip(" \t") for line in text.split("\n"))
     return "\n".join(re.sub(r"^([ -]*\w+:)\t+", r"\1 ", line) for line in lines)
 
@@ -77,6 +78,8 @@ def _syntax_error(error: yaml.MarkedYAMLError, text: str) -> ScenarioError:
     line = mark.line + 1 if mark else 1
     if mark and text[mark.index : mark.index + 1] == "\t":
         return ScenarioError("YAML does not allow a tab here; use spaces", line)
+    if mark and text.startswith("```", mark.index):
+        return ScenarioError("this is a Markdown code fence, not YAML; remove the line", line)
     context = ""
     if error.context and error.context_mark:
         context = f" ({error.context} from line {error.context_mark.line + 1})"

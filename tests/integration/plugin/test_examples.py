@@ -65,7 +65,7 @@ def test_the_examples_of_a_cluster_pass(guide: str, tmp_path: Path) -> None:
 
 
 def test_the_guides_isolate_script_prints_the_appliers_state(tmp_path: Path) -> None:
-    ((actor, text),) = SCRIPT.findall(GUIDES["today"].read_text())
+    ((actor, text),) = SCRIPT.findall(GUIDES["today"].with_name("isolation.md").read_text())
     script = tmp_path / "script"
     script.write_text(text)
 

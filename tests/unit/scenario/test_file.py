@@ -42,6 +42,12 @@ def test_examples_are_valid(path: Path) -> None:
     assert read_scenario(path, owns_cluster=True).steps
 
 
+def test_example_of_the_manual_is_valid(read) -> None:
+    manual = (Path(__file__).parents[3] / "docs" / "scenarios.md").read_text()
+
+    assert read(manual.partition("```yaml")[2].partition("```")[0]).steps
+
+
 def test_every_fault_of_troupectl_is_offered_or_left_out_on_purpose() -> None:
     assert set(VERBS) - set(OPTIONS) == {"list", "clear", "expire-lease", "resume", "mend", "heal"}
 
@@ -54,6 +60,7 @@ SPELLINGS = {
     "UTF-16": PLAIN.encode("utf-16"),
     "no final newline": PLAIN.rstrip(),
     "trailing tabs": PLAIN.replace("\n", " \t\n\t\n"),
+    "no-break spaces": PLAIN.replace(" ", "\N{NO-BREAK SPACE}"),
     "tab after colon": PLAIN.replace(": ", ":\t"),
     "document markers": f"# comment\n---\n{PLAIN}...\n---\n",
     "capitals": PLAIN.replace("fault: delay-calls", "Fault: DELAY_CALLS").replace("fol", "Fol"),
@@ -94,6 +101,7 @@ def fault(text: str) -> str:
     ("content", "line", "cause"),
     [
         ("# nothing\n", 1, "the file is empty"),
+        ("```yaml\nname: a\n```\n", 1, "Markdown code fence"),
         ("- a\n", 1, "must be a mapping"),
         ("name: a\n---\nname: b\n", 3, "a second one starts here"),
         ("name: a\nname: b\n", 2, "name is given twice"),
