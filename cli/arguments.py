@@ -76,6 +76,8 @@ def parser() -> argparse.ArgumentParser:
     commands.add_parser("snapshot", help="save, restore or inspect a trouped or etcd backup")
     commands.add_parser("defrag", help="defragment the database of a stopped member")
     commands.add_parser("leave", help="remove a member from its cluster")
+    commands.add_parser("usage", help="show the space that keys take by prefix, like du")
+    commands.add_parser("hot", help="show the most requested keys and the busiest clients")
     _crash(add("crash", "list or show crash reports"))
     command = add("keygen", "generate a CURVE key pair for --peer-curve-secret-file")
     command.add_argument(

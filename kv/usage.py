@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from heapq import heappush, heappushpop
+from itertools import chain, pairwise
 from typing import Any, Final, TypeAlias
 
 from trouped.base.records import frozen
@@ -29,7 +30,9 @@ KeyUsage: TypeAlias = tuple[bytes, int, int, int]
 Report: TypeAlias = dict[str, Any]
 _Figures: TypeAlias = tuple[int, int, int, int]
 _Entry: TypeAlias = tuple[int, int, bytes, bool, _Figures]
-"""Total bytes, negated depth, name, whether it is a prefix, and the figures."""
+"""Rank, depth, name, whether it is a prefix, and the figures."""
+_LEVELS: Final = DEPTH_MAX + 1
+_END: Final = (b"", 0, 0, 0)
 
 
 @frozen
@@ -64,21 +67,24 @@ def tally(keys: Iterable[KeyUsage], query: Query) -> Report:
     prefix = query.prefix  # the innermost open prefix
     outer: list[tuple[bytes, _Figures]] = []  # per open prefix: its parent, and the sums before it
     count = live = history = versions = 0
-    for key, key_live, key_history, key_versions in keys:
+    for (key, key_live, key_history, key_versions), following in pairwise(chain(keys, [_END])):
         while not key.startswith(prefix):
             parent, before = outer.pop()
-            if live + history - before[1] - before[2] >= largest.bytes_min:
-                largest.add_prefix(prefix, len(outer) + 1, before, (count, live, history, versions))
+            largest.add_prefix(prefix, len(outer) + 1, before, (count, live, history, versions))
             prefix = parent
-        while len(outer) < depth and len(key) > len(prefix):
+        while (level := len(outer) + 1) <= depth and key != prefix:
             end = key.find(separator, len(prefix) or 1) + 1
-            if not end and len(key) < NAME_BYTES_MAX:
-                if key_live + key_history >= largest.bytes_min:
+            name = key[:end] if end else key
+            is_small = (key_live + key_history) * _LEVELS - level <= largest.rank_to_beat
+            if not end and len(key) < NAME_BYTES_MAX:  # a cut key may stand for several keys
+                if not is_small:
                     figures = int(key_live > 0), key_live, key_history, key_versions
-                    largest.add(key, len(outer) + 1, figures, is_prefix=False)
+                    largest.add(key, level, figures, is_prefix=False)
                 break
+            if is_small and not following[0].startswith(name):
+                break  # the key is alone under this prefix, so nothing from here on can be listed
             outer.append((prefix, (count, live, history, versions)))
-            prefix = key[:end] if end else key  # a cut key may stand for several keys
+            prefix = name
         count += key_live > 0
         live += key_live
         history += key_history
@@ -101,8 +107,8 @@ class _Largest:
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._heap: list[_Entry] = []
-        self.bytes_min = 0
-        """An entry that is smaller than this would be dropped at once."""
+        self.rank_to_beat = 0
+        """An entry is kept only if its rank, total bytes * _LEVELS - depth, is higher."""
 
     def add_prefix(self, name: bytes, depth: int, before: _Figures, after: _Figures) -> None:
         figures = (
@@ -114,19 +120,19 @@ class _Largest:
         self.add(name, depth, figures, is_prefix=True)
 
     def add(self, name: bytes, depth: int, figures: _Figures, *, is_prefix: bool) -> None:
-        heap, size = self._heap, figures[1] + figures[2]
+        heap, rank = self._heap, (figures[1] + figures[2]) * _LEVELS - depth
         if len(heap) < self._limit:
-            heappush(heap, (size, -depth, name, is_prefix, figures))
-        elif size > heap[0][0] or -depth > heap[0][1]:
-            heappushpop(heap, (size, -depth, name, is_prefix, figures))
-            self.bytes_min = heap[0][0]
+            heappush(heap, (rank, depth, name, is_prefix, figures))
+        elif rank > self.rank_to_beat:
+            heappushpop(heap, (rank, depth, name, is_prefix, figures))
+            self.rank_to_beat = heap[0][0]
 
     def tree(self) -> list[Report]:
         """Return the entries in preorder, with larger siblings first."""
         path: list[tuple[int, bytes]] = []
         placed = []
-        for size, rank, name, is_prefix, figures in sorted(self._heap, key=lambda entry: entry[2]):
-            path[-rank - 1 :] = [(-size, name)]
-            entry = {"name": key_text(name), "depth": -rank, "is_prefix": is_prefix}
+        for rank, depth, name, is_prefix, figures in sorted(self._heap, key=lambda entry: entry[2]):
+            path[depth - 1 :] = [(-rank, name)]
+            entry = {"name": key_text(name), "depth": depth, "is_prefix": is_prefix}
             placed.append((tuple(path), entry | dict(zip(FIGURES, figures, strict=True))))
         return [entry for _, entry in sorted(placed, key=lambda pair: pair[0])]

@@ -255,9 +255,10 @@ class Gateway(LoopActor):
     # --- the control mailbox ----------------------------------------------------------------------
 
     def control_verbs(self) -> dict[str, Handler]:
-        """Add the control commands `slow` (timings of slow requests) and `client-fault`."""
+        """Add the control commands `slow` (timings of slow requests), `hot` and `client-fault`."""
         return {
             "slow": lambda _: dict(self._resources.slow_requests.to_list()),
+            "hot": lambda _: self._serving.hot.report() if self._serving else {},
             "client-fault": self._order_client_fault,
         }
 

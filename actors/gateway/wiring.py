@@ -6,7 +6,7 @@ This module only connects objects to each other. It is the place to register a n
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from trouped.actors.gateway.admin.passwords import Passwords
@@ -14,6 +14,7 @@ from trouped.actors.gateway.admin.token_upkeep import AgesFile, TokenUpkeep
 from trouped.actors.gateway.backend import GatewayBackend
 from trouped.actors.gateway.http.debug_access import DebugAccess
 from trouped.actors.gateway.http.endpoints import MemberEndpoints
+from trouped.actors.gateway.kv.hot_sampler import HotSampler
 from trouped.actors.gateway.kv.reads import OPERATIONS
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.session import Session
@@ -38,6 +39,7 @@ from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
 from trouped.net.grpc.connection import Method
 from trouped.net.grpc.interceptors import Interceptor
+from trouped.net.http.routes import HttpRoutes
 from trouped.storage.db.database import exists
 from trouped.storage.read.key_count import KeyCount
 from trouped.storage.read.reader import Reader
@@ -59,6 +61,7 @@ class Components:
     subscription: CommitSubscription
     token_upkeep: TokenUpkeep | None
     call_counts: CallCounts
+    hot: HotSampler
     client_faults: ClientFaults | None
     refresh_metrics: Callable[[], None]
     """Updates the metrics for database size and request latency, which may lag by a second."""
@@ -115,9 +118,11 @@ def wire(resources: Resources, reader: Reader) -> Components:
         token_upkeep=_token_upkeep(resources, backend, has_run=is_published),
         call_counts=CallCounts(actor.shm, actor.name, router),
         client_faults=_client_faults(resources, backend, watches, router),
+        hot=HotSampler(router, resources.guard, actor.loop),
         refresh_metrics=refresh_metrics,
     )
     endpoints = _http_endpoints(resources, components, passwords)
+    endpoints.add_key_routes = partial(_add_key_routes, resources)
     if config.enable_v2:
         _add_v2(resources, components, endpoints)
     if config.audit_log:
@@ -204,6 +209,7 @@ def _http_endpoints(
             extensive=config.metrics == EXTENSIVE,
         )
 
+    @cache
     def debug() -> DebugRoutes:
         from trouped.actors.gateway.http.debug_actors import DebugRoutes
 
@@ -223,6 +229,14 @@ def _http_endpoints(
             config, resources.guard, passwords, backend.reader, backend.probe, actor.loop
         ),
     )
+
+
+def _add_key_routes(resources: Resources, routes: HttpRoutes, on_metrics_url: bool) -> None:
+    from trouped.actors.gateway.http.debug_keys import KeyRoutes
+
+    actor = resources.actor
+    keys = KeyRoutes(actor.context.run_dir, resources.directory, actor.loop)
+    keys.add_to(routes, on_metrics_url=on_metrics_url)
 
 
 def _add_v2(resources: Resources, components: Components, endpoints: MemberEndpoints) -> None:

@@ -10,6 +10,8 @@ from typing import Final
 
 TOOLS: Final = ("isolate", "scenario", "snapshot", "defrag", "leave")
 KEY_COMMANDS: Final = ("put", "get", "del", "watch")
+SPACE_COMMANDS: Final = ("usage", "hot")
+SPACE_TOOL: Final = "space"
 KEY_TOOL: Final = "etcdctl"
 BOOLEAN_FLAGS: Final = (
     "--debug",
@@ -34,6 +36,8 @@ def other_program(argv: Sequence[str]) -> tuple[str, list[str]] | None:
     name = argv[position] if position < len(argv) else ""
     if name in KEY_COMMANDS:
         return KEY_TOOL, list(argv)
+    if name in SPACE_COMMANDS:
+        return SPACE_TOOL, list(argv)
     if name in TOOLS:
         return name, [*argv[:position], *argv[position + 1 :]]
     return None
@@ -63,6 +67,10 @@ def run_tool(tool: str, argv: Sequence[str]) -> int:
         from trouped.cli.tools import leave
 
         return leave.run(argv)
+    if tool == SPACE_TOOL:
+        from trouped.cli.tools import space
+
+        return space.run(argv)
     if tool == "snapshot":
         from trouped.cli.tools import snapshot
 

@@ -13,17 +13,21 @@ from pathlib import Path
 from typing import Final
 
 import apsw
+from google.protobuf.message import DecodeError
 
+from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.kv.key_names import NAME_BYTES_MAX
 from trouped.kv.usage import KeyUsage, Query, Report, tally
 from trouped.storage.bolt.load import check
+from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
-from trouped.storage.bolt.records import KEY, compact_revision, decode_change, decode_revision
+from trouped.storage.bolt.records import KEY, compact_revision, decode_revision
 from trouped.storage.db.database import DatabaseError
 from trouped.storage.usage.database import PROGRESS_KEYS, Progress
 
 CACHE_KIB: Final = 2048
-READING_SHARE: Final = 0.7
+PROGRESS_PAGES: Final = 1000
+READING_SHARE: Final = 0.6
 """The part of the work that reading the file is, for progress reports. Adding up is the rest."""
 
 # In a group with max(), SQLite takes the bare column `live` from the row that has the maximum.
@@ -49,6 +53,8 @@ def backup_usage(path: Path, query: Query, progress: Progress) -> Report:
             scratch.execute("CREATE TABLE versions (key, bytes, live); BEGIN")
             scratch.executemany("INSERT INTO versions VALUES (?, ?, ?)", iter(versions))
             found = tally(_keys(scratch, versions.count, progress), query)
+        except DecodeError as error:
+            raise BoltError(f"snapshot file corrupted: {error}") from error
         except apsw.Error as error:
             raise DatabaseError(f"cannot sort the keys: {error}; check TMPDIR") from error
         return {"revision": versions.revision, "size_bytes": file.size, **found}
@@ -65,22 +71,22 @@ class _Versions:
         self.revision = max(1, compact_revision(file))
 
     def __iter__(self) -> Iterator[tuple[bytes, int, int]]:
-        read_bytes = 0
-        for number, entry in enumerate(self._file.entries(KEY)):
-            read_bytes += len(entry[0]) + len(entry[1])
-            if not number % PROGRESS_KEYS:
+        read_bytes, prefix = 0, self._prefix
+        for number, rows in enumerate(filter(None, self._file.leaves(KEY))):
+            if not number % PROGRESS_PAGES:
                 self._progress(READING_SHARE * read_bytes / self._file.size)
-            change = decode_change(entry)
-            if change is None or not change[1].startswith(self._prefix):
-                continue
-            _, key, _, version, _, value = change
-            size = len(key) + len(value)
-            if len(key) > NAME_BYTES_MAX:  # keep it distinct, but short
-                key = key[:NAME_BYTES_MAX] + sha256(key).digest()
-            self.count += 1
-            yield key, size, size if version else 0
-        if read_bytes:
-            self.revision = max(self.revision, decode_revision(entry[0])[0])
+            self.revision = max(self.revision, decode_revision(rows[-1][0])[0])
+            for _, record in rows:
+                read_bytes += len(record)
+                # This takes a third of the time of `decode_change`, which validates every field.
+                found = KeyValue.FromString(record)
+                key = found.key
+                if key and key.startswith(prefix):
+                    size = len(key) + len(found.value)
+                    if len(key) > NAME_BYTES_MAX:  # keep it distinct, but short
+                        key = key[:NAME_BYTES_MAX] + sha256(key).digest()
+                    self.count += 1
+                    yield key, size, size if found.version else 0
 
 
 def _keys(scratch: apsw.Connection, total: int, progress: Progress) -> Iterator[KeyUsage]:

@@ -88,10 +88,12 @@ class MemberEndpoints:
         self._refresh = refresh
         self.add_more: Callable[[HttpRoutes], None] = lambda routes: None
         """Registers further routes on the client URLs, such as the v2 API."""
+        self.add_key_routes: Callable[[HttpRoutes, bool], None] = lambda routes, on_metrics: None
+        """Registers the debug routes that name keys, given whether the URL is a metrics URL."""
         self._memory = memory
         self._debug = debug
         self._access = access
-        self._debug_routes: HttpRoutes | None = None
+        self._debug_routes: dict[bool, HttpRoutes] = {}  # by whether they are for metrics URLs
         self._read = read
         self._reader = reader
         self._status = status
@@ -120,17 +122,20 @@ class MemberEndpoints:
         return routes
 
     def _admit(self, request: Request, *, on_metrics_url: bool) -> None:
+        handle = partial(self._handle_debug, on_metrics_url=on_metrics_url)
         if self._access is None:
-            self._handle_debug(request)
+            handle(request)
         else:
-            self._access.admit(request, self._handle_debug, on_metrics_url=on_metrics_url)
+            self._access.admit(request, handle, on_metrics_url=on_metrics_url)
 
-    def _handle_debug(self, request: Request) -> None:
-        if self._debug_routes is None:
+    def _handle_debug(self, request: Request, *, on_metrics_url: bool) -> None:
+        routes = self._debug_routes.get(on_metrics_url)
+        if routes is None:
             assert self._debug is not None
-            self._debug_routes = HttpRoutes()
-            self._debug().add_to(self._debug_routes)
-        self._debug_routes.handle(request)
+            routes = self._debug_routes[on_metrics_url] = HttpRoutes()
+            self._debug().add_to(routes)
+            self.add_key_routes(routes, on_metrics_url)
+        routes.handle(request)
 
     def _version(self, _: Request) -> Response:
         with self._reader.view() as view:

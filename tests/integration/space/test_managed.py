@@ -175,16 +175,14 @@ def test_follower_with_the_smallest_quota_keeps_the_cluster_writable(tmp_path: P
 @pytest.mark.slow
 @pytest.mark.alone
 @pytest.mark.parametrize(
-    ("quota_mib", "value_bytes", "rate"), [(8, 1000, 8000), (16, 20_000, 1000), (16, 4000, None)]
+    ("quota_mib", "value_bytes", "clients"), [(8, 8000, 1), (16, 4000, 16), (12, 1000, 100)]
 )
 def test_space_pressure_at_most_doubles_the_p99_of_writes(
-    tmp_path: Path, quota_mib: int, value_bytes: int, rate: int | None
+    tmp_path: Path, quota_mib: int, value_bytes: int, clients: int
 ) -> None:
-    """Writes 20 times the quota at `rate` puts a second, or as fast as 16 clients can."""
+    """Writes 20 times the quota as fast as the clients can."""
     count = 20 * quota_mib * MIB // value_bytes
-    options = Options(
-        op="put", in_flight=16, rate=rate, count=count, keys=KEYS, value_bytes=value_bytes
-    )
+    options = Options(op="put", in_flight=clients, count=count, keys=KEYS, value_bytes=value_bytes)
     results = []
     for quota in (2048 * MIB, quota_mib * MIB):
         with managed(tmp_path / str(quota), quota, "100ms") as (member, _):

@@ -39,6 +39,8 @@ def test_there_are_the_113_flags_of_etcd_its_15_legacy_ones_and_our_own() -> Non
         "gateways",
         "stopped-exit-code",
         "stuck-detection",
+        "manage-space",
+        "manage-space-keep",
         "manage-members",
         "unsafe-rejoin",
         "experimental-direct-peer-links",

@@ -1,0 +1,155 @@
+"""The debug routes that show the names of keys.
+
+    /debug/actors/keys.json   whether this URL serves the other two
+    /debug/actors/hot.json    the most requested keys and the busiest clients
+    /debug/actors/usage?prefix=..&separator=..&depth=..&limit=..   space by prefix
+
+`usage` responds with server-sent events, one for each line of storage/usage/program.py.
+
+debug_access.py admits only administrators, who may read every key. A metrics URL never serves key
+names, because its clients may have no access to keys even when the member has no users.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import parse_qsl
+
+from trouped.actors.gateway.http.debug_streams import ALIVE_SECONDS, format_event, report_failure
+from trouped.base.page_address import PATH
+from trouped.kv.usage import Query
+from trouped.net.http.messages import NO_SNIFFING, Request, Response
+from trouped.net.http.routes import HttpRoutes
+from trouped.observe.hot import hot
+from trouped.observe.member_view import MemberView, ObserveError
+from trouped.storage.usage.process import UsageProcess
+
+MEASUREMENTS_MAX: Final = 2
+"""The most usage requests that one gateway serves at once. Each takes a process."""
+_HEADERS: Final = (("Cache-Control", "no-store"), *NO_SNIFFING)
+
+
+class KeyRoutes:
+    """The handlers of the routes that name keys, in one gateway."""
+
+    def __init__(self, run_dir: Path, directory: Path, loop: asyncio.AbstractEventLoop) -> None:
+        """`directory` is that of the database."""
+        self._run_dir = run_dir
+        self._directory = directory
+        self._loop = loop
+        self._view: MemberView | None = None
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="hot")
+        self._awaiting_hot: list[Request] = []
+        self._measurements: set[_Measurement] = set()
+
+    def add_to(self, routes: HttpRoutes, *, on_metrics_url: bool) -> None:
+        """Register the routes, or on a metrics URL their refusal."""
+        refusal = _json({"error": "key names are served only on client URLs"}, 404)
+        routes.add(f"{PATH}/keys.json", lambda _: _json({"served": not on_metrics_url}))
+        for name, handler in (("hot.json", self._hot), ("usage", self._usage)):
+            routes.add(f"{PATH}/{name}", (lambda _: refusal) if on_metrics_url else handler, "GET")
+
+    def _hot(self, request: Request) -> None:
+        """Ask the gateways on a thread. Concurrent requests share one answer."""
+        self._awaiting_hot.append(request)
+        if len(self._awaiting_hot) == 1:
+            self._thread.submit(self._ask_gateways).add_done_callback(
+                lambda done: self._loop.call_soon_threadsafe(self._reply_hot, done)
+            )
+
+    def _ask_gateways(self) -> Response:
+        try:
+            self._view = self._view or MemberView(self._run_dir)
+            return _json(hot(self._view))
+        except ObserveError as error:
+            return _json({"error": str(error)}, 503)
+        except Exception as error:  # noqa: BLE001 - no state has changed, so serving can go on
+            return _json({"error": report_failure(error)}, 500)
+
+    def _reply_hot(self, done: Future[Response]) -> None:
+        requests, self._awaiting_hot = self._awaiting_hot, []
+        for request in requests:
+            request.reply(done.result())
+
+    def _usage(self, request: Request) -> Response | None:
+        try:
+            query = _parse_query(request.query_string)
+        except ValueError as error:
+            return _json({"error": str(error)}, 400)
+        if len(self._measurements) >= MEASUREMENTS_MAX:
+            return _json({"error": "other measurements are running; try again later"}, 503)
+        try:
+            process = UsageProcess(self._directory, query)
+        except OSError as error:
+            return _json({"error": f"cannot start the measurement: {error}"}, 503)
+        _Measurement(request, process, self._loop, self._measurements)
+        return None
+
+
+class _Measurement:
+    """Relays one process's output to its client. The output is small, so it is never paused."""
+
+    def __init__(
+        self,
+        request: Request,
+        process: UsageProcess,
+        loop: asyncio.AbstractEventLoop,
+        running: set[_Measurement],
+    ) -> None:
+        self._request = request
+        self._process = process
+        self._loop = loop
+        self._running = running
+        self._partial_line = b""
+        running.add(self)
+        self._heartbeat = loop.call_later(ALIVE_SECONDS, self._send_heartbeat)
+        loop.add_reader(process.descriptor, self._relay)
+        request.on_close = request.on_drain = self._end
+        request.begin(Response(200, b"", "text/event-stream", _HEADERS))
+
+    def _send_heartbeat(self) -> None:
+        self._heartbeat = self._loop.call_later(ALIVE_SECONDS, self._send_heartbeat)
+        self._request.write(format_event({}, event="alive").encode())
+
+    def _relay(self) -> None:
+        output = self._process.read()
+        if output:
+            *lines, self._partial_line = (self._partial_line + output).split(b"\n")
+            for line in lines:
+                self._request.write(b"data: %s\n\n" % line)
+        elif output is not None:
+            self._end()
+
+    def _end(self) -> None:
+        if self in self._running:
+            self._running.remove(self)
+            self._heartbeat.cancel()
+            self._loop.remove_reader(self._process.descriptor)
+            self._process.close()
+            self._request.end()
+
+
+def _parse_query(text: str) -> Query:
+    """Parse a usage request's parameters, in which keys are any bytes. Raises ValueError."""
+    fields: dict[str, Any] = {}
+    for name, value in parse_qsl(text, keep_blank_values=True, encoding="latin-1"):
+        if name in ("prefix", "separator"):
+            fields[name] = value.encode("latin-1")
+        elif name not in ("depth", "limit"):
+            raise ValueError(f"unknown parameter {name[:40]!r}")
+        elif not (value.isascii() and value.isdigit() and len(value) < 10):
+            raise ValueError(f"the {name} must be a whole number, not {value[:40]!r}")
+        else:
+            fields[name] = int(value)
+    query = Query(**fields)
+    query.check()
+    return query
+
+
+def _json(found: Any, status: int = 200) -> Response:
+    body = json.dumps(found, separators=(",", ":")).encode()
+    return Response(status, body, "application/json", _HEADERS, closes=True)

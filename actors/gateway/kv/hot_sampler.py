@@ -1,0 +1,151 @@
+"""Samples a gateway's KV requests for `troupectl hot`.
+
+A request that is not sampled costs one function call and a decrement. The gaps between samples are
+random, so no regular pattern of requests can hide from them. They are chosen so that about
+SAMPLES_PER_SECOND keys are counted, whatever the load; below that rate, every request is counted.
+
+Requests are counted as they arrive, whether or not they then succeed. The sampler's timer runs
+only while there are requests.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Mapping
+from math import log
+from typing import Any, Final, Protocol
+
+from google.protobuf.message import DecodeError
+
+from trouped.api.auth.authenticator import Authenticator
+from trouped.etcdpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest
+from trouped.kv.hot import Client, HotCounts, Report, txn_keys
+from trouped.kv.key_names import NAME_BYTES_MAX
+from trouped.net.grpc.connection import Call, Method
+
+SAMPLES_PER_SECOND: Final = 200
+TICK_SECONDS: Final = 0.1
+BURST_SAMPLES: Final = 500
+"""When the load jumps, the gaps double each time that this many keys have been counted."""
+REQUEST_TYPES: Final = {
+    b"/etcdserverpb.KV/Put": PutRequest,
+    b"/etcdserverpb.KV/DeleteRange": DeleteRangeRequest,
+    b"/etcdserverpb.KV/Range": RangeRequest,
+    b"/etcdserverpb.KV/RangeStream": RangeRequest,
+    b"/etcdserverpb.KV/Txn": TxnRequest,
+}
+Handler = Callable[[Call, bytes], None]
+_Sample = tuple[Call, int, bool]
+"""A call, the number of calls that it stands for, and whether it writes."""
+
+
+class Loop(Protocol):
+    """The part of an asyncio event loop that the sampler uses."""
+
+    def time(self) -> float:
+        """Return the time in seconds."""
+
+    def call_later(self, delay: float, callback: Callable[[], None], /) -> object:
+        """Run `callback` after `delay` seconds."""
+
+
+class HotSampler:
+    """Wraps the KV handlers in `router`, and counts a sample of their requests."""
+
+    def __init__(self, router: Mapping[bytes, Method], guard: Authenticator, loop: Loop) -> None:
+        self._guard = guard
+        self._loop = loop
+        self._counts = HotCounts(loop.time())
+        self._is_ticking = False
+        self._random = random.Random()
+        self._weight = 1  # the mean gap between samples
+        self._left = 1  # requests until the next sample
+        self._burst_keys = 0  # sampled since the weight was last set
+        self._keys = 0  # requested since `_adjusted_at`, as estimated from the samples
+        self._adjusted_at = loop.time()
+        # A client is identified one tick later, by when the call's token has been looked up.
+        self._new: list[_Sample] = []
+        self._older: list[_Sample] = []
+        for path, request_type in REQUEST_TYPES.items():
+            method = router[path]
+            assert method.message is not None
+            method.message = self._sampling(method.message, request_type)
+
+    def _sampling(self, handler: Handler, request_type: Any) -> Handler:
+        def handle(call: Call, data: bytes) -> None:
+            self._left = left = self._left - 1
+            if not left:
+                self._sample(call, data, request_type)
+            handler(call, data)
+
+        return handle
+
+    def _sample(self, call: Call, data: bytes, request_type: Any) -> None:
+        if not self._is_ticking:
+            self._tick()
+            self._keep_ticking()
+        weight = self._weight
+        written, read = _keys_of(request_type, data)
+        for key in written:
+            self._counts.add_key(key, weight, writes=True)
+        for key in read:
+            self._counts.add_key(key, weight, writes=False)
+        self._new.append((call, weight, bool(written)))
+        cost = len(written) + len(read) or 1
+        self._keys += cost * weight
+        self._burst_keys += cost
+        if self._burst_keys >= BURST_SAMPLES:
+            self._weight, self._burst_keys = 2 * weight, 0
+        self._draw_gap()
+
+    def _draw_gap(self) -> None:
+        """Draw from the geometric distribution, which samples each request with equal chance."""
+        self._left = 1
+        if self._weight > 1:
+            self._left += int(log(1 - self._random.random()) / log(1 - 1 / self._weight))
+
+    def _keep_ticking(self) -> None:
+        self._is_ticking = True
+        self._loop.call_later(TICK_SECONDS, self._timer_fired)
+
+    def _timer_fired(self) -> None:
+        self._tick()
+        self._is_ticking = False
+        if self._older or self._weight > 1:
+            self._keep_ticking()
+
+    def _tick(self) -> None:
+        """Count the clients of recent samples, and adapt the gaps to the load once a second."""
+        now = self._loop.time()
+        self._counts.advance(now)
+        for call, weight, writes in self._older:
+            self._counts.add_request(self._client(call), weight, writes=writes)
+        self._older, self._new = self._new, []
+        seconds = now - self._adjusted_at
+        if seconds >= 1:
+            self._weight = max(1, round(self._keys / seconds / SAMPLES_PER_SECOND))
+            self._adjusted_at, self._keys, self._burst_keys = now, 0, 0
+            self._draw_gap()
+
+    def _client(self, call: Any) -> Client:
+        user = ""
+        if self._guard.on:
+            caller = self._guard.known(call) if call.identity is None else call.identity.caller
+            user = caller[0] if caller else ""
+        host, _, port = call.peer.rpartition(":")
+        return user[:NAME_BYTES_MAX], host if port.isdigit() else call.peer
+
+    def report(self) -> Report:
+        """Return this gateway's counts. Any thread may call this."""
+        return self._counts.report(self._loop.time())
+
+
+def _keys_of(request_type: Any, data: bytes) -> tuple[list[bytes], list[bytes]]:
+    """Return the keys that a request writes, and those that it reads."""
+    try:
+        request = request_type.FromString(data)
+    except DecodeError:  # the handler reports it to the client
+        return [], []
+    if request_type is TxnRequest:
+        return txn_keys(request)
+    return ([], [request.key]) if request_type is RangeRequest else ([request.key], [])
