@@ -124,7 +124,10 @@ def _observe(cluster: Cluster, generator: subprocess.Popen[bytes]) -> dict[str, 
 def run_trial(
     server: Server, nodes: int, time_scale: float, directory: Path | None = None
 ) -> dict[str, Any]:
-    """Run K(`nodes`) once on a new cluster, and return its measurements. Raises GeneratorError."""
+    """Run K(`nodes`) once on a new cluster, and return its measurements.
+
+    If the generator gives up, for example on an error during the fill, the trial has failed.
+    """
     with clusters([server], 3, directory, tls=True) as (cluster,):
         flags = go_load.target(cluster)
         flags |= {"nodes": nodes, "time-scale": time_scale, "p99-limit": P99_MS}
@@ -136,6 +139,9 @@ def run_trial(
         ) as generator:
             try:
                 return {"nodes": nodes} | _observe(cluster, generator)
+            except GeneratorError as error:
+                unknown = dict.fromkeys([*ROWS, *LIMITS], 0)
+                return unknown | {"nodes": nodes, "first_error": str(error), "complete": False}
             finally:
                 generator.kill()
                 for node in cluster.nodes:

@@ -57,8 +57,8 @@ class Timers:
             resources.listeners.traffic,
             (applier.applied_index, applier.pruned_to, leader, status.lowest_release),
         )
-        requests = (proposals, backend.reads, backend.lease_calls, backend.scans)
-        is_waiting = any(map(len, requests)) or len(resources.defragments) > 0
+        requests = len(proposals) + len(backend.reads) + len(backend.lease_calls)
+        is_waiting = requests + len(backend.scans) + len(resources.defragments) > 0
         is_settled = proposals.open and leader != 0 and not status.is_learner
         return self._rest.may_skip(now, state, is_waiting=is_waiting, is_settled=is_settled)
 
