@@ -189,8 +189,8 @@ def test_commands_work_over_mutual_tls(tmp_path: Path) -> None:
     pair, member = authority.issue("member"), Member(tmp_path)
     member.client_port, member.peer_port = free_port(), free_port()
     member.flags = [f"--listen-client-urls={member.url},{url}", f"--cert-file={pair.cert}"]
-    member.flags += [f"--key-file={pair.key}", f"--trusted-ca-file={tmp_path}/ca.crt"]
-    secure = f"--endpoints={url}", f"--cacert={tmp_path}/ca.crt", PATIENT
+    member.flags += [f"--key-file={pair.key}", f"--trusted-ca-file={authority.path}"]
+    secure = f"--endpoints={url}", f"--cacert={authority.path}", PATIENT
     with member:
         for command in ("usage", "hot"):
             assert troupectl_json(command, *secure, f"--cert={pair.cert}", f"--key={pair.key}")
