@@ -29,6 +29,7 @@ services:
       - --initial-cluster=m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
+      - --manage-members
       - --stopped-exit-code=143
       - --enable-faults=${ENABLE_FAULTS:-false}
       - --cert-file=/run/secrets/member.crt
@@ -50,6 +51,7 @@ services:
       - --initial-cluster=m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
+      - --manage-members
       - --stopped-exit-code=143
       - --enable-faults=${ENABLE_FAULTS:-false}
       - --cert-file=/run/secrets/member.crt
@@ -71,6 +73,7 @@ services:
       - --initial-cluster=m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
+      - --manage-members
       - --stopped-exit-code=143
       - --enable-faults=${ENABLE_FAULTS:-false}
       - --cert-file=/run/secrets/member.crt

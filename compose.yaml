@@ -43,6 +43,7 @@ services:
       - --initial-cluster=m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
+      - --manage-members
       - --stopped-exit-code=143
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
@@ -63,6 +64,7 @@ services:
       - --initial-cluster=m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
+      - --manage-members
       - --stopped-exit-code=143
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
@@ -82,6 +84,7 @@ services:
       - --initial-cluster=m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
+      - --manage-members
       - --stopped-exit-code=143
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:

@@ -146,7 +146,7 @@ class Joiner:
         if self._founding is not None and not self._has_heard_of_data:
             decision: Decision = self._found(self._founding, now)
         else:
-            decision = self._join([one for one in self._reports.values() if one.member_id])
+            decision = self._join([one for one in self._reports.values() if one.member_id], now)
         self._is_founded = isinstance(decision, Found)
         self._consent = decision if isinstance(decision, Step) else None
         return decision
@@ -173,7 +173,7 @@ class Joiner:
         }
         return sorted(founding.ids_by_name.keys() - agreed - {self.name})
 
-    def _join(self, reports: list[JoinReport]) -> Joined | Step | Obstacle:
+    def _join(self, reports: list[JoinReport], now: float) -> Joined | Step | Obstacle:
         if not reports:
             asked = ", ".join(self.contacts) or "any known peer URL"
             return Obstacle(f"no member with data answers at {asked}")
@@ -192,6 +192,8 @@ class Joiner:
             others = {member.id for member in newest.members} - {added.id}
             if leader is not None or others <= answered:
                 return Joined(added.id, newest.cluster_id, newest.members, promotes_itself=False)
+        if leader is None and now < self._listens_until:  # it may not have been asked yet
+            return Obstacle("looking for the leader")
         if leader is None:
             names = ", ".join(sorted(report.name for report in reports))
             return Obstacle(
