@@ -14,6 +14,7 @@ Main modules:
 - machine.py applies entries; start there. batch.py defines the format of an entry.
 - apply.py, txn.py and range.py implement Put, DeleteRange, Txn and Range.
 - writer.py buffers changes, and store.py defines the storage interface.
+- replay.py writes revisions that were recorded in another store.
 - session.py and result_replay.py make each request take effect exactly once.
 - lease_ops.py holds the replicated state of leases, and lease.py the leader's expiry timers.
 - watch.py matches changes to watchers, and cluster.py tracks the members.

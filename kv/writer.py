@@ -165,3 +165,12 @@ class HistoryWriter:
         self.counts.puts += len(changes) - deleted
         self.counts.put_bytes += len(data) - _HEAD.size * len(changes) - deleted_bytes
         self._store.write(history, latest)
+
+    def write_recorded(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
+        """Write complete rows from another store (replay.py). No change may be pending."""
+        assert not self.changes
+        hashed: list[bytes] = []
+        for row, key, _, create_revision, version, lease, value in history:
+            hashed += (_HASHED(row, create_revision, version, lease, len(key)), key, value)
+        self.hash = crc32(b"".join(hashed), self.hash)
+        self._store.write(history, latest)
