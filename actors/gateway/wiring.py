@@ -128,7 +128,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
     if config.audit_log:
         from trouped.actors.gateway.audit.wiring import attach_audit_log
 
-        attach_audit_log(resources, router, watches.watch, endpoints)
+        attach_audit_log(resources, reader, router, watches.watch, endpoints)
     resources.listeners.begin(
         actor.loop,
         router,

@@ -84,6 +84,10 @@ spec:
             - --initial-cluster-token=trouped
             # A pod with an empty volume replaces its member, or joins through the three above.
             - --manage-members
+            - --manage-space
+            - --audit-log=/var/lib/trouped/audit.log
+            - --enable-log-rotation
+            - --log-rotation-config-json={"maxbackups":3}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}

@@ -22,7 +22,7 @@ from trouped.actors.metrics.layout import GatewayMetric
 from trouped.etcdpb import election_pb2, lock_pb2
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.member import Member
+from trouped.pytest_trouped.member import Member, free_port
 from trouped.transport.shm.table import Cell
 
 pytestmark = pytest.mark.e2e
@@ -271,6 +271,24 @@ def test_logins_and_denials(tmp_path: Path) -> None:
         )
         audited.channel.close()
     assert token.partition(".")[0] not in audited.path.read_text()
+
+
+@pytest.mark.long
+def test_a_change_of_members_is_logged_as_requested_and_as_applied(tmp_path: Path) -> None:
+    urls = [f"http://127.0.0.1:{free_port()}"]
+    with start(tmp_path) as member:
+        audited = Audited(member, tmp_path / "audit.log")
+        add = pb.MemberAddRequest(peerURLs=urls, isLearner=True)
+        added = pb.MemberAddResponse.FromString(audited.call("Cluster/MemberAdd", add)).member.ID
+        lines = audited.take(2)
+        audited.call("Cluster/MemberRemove", pb.MemberRemoveRequest(ID=added))
+        lines += audited.take(2)
+        audited.channel.close()
+
+    by_operation = {line["operation"]: line for line in lines}
+    assert by_operation.keys() == {"MemberAdd", "MemberAdded", "MemberRemove", "MemberRemoved"}
+    assert {line["member"] for line in lines} == {f"{added:x}"}
+    assert by_operation["MemberAdd"]["peer_urls"] == urls
 
 
 def put_long_keys(client: Client, count: int) -> None:
