@@ -7,6 +7,7 @@ in docs/benchmarks.md. The exit code is 1 if a target is missed.
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -45,6 +46,8 @@ class KeySets:
             call(cluster.nodes[0].endpoint, "/etcdserverpb.KV/DeleteRange", request, 60.0)
             go_load.run("fill", scene.data() | go_load.target(cluster))
         self._filled[scene.set] = scene.data()
+        time.sleep(1.0)  # the servers' checkpoints of the fill must not slow the first run
+        os.sync()
 
 
 def measure(cluster: Cluster, scene: scenes.Scene, seconds: float) -> dict[str, Any]:
