@@ -16,6 +16,17 @@ from trouped.transport.local.run_directory import ROOT_FILE, find_run_directory
 
 HEALTH_SECONDS: Final = 5.0
 
+CONNECTION_FLAGS: Final = {
+    "endpoints": ("URLS", "client URLs of members, separated by commas; one is enough"),
+    "user": ("NAME[:PASSWORD]", "a user with the root role; prompts for a missing password"),
+    "password": ("PASSWORD", "the password; --user is then only the name"),
+    "auth-jwt-token": ("TOKEN", "a token to use instead of --user"),
+    "cacert": ("FILE", "CA certificates that verify the members"),
+    "cert": ("FILE", "client certificate"),
+    "key": ("FILE", "private key of the client certificate"),
+}
+"""The flags of etcdctl with which `top` and `trace` reach a cluster, with their help."""
+
 KEY_COMMANDS = {
     "put": "store a key",
     "get": "print a key or a range of keys",
@@ -51,8 +62,7 @@ def parser() -> argparse.ArgumentParser:
     for name, text in KEY_COMMANDS.items():
         commands.add_parser(name, help=text)
     add("tree", "show the actors, their states and their restarts")
-    command = add("top", "show each actor's load, live; press q to quit")
-    command.add_argument("--once", action="store_true", help="print one table and exit")
+    _top(add("top", "show the leader and each actor's load, live; press q to quit"))
     add("edges", "show message rates between actors, busiest first")
     command = add("events", "show recent actor starts, exits and kills")
     command.add_argument("--follow", action="store_true", help="keep printing new events")
@@ -65,6 +75,7 @@ def parser() -> argparse.ArgumentParser:
     _tap(add_for_actor("tap", "stream the messages that an actor receives and sends"))
     add_for_actor("state", "show an actor's own summary of its state")
     _explain(add("explain", "show where the slowest requests spent their time"))
+    _trace(add("trace", "print the slowest requests' timelines as JSON for ui.perfetto.dev"))
     command = add(
         "fault",
         "inject a temporary fault into client calls, an actor, the disk or a peer link",
@@ -132,8 +143,30 @@ def _tap(command: argparse.ArgumentParser) -> None:
     command.add_argument("--values", action="store_true", help="show keys and values")
 
 
-def _explain(command: argparse.ArgumentParser) -> None:
-    """Add the flags of `troupectl explain`."""
+def _connection(command: argparse.ArgumentParser) -> None:
+    """Add the flags that direct a command to a cluster instead of a member on this machine."""
+    group = command.add_argument_group(
+        "reaching a whole cluster over the network",
+        "With --endpoints, the other flags default to etcdctl's variables, such as ETCDCTL_USER.",
+    )
+    for name, (metavar, text) in CONNECTION_FLAGS.items():
+        group.add_argument(f"--{name}", metavar=metavar, help=text)
+
+
+def _top(command: argparse.ArgumentParser) -> None:
+    """Add the flags of `troupectl top`."""
+    command.add_argument("--once", action="store_true", help="print one table and exit")
+    _connection(command)
+
+
+def _trace(command: argparse.ArgumentParser) -> None:
+    """Add the flags of `troupectl trace`."""
+    _slowest(command)
+    _connection(command)
+
+
+def _slowest(command: argparse.ArgumentParser) -> None:
+    """Add the flags that select among the slowest requests."""
     command.add_argument(
         "--over",
         "--slower-than",
@@ -149,6 +182,11 @@ def _explain(command: argparse.ArgumentParser) -> None:
         metavar="N",
         help="show at most N requests (default: %(default)d)",
     )
+
+
+def _explain(command: argparse.ArgumentParser) -> None:
+    """Add the flags of `troupectl explain`."""
+    _slowest(command)
     command.add_argument(
         "--kept",
         action="store_true",

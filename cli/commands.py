@@ -43,6 +43,10 @@ def run(arguments: argparse.Namespace) -> int:
     try:
         if arguments.command == "crash":  # reports outlive their member
             return _crash(_crash_directory(arguments), arguments)
+        if getattr(arguments, "endpoints", None) is not None:
+            from trouped.cli.cluster_commands import run_remote
+
+            return run_remote(arguments)
         return _COMMANDS[arguments.command](MemberView(enter_run_directory(arguments)), arguments)
     except (ObserveError, ControlTimeoutError) as error:
         print(f"troupectl: {printable(str(error))}", file=sys.stderr)
@@ -81,9 +85,9 @@ def _top(view: MemberView, arguments: argparse.Namespace) -> int:
     rows = top.once(view)
     if not _printed_json(arguments, rows):
         from trouped.cli.render.console import show
-        from trouped.cli.render.top import render
+        from trouped.cli.render.top import member_title, render
 
-        show(render, rows, title=view.info["name"], links=links.rows())
+        show(render, rows, title=member_title(view), links=links.rows())
     return 0
 
 
@@ -207,6 +211,12 @@ def _explain(view: MemberView, arguments: argparse.Namespace) -> int:
     return 0
 
 
+def _trace(view: MemberView, arguments: argparse.Namespace) -> int:
+    from trouped.cli.cluster_commands import trace
+
+    return trace(view, arguments)
+
+
 def _fault(view: MemberView, arguments: argparse.Namespace) -> int:
     found = fault_client.inject(
         view,
@@ -292,5 +302,6 @@ _COMMANDS: Final[dict[str, Callable[[MemberView, argparse.Namespace], int]]] = {
     "tap": _tap,
     "state": _state,
     "explain": _explain,
+    "trace": _trace,
     "fault": _fault,
 }

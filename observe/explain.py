@@ -14,17 +14,21 @@ from __future__ import annotations
 
 import time
 from dataclasses import asdict
-from typing import Any
+from typing import Any, Final
 
 from trouped.base.records import frozen
 from trouped.kv.operations import operation_names
 from trouped.observe.explain_causes import CauseFinder, verdict
 from trouped.observe.explain_records import RecordIndex
-from trouped.observe.explain_spans import Span
+from trouped.observe.explain_spans import UNRECORDED, Span
 from trouped.observe.explain_stages import read_stages, write_stages
 from trouped.observe.member_view import MemberView
 from trouped.observe.peek import ask_actor
 from trouped.transport.shm.recorder import Kind, Record
+
+IN_FLIGHT_NS: Final = 250_000_000
+"""The age from which `slowest` includes a request that is still in flight."""
+SLOWEST_OF_A_KIND: Final = 10
 
 
 @frozen(kw_only=True)
@@ -58,12 +62,13 @@ class Explainer:
     recent messages.
     """
 
-    def __init__(self, view: MemberView, *, may_query: bool = False) -> None:
+    def __init__(self, view: MemberView, *, may_query: bool = False, since_ns: int = 0) -> None:
         """Copy the member's flight recorders.
 
         If `may_query` is set, the explainer may block to ask the raft node which followers lag.
+        It can explain only requests that began at `since_ns` or later.
         """
-        self._index = RecordIndex(view)
+        self._index = RecordIndex(view, since_ns)
         self._causes = CauseFinder(self._index, may_query=may_query)
 
     def all(self, slower_than_ns: int = 0) -> list[Explanation]:
@@ -116,12 +121,67 @@ class Explainer:
 def explain(view: MemberView, *, slower_than_ms: float = 0.0, limit: int = 5) -> dict[str, Any]:
     """Return latency breakdowns of a member's slowest recent writes and ReadIndex requests.
 
-    Only requests that are still in the flight recorders (ring buffers of each actor's recent
-    messages) are considered.
+    Only requests that are still in their gateway's flight recorder (a ring buffer of its recent
+    messages) are considered. If other actors' recorders have overwritten a request's stages, the
+    gateway's capture of the request takes their place.
     """
-    found = Explainer(view, may_query=True).all(round(slower_than_ms * 1e6))
-    slowest = _with_timestamps([one.to_dict() for one in found[:limit]])
-    return {"explained": len(found), "slowest": slowest}
+    live = Explainer(view, may_query=True).all(round(slower_than_ms * 1e6))
+    found = [one.to_dict() for one in live]
+    if not all(map(is_complete, found)):
+        found = _completed(found, [one for saved in _saved(view) for one in _captured(saved)])
+    return {"explained": len(found), "slowest": _with_timestamps(found[:limit])}
+
+
+def is_complete(explained: dict[str, Any]) -> bool:
+    """Return whether all stages of an explained request are known."""
+    return all(span["what"] != UNRECORDED for span in explained["spans"])
+
+
+def _completed(live: list[dict[str, Any]], captured: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Replace incomplete explanations with their captures.
+
+    One without a capture is dropped if it is faster than all captured requests, since it is then
+    neither among the slowest nor informative.
+    """
+    by_request = {_key(one): one for one in captured}
+    fastest = min((one["total_ns"] for one in captured), default=0)
+    found = [one if is_complete(one) else by_request.get(_key(one), one) for one in live]
+    return [one for one in found if is_complete(one) or one["total_ns"] >= fastest]
+
+
+def slowest(view: MemberView) -> list[dict[str, Any]]:
+    """Return the requests that the gateways have captured, and those stuck in flight.
+
+    The captured ones are the slowest of the last minute, and the latest over the warning threshold.
+    """
+    saved = _saved(view)
+    recent = sorted((one for of in saved for one in of.get("slowest", ())), key=_duration)
+    slow = sorted((one for of in saved for one in of.get("slow", ())), key=_key)
+    found = [*recent[-SLOWEST_OF_A_KIND:], *slow[-SLOWEST_OF_A_KIND:]]
+    # A gateway that does not respond may have requests in flight too.
+    oldest = min((of.get("open_since_ns", 0) for of in saved), default=0)
+    if time.monotonic_ns() - oldest > IN_FLIGHT_NS:
+        live = Explainer(view, may_query=True, since_ns=oldest).all(IN_FLIGHT_NS)
+        found += [one.to_dict() for one in live if not one.finished][:SLOWEST_OF_A_KIND]
+    return _with_timestamps(list({_key(one): one for one in found}.values()))
+
+
+def _saved(view: MemberView) -> list[dict[str, Any]]:
+    """Return what each gateway has saved (slow_requests.py); {} if it does not respond."""
+    gateways = (name for name in view.actors() if name.startswith("gateway-"))
+    return [ask_actor(view, name, "slow") or {} for name in gateways]
+
+
+def _captured(saved: dict[str, Any]) -> list[dict[str, Any]]:
+    return [*saved.get("slowest", ()), *saved.get("slow", ())]
+
+
+def _key(explained: dict[str, Any]) -> tuple[int, str]:
+    return explained["began_ns"], explained["gateway"]
+
+
+def _duration(explained: dict[str, Any]) -> int:
+    return int(explained["total_ns"])
 
 
 def kept(
@@ -132,14 +192,12 @@ def kept(
     A gateway also saves an ordinary request as a sample every ten seconds. If there are no slow
     requests, those samples are returned instead. A gateway that does not respond is skipped.
     """
-    answers = [
-        ask_actor(view, name, "slow") for name in view.actors() if name.startswith("gateway-")
-    ]
+    answers = _saved(view)
     found, samples = (
         [
             one
             for answer in answers
-            for one in (answer or {}).get(which, [])
+            for one in answer.get(which, [])
             if one["total_ns"] >= slower_than_ms * 1e6
         ]
         for which in ("slow", "samples")

@@ -24,10 +24,11 @@ class RecordIndex:
     The copy was taken at `now_ns`. Its records are indexed by sender and receiver.
     """
 
-    def __init__(self, view: MemberView) -> None:
+    def __init__(self, view: MemberView, since_ns: int = 0) -> None:
+        """Copy the records, except those of work that had ended before `since_ns`."""
         self.view = view
         self.now_ns = time.monotonic_ns()
-        self.by_actor = {name: view.records(name) for name in view.shm.names}
+        self.by_actor = {name: view.records(name, since_ns) for name in view.shm.names}
         self._positions = {name: view.shm.position(name) for name in view.shm.names}
         self._tags = {view.type_name(tag): tag for tag in range(256)}
         self._samples: dict[str, Sample] = {}

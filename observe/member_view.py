@@ -6,6 +6,7 @@ stuck, dead or restarting, and while the supervisor is frozen.
 
 from __future__ import annotations
 
+import copy
 import json
 import os
 import time
@@ -118,6 +119,12 @@ class MemberView:
         self._tags: dict[str, str] = self.info.get("tags", {})
         self._raft: dict[str, int] = self.info.get("raft", {})
 
+    def snapshot(self) -> MemberView:
+        """Return a view of a copy of shared memory, in which all counters are of one moment."""
+        view = copy.copy(self)
+        view.shm = self.shm.copy()
+        return view
+
     def actors(self) -> Iterator[str]:
         """Return the names of the supervised actors, in start order."""
         return (name for name in self.shm.names if name != "root")
@@ -127,7 +134,10 @@ class MemberView:
         shm = self.shm
         pid = shm.get(name, Cell.PID)
         tag = shm.get(name, Cell.TAG)
+        direct = self._direct_edges() if name == "raft-node" else []
         edges = [self.edge(sender, name) for sender in shm.names]
+        edges += [edge for edge in direct if edge.receiver == name]
+        sent = sum(shm.slots[shm.edge(name, peer) + Edge.SENT] for peer in shm.names)
         return Sample(
             name=name,
             state=FROZEN if is_stopped(pid) else State(shm.get(name, Cell.STATE)).name.lower(),
@@ -143,7 +153,7 @@ class MemberView:
             batches=shm.get(name, Cell.BATCHES),
             cpu_seconds=cpu_seconds(pid),
             pss_bytes=pss_bytes(pid) if memory else -1,
-            sent=sum(self.edge(name, peer).sent for peer in shm.names),
+            sent=sent + sum(edge.sent for edge in direct if edge.sender == name),
             dropped=sum(edge.dropped for edge in edges),
             lost=sum(edge.lost for edge in edges),
             expired=shm.get(name, self._expired[name]) if name in self._expired else 0,
@@ -161,6 +171,11 @@ class MemberView:
         """
         return self.shm.get("raft-node", self._raft[slot_name]) if slot_name in self._raft else 0
 
+    def applier(self, slot_name: str) -> int:
+        """Return a value, such as "revision", that the applier publishes; 0 if it is unknown."""
+        cell = self.info.get("applier", {}).get(slot_name)
+        return 0 if cell is None else self.shm.get("applier", cell)
+
     def doing_operations(self, name: str) -> int:
         """Return the kinds of client operation, such as Put, that an actor is executing now.
 
@@ -168,9 +183,9 @@ class MemberView:
         """
         return self.shm.get(name, Cell.OPERATIONS)
 
-    def records(self, name: str) -> list[Record]:
-        """Return the records in an actor's flight recorder, oldest first."""
-        return records(self.shm, name)
+    def records(self, name: str, since_ns: int = 0) -> list[Record]:
+        """Return an actor's flight recorder from the work in progress at `since_ns` on."""
+        return records(self.shm, name, since_ns)
 
     def type_name(self, tag: int) -> str:
         """Return the name of a message type."""

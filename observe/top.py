@@ -30,10 +30,10 @@ def rates(view: MemberView, before: dict[str, Sample], seconds: float) -> list[d
 def row(now: Sample, then: Sample, seconds: float) -> dict[str, Any]:
     """Return an actor's activity between two samples.
 
-    `handled_per_second` counts messages from other actors, and `batch_mean` is the mean number of
-    requests per message. A rate whose counter was reset by a restart is 0. `cpu` and `busy` (time
-    inside handlers) are fractions of one core. Quantiles cover the interval between the samples and
-    are None if it had no messages.
+    `handled_per_second` counts messages from other actors, including other members' raft nodes.
+    `batch_mean` is the mean number of requests per message. A rate whose counter was reset by a
+    restart is 0. `cpu` and `busy` (time inside handlers) are fractions of one core. Quantiles cover
+    the interval between the samples and are None if it had no messages.
     """
     same = now.pid == then.pid
     handled = max(0, now.handled - then.handled)

@@ -34,6 +34,7 @@ from trouped.actors.shared.gateway_state import GatewayState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
 from trouped.supervisor.faults.injection import SupervisorFaults
+from trouped.supervisor.load_history import LoadHistory
 from trouped.supervisor.logs.crash_record import ExitRecord, describe_decision
 from trouped.supervisor.logs.crash_report import CrashReporter
 from trouped.supervisor.logs.sink import LogSink
@@ -150,6 +151,7 @@ class RootActor(pykka.ThreadingActor):
         self._pids: dict[int, Child] = {}
         self._early_exits: dict[int, int] = {}
         self._events: deque[dict[str, Any]] = deque(maxlen=EVENTS_MAX)
+        self._load_history = LoadHistory(shm, time.monotonic())
         self._stopping_since: float | None = None
         self._last_stop_check = 0.0
         self._random = random.SystemRandom()
@@ -201,6 +203,7 @@ class RootActor(pykka.ThreadingActor):
             {
                 "tree": lambda _: self.tree(),
                 "events": lambda _: {"events": list(self._events)},
+                "history": lambda request: self._load_history.since(request["seconds"]),
                 "stats": lambda _: self.stats(),
                 "fault": self._faults.order,
             },
@@ -326,6 +329,7 @@ class RootActor(pykka.ThreadingActor):
         with suppress(OSError):  # the child may have exited before it created its mailbox
             os.unlink(mailbox.removeprefix("ipc://"))
         self._record_event("exited", name, incarnation=child.incarnation, reason=child.last_reason)
+        self._load_history.mark("restart", actor=name, reason=child.last_reason)
         if self._stopping_since is not None:
             self._shm.set(name, Cell.STATE, State.STOPPED)
             self._stop_next()
@@ -439,6 +443,7 @@ class RootActor(pykka.ThreadingActor):
             self._stop_next()
             return
         self._init_daemon.poll()
+        self._load_history.tick(now)
         self._watchdog.begin_round(now)
         if self._environment.stuck_detection:
             self._check_zygote_progress(now)

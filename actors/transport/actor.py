@@ -7,6 +7,7 @@ Sends     PeerReceived to those four actors, one per batch and actor. PeerLinks 
           naming the peers that have missed messages (at most once a tick) or are gone. PeerPlaces
           to the raft node, with the addresses for direct connections. ProposeChange to the raft
           node, for --manage-members (joins.py).
+Answers   debug queries from peers, and relays those of local processes (debug_service.py).
 Crashes   on any other message, on an address that it cannot bind, and on unreadable keys. Links
           recover within milliseconds, because the supervisor holds the listening socket and Raft
           retries.
@@ -48,6 +49,7 @@ from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import DirectStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import PeerStatus, TransportStateWriter
+from trouped.actors.transport.debug_service import DebugService
 from trouped.actors.transport.joins import Joins
 from trouped.base.records import replaced
 from trouped.storage.db.database import exists
@@ -56,6 +58,7 @@ from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import Handler
 from trouped.transport.local.mailbox import Flush, Tick
+from trouped.transport.peers.debug_relay import DebugRelay
 from trouped.transport.peers.frame import Reason, pack_version
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings, Received
@@ -114,6 +117,7 @@ class Transport(Actor):
         self._reader: Reader | None = None
         self._peers: Peers | None = None
         self._joins: Joins | None = None
+        self._debug_relay: DebugRelay | None = None
         self._tls: PeerTls | None = None
         self._markers = {one for one in (NO_FALLBACK, TLS_ONLY) if is_marked(context.data_dir, one)}
         self._http_state: tuple[int, str, list[PeerMember]] = (0, "", [])
@@ -220,6 +224,11 @@ class Transport(Actor):
         for sender, lane, payload in zip(
             received.senders, received.lanes, received.payloads, strict=True
         ):
+            if lane == Lane.DEBUG:
+                assert self._debug_relay is not None
+                if not self._debug_relay.received(sender, payload):
+                    self.count(TransportMetric.UNDELIVERED)
+                continue
             part = parts.setdefault(ACTOR_OF_LANE[Lane(lane)], Received([], [], []))
             part.senders.append(sender)
             part.lanes.append(lane)
@@ -416,7 +425,9 @@ class Transport(Actor):
                 settings = self._with_tls(settings)
             self._peers = Peers(settings, self.actor_inbox, self.log)
             self._peers.heard_directly = self._raft.heard_seconds
-            data_dir = self.context.data_dir
+            run_dir, data_dir = self.context.run_dir, self.context.data_dir
+            serve = DebugService(self.context, self.shm, self.log).serve
+            self._debug_relay = DebugRelay(run_dir, self._peers, self.actor_inbox, serve)
             join_info = read_join_info(data_dir) if has_join_info(data_dir) else None
             if join_info is not None:
                 self._peers.expect(join_info.members)
@@ -577,6 +588,8 @@ class Transport(Actor):
 
     def on_stop(self) -> None:
         """Close all connections to peers. Runs on the actor's thread."""
+        if self._debug_relay is not None:
+            self._debug_relay.close()
         if self._peers is not None:
             self._peers.close()
 

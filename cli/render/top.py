@@ -18,7 +18,7 @@ from trouped.cli.render.peers import below
 from trouped.cli.render.table import Column, table
 from trouped.observe import top
 from trouped.observe.member_view import SHM_FILE, MemberView
-from trouped.observe.peers import PeerRates
+from trouped.observe.peers import PeerRates, samples
 from trouped.observe.units import duration, seconds
 
 SECOND: Final = 1.0
@@ -61,7 +61,7 @@ def render(
 
     Columns that do not fit into `width` are omitted.
     """
-    return below(table(COLUMNS, [_cells(row) for row in rows], width, title), links, width)
+    return below(table(COLUMNS, [cells(row) for row in rows], width, title), links, width)
 
 
 def follow(view: MemberView) -> None:
@@ -82,13 +82,30 @@ def follow(view: MemberView) -> None:
             before, began, pause = now, at, SECOND
 
 
+def leadership(leader: str, term: int, revision: int) -> str:
+    """Describe a cluster's state, given the name of its leader or ""."""
+    return f"{f'leader {leader}' if leader else 'no leader'}, term {term}, revision {revision}"
+
+
+def member_title(view: MemberView) -> str:
+    """Return a member's name, with the leader, term and revision as that member knows them."""
+    name: str = view.info["name"]
+    if not view.raft("term"):  # the member is starting, or runs trouped 0.1 or 0.2
+        return name
+    leader = f"{view.raft('leader'):x}" if view.raft("leader") else ""
+    names = {peer.id: peer.name for peer in samples(view).values()}
+    names[f"{view.raft('member'):x}"] = name
+    status = leadership(names.get(leader) or leader, view.raft("term"), view.applier("revision"))
+    return f"{name}: {status}"
+
+
 def _head(view: MemberView) -> Text:
-    head = Text.assemble((printable(view.info["name"]), "bold"), time.strftime("  %H:%M:%S  "))
+    head = Text.assemble((printable(member_title(view)), "bold"), time.strftime("  %H:%M:%S  "))
     head.append("q: quit", "dim")
     return head
 
 
-def _cells(row: dict[str, Any]) -> tuple[str | Text, ...]:
+def cells(row: dict[str, Any]) -> tuple[str | Text, ...]:
     """Format one actor's statistics as table cells, in the order of COLUMNS."""
     return (
         row["name"],

@@ -138,6 +138,7 @@ class Request:
     is_http10 = False  # HTTP/1.0
     offers_websocket = False  # set only if the parser has stopped after it, ready for `switch`
     is_secure = False  # whether it arrived over TLS
+    privilege = 0  # what its client has proved, if a route has checked its credentials
     closed = False
     begun = False
     cors: tuple[tuple[str, str], ...] = ()  # the CORS headers of its response

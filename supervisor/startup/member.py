@@ -23,6 +23,7 @@ from trouped.actors.metrics.layout import (
     RaftMetric,
     TransportMetric,
 )
+from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.page_address import page_url
@@ -188,8 +189,15 @@ RAFT_SLOTS: Final = {
     "leader": RaftState.leader,
     "alone": RaftState.sole_voter,
     "sync_since_ns": RaftState.sync_since_ns,
+    "term": RaftState.term,
+    "commit": RaftState.committed_index,
 }
-"""The raft node's shared-memory slots that `troupectl explain` reads."""
+"""The raft node's shared-memory slots that `troupectl` and the status page read."""
+APPLIER_SLOTS: Final = {
+    "applied_index": ApplierState.applied_index,
+    "revision": ApplierState.revision,
+    "requests": ApplierState.requests,
+}
 
 
 def write_info(
@@ -222,6 +230,7 @@ def write_info(
         "certificate": certificate,
         "tags": MESSAGE_NAMES,
         "raft": {name: slot.cell for name, slot in RAFT_SLOTS.items()},
+        "applier": {name: slot.cell for name, slot in APPLIER_SLOTS.items()},
         "direct": _peer_layout("raft-node", RaftMetric.DIRECT, DirectMetric),
         "peers": _peer_layout("transport", TransportMetric.PEERS, PeerMetric),
         "peer_names": {

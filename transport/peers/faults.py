@@ -2,7 +2,8 @@
 
 A cut drops traffic silently, like a firewall. `cut_out` drops outgoing frames and `cut_in` drops
 incoming ones, so a cut can be one-way. A pause holds outgoing messages in the send queue, for at
-most one election timeout.
+most one election timeout. Only a pause affects the DEBUG lane, so that a member that is cut off can
+still be watched and healed from the status page of another.
 
 The faults are kept in a table, keyed by the peer's member id. The table is written by the thread
 that serves control requests, such as those of troupectl, and is read by the transport actor's
@@ -17,7 +18,14 @@ from typing import Any
 
 from trouped.base.records import frozen, replaced
 
-FIELDS = ("cut_in", "cut_out", "paused", "delay_seconds", "drop_ratio", "duplicate_ratio")
+FIELDS = {
+    "cut_in": "cut",
+    "cut_out": "cut",
+    "paused": "pause",
+    "delay_seconds": "delay",
+    "drop_ratio": "drop",
+    "duplicate_ratio": "duplicate",
+}
 
 
 @frozen
@@ -35,7 +43,12 @@ class Fault:
     @property
     def is_none(self) -> bool:
         """Whether no fault is set."""
-        return not any(getattr(self, field) for field in FIELDS)
+        return not self.verbs
+
+    @property
+    def verbs(self) -> list[str]:
+        """The verbs of `troupectl fault` that inject the faults that are set."""
+        return sorted({verb for field, verb in FIELDS.items() if getattr(self, field)})
 
 
 class Faults:

@@ -38,13 +38,13 @@ ASK: Final = 252
 INTRODUCE: Final = 253
 PING: Final = 254
 PONG: Final = 255
-CONNECTION_OF_LANE: Final = dict.fromkeys((0, 3, 4, INTRODUCE, PING, PONG), 0) | {1: 1, 2: 2}
+CONNECTION_OF_LANE: Final = dict.fromkeys((0, 3, 4, INTRODUCE, PING, PONG), 0) | {1: 1, 2: 2, 5: 2}
 """Maps a lane to the index of the connection that carries it (see lanes.py).
 
 ASK is absent because it does not belong to a link: every sender gets the same reply.
 """
 _LENGTH_BYTES: Final = 4
-_PROBE: Final = struct.Struct("<QIIIQIII")
+_PROBE: Final = struct.Struct("<QIIIQIIII")
 _PROBE_BYTES_MIN: Final = 16  # the fields before `membership_status`
 
 
@@ -101,7 +101,7 @@ class Probe(NamedTuple):
     The other fields describe the sender. `version` and `cluster_version` are packed by
     `pack_version`. `release` is the number of its trouped release (kv.version). `takes_direct` is 1
     if its raft node accepts direct connections (tcp/connection.py). `tls_only` is 1 if it listens
-    only with TLS.
+    only with TLS. `takes_debug` is 1 if it accepts the DEBUG lane.
     """
 
     sent_ns: int
@@ -112,6 +112,7 @@ class Probe(NamedTuple):
     release: int = 0
     takes_direct: int = 0
     tls_only: int = 0
+    takes_debug: int = 0
 
     def encode(self) -> bytes:
         """Serialise the probe."""

@@ -343,7 +343,7 @@ class Peers:
         """Queue one payload, applying any injected fault; return the connection to flush."""
         connection = link.connections[CONNECTION_OF_LANE[lane]]
         copies = 1
-        if fault is not None:
+        if fault is not None and lane != Lane.DEBUG:
             if fault.cut_out or random.random() < fault.drop_ratio:
                 return None
             if random.random() < fault.duplicate_ratio:
@@ -412,6 +412,7 @@ class Peers:
         if now - max(link.heard, self.heard_directly(member_id)) < 0.75 * silence:
             link.closed_at = now
         link.forget()
+        link.takes_debug = False
         for other in link.connections[1:]:
             if other.target is not None and (other.up or not other.target.is_secure):
                 other.dial(other.target)
@@ -451,7 +452,7 @@ class Peers:
             return
         link = self.links[header.sender]
         fault = self.faults.of(header.sender, now) if self.faults.table else None
-        if fault is not None and fault.cut_in:
+        if fault is not None and fault.cut_in and header.lane != Lane.DEBUG:
             return
         payloads = decode_payloads(frame, header.payload_count)
         if payloads is None:
@@ -551,6 +552,7 @@ class Peers:
             RELEASE,
             int(self.settings.run_dir is not None),
             int(self.settings.tls is not None and not self.settings.descriptors),
+            takes_debug=1,
         ).encode()
         self._send_control(link, lane, body, now)
 
@@ -575,6 +577,7 @@ class Peers:
             link.version, link.cluster_version = probe.version, probe.cluster_version
             link.applied_index, link.release = probe.applied_index, probe.release
             link.takes_direct, link.tls_only = bool(probe.takes_direct), bool(probe.tls_only)
+            link.takes_debug = bool(probe.takes_debug)
             if lane == PING:
                 self._probe(link, PONG, probe.sent_ns, now)
             else:
@@ -761,7 +764,10 @@ class Peers:
         """Return the statistics of all links, for display. Any thread may call this."""
         now = time.monotonic()
         return {
-            "peers": [link.table(now) for link in list(self.links.values())],
+            "peers": [
+                link.table(now) | {"faults": (self.faults.of(member_id, now) or Fault()).verbs}
+                for member_id, link in list(self.links.items())
+            ],
             "dropped": self.dropped,
             "lost_frames": self.lost_frames,
             "inbound_closed": self.inbound_closed,

@@ -106,6 +106,8 @@ class Link:
         self.release = 0
         self.takes_direct = False
         """Whether the peer reports that its raft node accepts direct connections."""
+        self.takes_debug = False
+        """Whether the peer accepts the DEBUG lane. It outlasts silence, but not the connection."""
         self.tls_only = False
         """Whether the peer reports that it listens only with TLS."""
         self.membership_status: int = MembershipStatus.UNKNOWN

@@ -122,14 +122,29 @@ class Recorder:
         return (offset >> 3) + _WORK_SLOT
 
 
-def records(shm: SharedTable, name: str) -> list[Record]:
-    """Return an actor's records, oldest first, including those of earlier incarnations."""
+def records(shm: SharedTable, name: str, since_ns: int = 0) -> list[Record]:
+    """Return an actor's records, oldest first, including those of earlier incarnations.
+
+    Records of work that had ended before `since_ns` are omitted.
+    """
     first = shm.recorder(name)
     raw = bytes(shm.buffer[8 * first : 8 * (first + 1) + RECORDS * RECORD_BYTES])
     count = int.from_bytes(raw[:8], "little")
     oldest = max(1, count - RECORDS + 1)
-    kept = [one for one in _RECORD.iter_unpack(raw[8:]) if oldest <= one[0] <= count + 1]
+    kept = [
+        one
+        for one in _RECORD.iter_unpack(raw[8:])
+        if one[1] + one[_WORK_SLOT] >= since_ns and oldest <= one[0] <= count + 1
+    ]
     return [Record(*fields) for fields in sorted(kept)]
+
+
+def oldest_ns(shm: SharedTable, name: str) -> int:
+    """Return the time of an actor's oldest record, or 0 if none has been overwritten yet."""
+    first = shm.recorder(name)
+    count = shm.slots[first]
+    offset = 8 * (first + 1) + count % RECORDS * RECORD_BYTES
+    return int(_RECORD.unpack_from(shm.buffer, offset)[1]) if count > RECORDS else 0
 
 
 def fields_since(shm: SharedTable, name: str, number: int) -> list[tuple[int, ...]]:

@@ -35,6 +35,7 @@ from trouped.kv.errors import (
     Status,
 )
 from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, Request, Response
+from trouped.observe.cluster.queries import Privilege
 from trouped.storage.read.reader import Reader
 
 RECHECK_SECONDS: Final = 0.1
@@ -73,6 +74,7 @@ class _Client:
         self.on_metrics_url = on_metrics_url
         self.certificate_name = request.connection.peer_common_name
         self.login = basic_credentials(request.headers.get("authorization", ""))
+        self.is_root = False
         self.verified_hash: bytes | None = None
         """The stored hash that the password in `login` has matched."""
         tokens = {
@@ -128,6 +130,7 @@ class DebugAccess:
 
         def admitted() -> None:
             if not request.closed:
+                request.privilege = self._privilege(client)
                 handle(request)
                 self._loop.call_later(RECHECK_SECONDS, self._recheck, client)
 
@@ -148,6 +151,7 @@ class DebugAccess:
             self._verify_password(client, *client.login, handle)
         else:
             self._check_root(client, view)
+            client.is_root = True
             self._loop.call_soon(handle)
 
     def _recheck(self, client: _Client) -> None:
@@ -180,6 +184,15 @@ class DebugAccess:
         if self._needs_certificate and not (self._guard.on or client.request.is_secure):
             return NEEDS_CERTIFICATE
         return None
+
+    def _privilege(self, client: _Client) -> Privilege:
+        """Return what an admitted client has proved, by which other members judge its requests."""
+        if client.is_root:
+            return Privilege.ROOT
+        is_verified = self._needs_certificate and client.request.is_secure
+        return (
+            Privilege.CERTIFICATE if is_verified and not client.on_metrics_url else Privilege.NONE
+        )
 
     def _needs_user(self, client: _Client) -> bool:
         is_open = client.on_metrics_url or is_page_file(client.request.path)

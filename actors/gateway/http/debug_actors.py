@@ -18,6 +18,7 @@ read state, so the gateway keeps serving.
     /debug/actors/crash/REPORT.json       a complete crash report
     /debug/actors/events?stream tap/ACTOR?stream   server-sent events, see debug_streams.py
     /debug/actors/faults                  GET: whether faults are enabled; POST: inject one
+    /debug/actors/cluster.json …          the whole cluster, see debug_cluster.py
     /debug/vars                           etcd's variables, see debug_vars.py
     /debug/pprof/…                        lists the alternatives to Go's profiles
 """
@@ -34,13 +35,15 @@ from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
 from trouped import __version__
-from trouped.actors.gateway.http import debug_faults, page_files
+from trouped.actors.gateway.http import debug_cluster, debug_faults, page_files
 from trouped.actors.gateway.http.debug_streams import EventStreams, report_failure
 from trouped.actors.gateway.http.debug_vars import expvars
 from trouped.base.redaction import map_strings, redact_urls
 from trouped.net.http.messages import NOT_FOUND, Request, Response
 from trouped.net.http.routes import HttpRoutes
-from trouped.observe import crash, edges, explain, peek, peers, recorder, state, tap, top, tree
+from trouped.observe import crash, edges, explain, peers, top, tree
+from trouped.observe.cluster.members import Members, UnknownMemberError
+from trouped.observe.cluster.queries import OF_ACTOR, MemberQueries, Privilege
 from trouped.observe.fault_names import milliseconds
 from trouped.observe.member_view import EdgeSample, MemberView, ObserveError, Sample
 from trouped.observe.peers import PeerSample
@@ -49,11 +52,9 @@ from trouped.transport.local.control import ControlTimeoutError
 ROOT: Final = "/debug/actors"
 PPROF: Final = "/debug/pprof"
 JSON: Final = "application/json"
-THREADS_MAX: Final = 2
+THREADS_MAX: Final = 6
 WAITING_MAX: Final = 32
 RATE_SECONDS: Final = 0.5
-TAP_SECONDS: Final = 1.0
-TAP_MESSAGES: Final = 100
 SLOWEST: Final = 10
 LIMIT_MAX: Final = 1000
 _HEADERS: Final = (
@@ -114,6 +115,7 @@ class DebugRoutes:
         self._waiting = 0
         self._streams = EventStreams(loop, _HEADERS)
         self._opened: MemberView | None = None
+        self._queries: MemberQueries | None = None
         self._top: Rates[dict[str, Sample]] = Rates(self._samples)
         self._edges: Rates[list[EdgeSample]] = Rates(lambda: list(self._view().edges()))
         self._peers: Rates[dict[str, PeerSample]] = Rates(lambda: peers.samples(self._view()))
@@ -125,12 +127,6 @@ class DebugRoutes:
             "events": self._events,
             "slow": lambda: explain.kept(self._view()),
             "crashes": lambda: crash.listing(self._view()),
-        }
-        self._of_actor: dict[str, Callable[[str], Any]] = {
-            "recorder": lambda name: recorder.recorder(self._view(), name),
-            "state": lambda name: state.state(self._view(), name),
-            "peek": lambda name: peek.peek(self._view(), name),
-            "tap": self._tap,
         }
 
     def add_to(self, routes: HttpRoutes) -> None:
@@ -158,8 +154,14 @@ class DebugRoutes:
     def _data(self, request: Request) -> Response | None:
         path = request.path[len(ROOT) + 1 :]
         if not path.endswith(".json"):
-            return self._stream(request, path) if "stream" in request.query else NOT_FOUND
+            is_stream = "stream" in request.query and "member" not in request.query
+            return self._stream(request, path) if is_stream else NOT_FOUND
         kind, _, name = path.removesuffix(".json").partition("/")
+        try:
+            if (work := debug_cluster.work_for(request, kind, name)) is not None:
+                return self._in_cluster(request, work)
+        except ValueError as error:
+            return _failed(str(error), 400)
         if path == "explain.json":
             return self._explain(request)
         try:
@@ -167,14 +169,24 @@ class DebugRoutes:
                 return self._on_thread(request, self._of_member[kind])
             if kind == "crash":
                 return self._on_thread(request, lambda: self._report(name))
-            of_actor = self._of_actor[kind]
+            of_actor = OF_ACTOR[kind]
             if name not in self._view().shm.names:
                 return NOT_FOUND
         except KeyError:
             return NOT_FOUND
         except ObserveError as error:
             return _failed(str(error))
-        return self._on_thread(request, lambda: of_actor(name))
+        return self._on_thread(request, lambda: of_actor(self._view(), name))
+
+    def _in_cluster(self, request: Request, work: debug_cluster.Work) -> Response | None:
+        """Compute a response from the answers of any members, with the client's privilege."""
+        try:
+            view = self._view()
+        except ObserveError as error:
+            return _failed(str(error))
+        self._queries = queries = self._queries or MemberQueries(view)
+        privilege = Privilege(request.privilege)
+        return self._on_thread(request, lambda: work(Members(view, queries, privilege)))
 
     def _explain(self, request: Request) -> Response | None:
         """Respond with timing breakdowns of the slowest requests, as `troupectl explain` does.
@@ -215,6 +227,9 @@ class DebugRoutes:
             return _failed(str(error), 403)
         except debug_faults.InvalidFaultError as error:
             return _failed(str(error), 400)
+        if member := debug_cluster.parameter(request, "member"):
+            fault = dict(zip(("verb", "target", "options"), order, strict=True))
+            return self._in_cluster(request, lambda found: found.ask_one(member, "fault", **fault))
         return self._on_thread(request, lambda: debug_faults.inject(self._view(), order))
 
     def _on_thread(self, request: Request, work: Callable[[], Any]) -> Response | None:
@@ -243,6 +258,8 @@ class DebugRoutes:
     def _compute(self, work: Callable[[], Any]) -> Response:
         try:
             return _json(work())
+        except UnknownMemberError as error:
+            return _failed(str(error), 404)
         except (ObserveError, ControlTimeoutError) as error:
             return _failed(str(error) or "no answer")
         # The handler changes no state, so the gateway can keep serving.
@@ -277,18 +294,12 @@ class DebugRoutes:
     def _report(self, name: str) -> dict[str, Any]:
         return crash.load(crash.crash_directory(Path(self._view().info["data_dir"])), name)
 
-    def _tap(self, name: str) -> list[dict[str, Any]]:
-        """Return the messages that an actor handles within one second, omitting stored values."""
-        seen: list[dict[str, Any]] = []
-        tap.tap(
-            self._view(), name, seen.append, limit=TAP_MESSAGES, seconds=TAP_SECONDS, remote=True
-        )
-        return seen
-
 
 def _json(found: Any) -> Response:
-    body = json.dumps(map_strings(redact_urls, found), separators=(",", ":")).encode()
-    return Response(200, body, JSON, _HEADERS, closes=True)
+    text = json.dumps(found, separators=(",", ":"))
+    if "@" in text:  # visiting every string would double the cost of a large response
+        text = json.dumps(map_strings(redact_urls, found), separators=(",", ":"))
+    return Response(200, text.encode(), JSON, _HEADERS, closes=True)
 
 
 def _failed(text: str, status: int = 503) -> Response:

@@ -8,6 +8,9 @@ request that took longer than --warning-unary-request-duration is explained at o
 reads the recorders of all actors and takes milliseconds. Explanations are therefore limited to 1%
 of the gateway's time, so that they do not slow an overloaded member further.
 
+The slowest of the other requests are explained too (slowest_requests.py), if half of that
+allowance is left.
+
 As a sample of normal behaviour, one request is also explained every ten seconds, or every second if
 tracing is enabled.
 """
@@ -17,18 +20,20 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable
-from time import monotonic
+from time import monotonic, monotonic_ns
 from typing import Any, Final
 
 from trouped.actors import messages
+from trouped.actors.gateway.http.slowest_requests import SlowestRequests
 from trouped.actors.gateway.http.tracing import Sampler, TraceExporter
 from trouped.actors.metrics.request import Answered
 from trouped.actors.wire import WIRE
-from trouped.observe.explain import Explainer
+from trouped.observe.activity import ACTORS
+from trouped.observe.explain import Explainer, is_complete
 from trouped.observe.member_view import MemberView
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
-from trouped.transport.shm.recorder import Kind, Record, fields_since
+from trouped.transport.shm.recorder import Kind, Record, fields_since, oldest_ns
 from trouped.transport.shm.table import RECORDS, SharedTable
 
 KEPT_MAX: Final = 50
@@ -72,6 +77,7 @@ class SlowRequests:
         """Called each tick with the newly answered requests found in the flight recorder."""
         self._slow: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
         self._samples: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
+        self._slowest = SlowestRequests(context.run_dir, log)
         rate = context.config.distributed_tracing_sampling_rate
         self._sampler = Sampler(rate, random.random)
         self._traces: TraceExporter | None = None
@@ -100,6 +106,9 @@ class SlowRequests:
             self._slow.append(one)
             self._log.warning("request stats", **_stats(one))
             self._trace(one)
+            self._slowest.add(self._view.raft("member"), one, now)
+        if found and not slow:
+            self._capture_slowest(found, now)
         self._sampler.saw(sum(max(1, sent.items) for sent, _ in found))
         if found and not slow and now >= self._next_sample:
             sample = self._explained(found[0][0])
@@ -130,13 +139,30 @@ class SlowRequests:
                 explanations.append(explained)
         return explanations
 
+    def _capture_slowest(self, found: list[tuple[Record, int]], now: float) -> None:
+        """Explain the slowest request in `found` whose records still exist, if it ranks high."""
+        threshold = self._slowest.threshold_ns(now)
+        if found[0][1] <= threshold or self._credit < CREDIT_SECONDS_MAX / 2:
+            return
+        recorded = max(oldest_ns(self._shm, name) for name in ACTORS)
+        ranking = [sent for sent, took in found if took > threshold and sent.time_ns >= recorded]
+        for one in self._explain_some(ranking, now):
+            if one["finished"] and is_complete(one):
+                self._slowest.add(self._view.raft("member"), one, now)
+
     def _trace(self, explained: dict[str, Any]) -> None:
         if self._traces is not None:
             self._traces.send(explained)
 
-    def to_list(self) -> dict[str, list[dict[str, Any]]]:
-        """Return the stored timing breakdowns of slow and of sampled requests, oldest first."""
-        return {"slow": list(self._slow), "samples": list(self._samples)}
+    def to_list(self) -> dict[str, Any]:
+        """Return the stored timing breakdowns, and when the oldest unanswered request was sent."""
+        sent = (record.time_ns for record in list(self._open.values()) if record.correlation)
+        return {
+            "slow": list(self._slow),
+            "samples": list(self._samples),
+            "slowest": self._slowest.to_list(),
+            "open_since_ns": min(sent, default=monotonic_ns()),
+        }
 
     def _note(self, record: Record, found: list[tuple[Record, int]]) -> None:
         """Process one flight recorder record: remember a request, or match a response to it.
@@ -162,7 +188,7 @@ class SlowRequests:
             found.append((sent, record.time_ns + record.work_ns - sent.time_ns))
 
     def _explained(self, sent: Record) -> dict[str, Any] | None:
-        explained = Explainer(self._view).request(self._name, sent)
+        explained = Explainer(self._view, since_ns=sent.time_ns).request(self._name, sent)
         return explained.to_dict() if explained is not None else None
 
 

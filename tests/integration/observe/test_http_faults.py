@@ -131,7 +131,7 @@ def test_an_actor_is_killed_from_the_page_by_keyboard(
     pid = member.actors()["compactor"]
     browser.open(f"{member.url}/debug/actors#key={fault_client.key(view.run_dir)}")
     browser.until("document.querySelectorAll('#rows tr').length >= 7")
-    press_until(browser, "j", "chosen === 'compactor'")
+    press_until(browser, "j", "document.activeElement.dataset.target === 'compactor'")
     browser.press("Enter")
     browser.until("!document.getElementById('faults').hidden")
     browser.press("f")

@@ -7,12 +7,10 @@ import json
 import os
 import signal
 import threading
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -34,7 +32,6 @@ from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
 from trouped.transport.shm.latency import BUCKETS, Durations
 
 SECRET = b"pa55word"
-IMAGES = Path(__file__).parents[3] / "docs" / "images"
 browser_needed = pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
 
 
@@ -232,7 +229,7 @@ def test_rates_cover_at_least_half_a_second_after_the_first_sample(
 @pytest.mark.parametrize(("width", "dark"), [(1440, False), (360, True)])
 @retry_if_starved
 def test_the_page_shows_a_kill_within_two_seconds(
-    member: Member, browser: Browser, width: int, dark: bool, request: pytest.FixtureRequest
+    member: Member, browser: Browser, width: int, dark: bool
 ) -> None:
     stop = threading.Event()
 
@@ -260,13 +257,6 @@ def test_the_page_shows_a_kill_within_two_seconds(
         )
         browser.until("document.querySelectorAll('#slow .waterfall').length > 0")
         browser.until("document.querySelectorAll('#crashes b').length > 0")
-        if request.config.getoption("--rewrite"):
-            browser.until("document.querySelectorAll('#rows path.line').length > 0")
-            time.sleep(55)  # the graphs show a minute
-            IMAGES.mkdir(parents=True, exist_ok=True)
-            if not dark:  # the whole page, so that no panel is cut off
-                browser.resize(width, browser.evaluate("document.documentElement.scrollHeight"))
-            browser.screenshot(IMAGES / f"actors-{width}{'-dark' if dark else ''}.png")
         assert {url.split("/")[2] for url in browser.requests} == {member.endpoint}
         browser.check_no_problems()
         with timing_checks():
@@ -276,32 +266,23 @@ def test_the_page_shows_a_kill_within_two_seconds(
         writing.join()
 
 
-CUT = """[...document.querySelectorAll("#rows td, #rows b, .edges td, .scroll")]
+CUT = """[...document.querySelectorAll("#rows td, #rows b, #edges td, .scroll")]
     .filter(one => one.offsetParent && one.scrollWidth > one.clientWidth + 1)
     .map(one => `${one.className} ${one.textContent}`.slice(0, 60))"""
 """JavaScript that lists the elements whose text is cut off."""
 BUSY = """document.querySelectorAll("#rows td:last-child").forEach(one => {
     one.dataset.label = "handling"; one.textContent = "CompactionScheduled 52.9 ms"; })"""
 """JavaScript that shows a long message name for every actor, until the next refresh."""
-HEADS = """[...document.querySelectorAll("#rows tr:first-child svg")].map(graph => {
-    const head = document.querySelectorAll("#actors th")[graph.closest("td").cellIndex];
-    const [from, to] = [head, graph].map(one => one.getBoundingClientRect().left);
-    return [head.innerText.split("\\n"), from - to];
-})"""
-"""JavaScript that returns each graph's headings and their offset from the graph."""
 
 
 @pytest.mark.e2e
 @browser_needed
-def test_page_fits_any_window_and_headings_align_with_graphs(
-    member: Member, browser: Browser
-) -> None:
+def test_page_fits_any_window(member: Member, browser: Browser) -> None:
     browser.open(f"{member.url}/debug/actors")
     browser.until("document.querySelectorAll('#rows path.line').length > 0")
-    browser.until("document.querySelectorAll('.edges td').length > 7")
+    browser.until("document.querySelectorAll('#edges td').length > 0")
 
-    assert browser.evaluate(HEADS) == [[["mailbox depth", "now"], 0], [["wait p99", "now"], 0]]
-    for width in (1920, 1440, 1280, 1281, 1100, 1021, 1020, 800, 701, 700, 360):
+    for width in (1920, 1440, 1280, 1100, 1099, 800, 701, 700, 360):
         browser.resize(width, 900)
         assert browser.evaluate("document.documentElement.scrollWidth") <= width
         assert browser.evaluate(f"{BUSY}, {CUT}") == [], width
@@ -315,8 +296,8 @@ def test_restart_tooltip_shows_a_limit_except_for_gateways(
     browser.open(f"{member.url}/debug/actors")
 
     for actor, limit in (("gateway-0", "(no limit)"), ("applier", "(limit ")):
-        row = f"document.querySelector('[data-actor={actor}]')?.closest('tr')"
-        browser.until(f"{row}?.cells[3].title.includes('{limit}')")
+        row = f"document.querySelector('#rows [data-target={actor}]')?.closest('tr')"
+        browser.until(f"{row}?.cells[3].firstChild.title.includes('{limit}')")
     browser.check_no_problems()
 
 
@@ -328,6 +309,7 @@ def test_page_can_be_operated_by_keyboard(member: Member, browser: Browser) -> N
     browser.open(f"{member.url}/debug/actors")
     browser.until("document.querySelectorAll('#rows tr').length >= 7")
 
+    browser.press("j")
     browser.press("j")
     browser.press("Enter")
     browser.until("!document.getElementById('detail').hidden")
@@ -347,9 +329,16 @@ def test_page_can_be_operated_by_keyboard(member: Member, browser: Browser) -> N
             return bool(browser.evaluate(shown))
 
         eventually(is_tapped, "the tap shows a put")
+
+        def scrolls_in_its_box() -> bool:
+            assert client.answer(pb.PutRequest(key=b"a", value=SECRET)).ok
+            return bool(browser.evaluate("document.getElementById('tap').scrollTop > 0"))
+
+        eventually(scrolls_in_its_box, "the tap scrolls")
+    assert browser.evaluate("document.getElementById('detail').offsetHeight") < 450
     assert SECRET.decode() not in browser.evaluate("document.body.textContent")
     browser.press("Escape")
     browser.until("document.getElementById('detail').hidden")
 
-    assert name == "applier"
+    assert name.startswith("applier of ")
     browser.check_no_problems()

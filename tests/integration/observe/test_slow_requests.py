@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.observe.explain import RecordWriter, put
+from tests.support.observe.explain import MS, RecordWriter, put
 from tests.support.observe.fake_member import FakeMember
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
@@ -23,6 +23,7 @@ from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
 from trouped.transport.local.run_directory import find_run_directory
 from trouped.transport.shm.recorder import Record
+from trouped.transport.shm.table import RECORDS
 
 
 @pytest.fixture
@@ -99,6 +100,38 @@ def test_number_of_saved_requests_is_bounded(trace: RecordWriter) -> None:
         monitor.poll(10.0 * now)  # far enough apart to refill the time budget
 
     assert len(monitor.to_list()["slow"]) == KEPT_MAX
+
+
+def test_slowest_requests_of_a_minute_are_captured_although_below_the_threshold(
+    trace: RecordWriter,
+) -> None:
+    monitor = slow(trace, 0.3)
+
+    def after(waits_ms: list[int], now: float) -> list[int]:
+        for number, wait in enumerate(waits_ms):
+            trace.began += 1000 * MS
+            put(trace, applier_waits=wait)
+            assert monitor.poll(now + 3 * number) == []
+        return [one["total_ns"] // MS - 5 for one in monitor.to_list()["slowest"]]
+
+    trace.began -= 20_000 * MS
+    assert after([*range(20, 31), 1], 1.0) == list(range(30, 20, -1))
+    assert after([2], 200.0) == [2]
+
+
+def test_explain_uses_the_capture_of_a_request_whose_records_are_overwritten(
+    trace: RecordWriter, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monitor = slow(trace, 0.3)
+    put(trace, applier_waits=50)
+    monitor.poll(1.0)
+    for _ in range(RECORDS):
+        trace.flushed("raft-node", 1000, 0.01)
+    assert "overwritten" in str(trace.explained()["verdict"])
+
+    monkeypatch.setattr(explain, "ask_actor", lambda *_: monitor.to_list())
+
+    assert "50.0 ms waiting in applier's mailbox" in str(trace.explained()["verdict"])
 
 
 def test_explaining_is_rate_limited_when_everything_is_slow(

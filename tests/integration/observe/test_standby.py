@@ -332,8 +332,8 @@ def test_open_page_fails_over_when_its_gateway_is_stuck(
     events = browser.evaluate(count)
     browser.evaluate("globalThis.shown = 0")
     browser.evaluate(
-        "new MutationObserver(() => { shown = performance.now(); })"
-        ".observe(document.getElementById('rows'), { childList: true }) ?? 0"
+        "import('./actors/web/cluster.js').then(({ cluster, onChange }) => "
+        "onChange(() => { if (!cluster.error) shown = performance.now(); })) && 0"
     )
     browser.until("shown > 0")
 

@@ -131,6 +131,17 @@ class Browser:
         self._call("Input.dispatchKeyEvent", type="keyDown", text=text, **fields)
         self._call("Input.dispatchKeyEvent", type="keyUp", **fields)
 
+    def click(self, selector: str) -> None:
+        """Wait for an element, scroll to it, and click its centre with the mouse."""
+        element = f"document.querySelector({json.dumps(selector)})"
+        self.until(f"Boolean({element})")
+        x, y = self.evaluate(
+            f"{element}.scrollIntoView({{block: 'center'}}), (box => "
+            f"[box.x + box.width / 2, box.y + box.height / 2])({element}.getBoundingClientRect())"
+        )
+        for kind in ("mousePressed", "mouseReleased"):
+            self._call("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+
     def screenshot(self, path: Path) -> None:
         """Save a screenshot of the window as PNG."""
         data = self._call("Page.captureScreenshot", format="png")["data"]

@@ -10,11 +10,12 @@ let credentials = {};
 export const session = { locked: false, failing: 0 };
 
 const signOutListeners = [], signInListeners = [];
-// A section that shows the member's data must remove it in such a listener.
+// Signing out empties the elements marked data-private. A listener removes any other data.
 export const onSignOut = listener => signOutListeners.push(listener);
 export const onSignIn = listener => signInListeners.push(listener);
 export function signOut(reason) {
   credentials = {}; session.locked = true;
+  for (const node of document.querySelectorAll("[data-private]")) node.replaceChildren();
   for (const listener of signOutListeners) listener(reason);
 }
 export function signIn(headers) {
@@ -25,19 +26,23 @@ export function signIn(headers) {
 async function request(path, { headers, ...options }) {
   const used = credentials;
   const answer = await fetch(base + path, { cache: "no-store", ...options, headers: { ...used, ...headers } });
-  const refused = answer.status === 401 || (answer.status === 403 && path !== "faults");
+  const refused = answer.status === 401 || (answer.status === 403 && !path.startsWith("faults"));
   if (refused && used === credentials && !session.locked) {
     const signedIn = Object.keys(used).length > 0;
     signOut(signedIn ? "These credentials are no longer accepted." : "");
   }
   return answer;
 }
+// Integers beyond 2^53, such as IDs, would be rounded as numbers, so they are kept as text.
+const exactly = (_, value, context) => Number.isInteger(value) && !Number.isSafeInteger(value) && context ? context.source : value;
+export const parseJson = text => JSON.parse(text, /\d{16}/.test(text) ? exactly : undefined);
 export const fetchJson = async (path, options, milliseconds) => {
   const controller = new AbortController(), timer = setTimeout(() => controller.abort(), milliseconds);
   try {
     const answer = await request(path, { signal: controller.signal, ...options });
-    const found = await answer.json().catch(error => { if (controller.signal.aborted || answer.ok) throw error; return {}; });
+    const found = await answer.text().then(parseJson).catch(error => { if (controller.signal.aborted || answer.ok) throw error; return {}; });
     if (!answer.ok) throw new Error(found.error || answer.statusText);
+    if (session.locked && !options.headers?.Authorization) throw new Error("signed out");
     return found;
   } catch (error) {
     throw controller.signal.aborted ? timedOut : error;
@@ -45,7 +50,7 @@ export const fetchJson = async (path, options, milliseconds) => {
 };
 const timeout = () => Math.min(TIMEOUT_MAX_MS, TIMEOUT_MS * 2 ** Math.max(0, session.failing - 1));
 export const ask = (path, milliseconds = timeout()) => fetchJson(path, {}, milliseconds);
-const sleep = milliseconds => new Promise(done => setTimeout(done, milliseconds));
+export const sleep = milliseconds => new Promise(done => setTimeout(done, milliseconds));
 
 // Server-sent events, read with fetch because an EventSource cannot send credentials.
 async function readEvents(body, listeners, resetIdleTimer) {

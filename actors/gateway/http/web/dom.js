@@ -2,21 +2,42 @@
 
 export const $ = id => document.getElementById(id);
 
-export const make = (tag, text, attributes = {}) => {
-  const made = document.createElement(tag);
-  if (text !== undefined && text !== null) made.textContent = text;
-  for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
-  return made;
-};
+function fill(node, content, attributes) {
+  node.append(...[content].flat(Infinity).filter(one => one !== undefined && one !== null && one !== false));
+  for (const [name, value] of Object.entries(attributes)) if (value !== undefined) node.setAttribute(name, value);
+  return node;
+}
+// `content` is text, a node, or a list of these.
+export const make = (tag, content, attributes = {}) => fill(document.createElement(tag), content, attributes);
+export const svg = (tag, attributes = {}, content) =>
+  fill(document.createElementNS("http://www.w3.org/2000/svg", tag), content, attributes);
+export const soft = (text, tag = "span") => make(tag, text, { class: "soft" });
+export const classes = (...names) => names.filter(Boolean).join(" ");
+export const percent = share => `${(100 * share).toFixed(3)}%`;
 
-export function grid(heads, rows) {  // a trailing dot in a heading marks a numeric column
-  const table = make("table"), body = make("tbody"), head = make("tr"), top = make("thead");
-  const sides = heads.map(title => title.endsWith(".") ? { class: "n" } : {});
-  heads.forEach((title, i) => head.append(make("th", title.replace(".", ""), { scope: "col", ...sides[i] })));
-  for (const row of rows) {
-    const line = make("tr"); row.forEach((value, i) => line.append(make("td", value, sides[i]))); body.append(line);
-  }
-  top.append(head); table.append(top, body);
-  const box = make("div", null, { class: "scroll" }); box.append(table);
-  return box;
+// Gives `parent` this content, but reuses its nodes. Focus, tooltips and clicks in progress then
+// survive a refresh. Listeners are not copied, so they belong on an ancestor (see `onClick`).
+export function update(parent, content) {
+  const wanted = [...fill(document.createDocumentFragment(), content, {}).childNodes];
+  while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
+  wanted.forEach((node, position) => {
+    const old = parent.childNodes[position];
+    if (!old) parent.append(node);
+    else if (old.nodeName !== node.nodeName) old.replaceWith(node);
+    else if (old.isEqualNode(node)) return;
+    else if (node.nodeType === Node.TEXT_NODE) old.data = node.data;
+    else {
+      for (const name of old.getAttributeNames()) if (!node.hasAttribute(name)) old.removeAttribute(name);
+      for (const { name, value } of node.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+      update(old, [...node.childNodes]);
+    }
+  });
+}
+
+// Calls `handle` with the data attributes of a clicked element that matches `selector`.
+export function onClick(selector, handle) {
+  document.addEventListener("click", event => {
+    const found = event.target.closest?.(selector);
+    if (found) handle({ ...found.dataset });
+  });
 }

@@ -1,4 +1,13 @@
-// The status page. Each imported module runs one part of it.
+// The status page. Each imported module runs one part of it; cluster.js holds their shared state.
 
 import "./sign-in.js";
-import "./member.js";
+import "./summary.js";
+import "./member-ring.js";
+import "./actor-diagram.js";
+import "./member-tables.js";
+import "./history-charts.js";
+import "./events.js";
+import "./requests.js";
+import "./detail.js";
+import "./faults.js";
+import "./keyboard.js";

@@ -7,11 +7,11 @@ const SIGN_IN_TIMEOUT_MS = 30000;
 
 function showForm(locked) {
   $("sign-in").hidden = !locked;
-  document.querySelector("main").hidden = document.querySelector(".keys").hidden = $("sign-out").hidden = locked;
+  document.querySelector("main").hidden = $("sign-out").hidden = locked;
 }
 onSignOut(reason => {
   showForm(true);
-  $("refusal").textContent = reason; $("status").className = ""; $("status").textContent = "signed out";
+  $("refusal").textContent = reason; $("status").textContent = "signed out";
   $("unencrypted").hidden = isSecureContext; $("password").focus();
 });
 $("sign-out").onclick = () => signOut("");

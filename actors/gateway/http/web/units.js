@@ -27,3 +27,8 @@ export const when = ts => {  // includes the date unless it is today
   const day = at.toDateString() === new Date().toDateString() ? "" : `${at.getFullYear()}-${two(at.getMonth() + 1)}-${two(at.getDate())} `;
   return day + clock(ts);
 };
+export const number = value => value === null || value === undefined ? "–" : value.toLocaleString("en-US");
+export const share = fraction => `${Math.round(fraction * 100)} %`;
+export const seconds = value => duration(Math.round(value * 1e9));
+// Shortens a name in the middle, because the names of members often differ only at their end.
+export const shortened = (text, length) => text.length <= length ? text : `${text.slice(0, length - 5)}…${text.slice(-4)}`;

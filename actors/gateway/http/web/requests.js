@@ -1,0 +1,51 @@
+// The list of the cluster's slowest requests. Selecting one shows its timeline.
+
+import { TIMEOUT_MAX_MS, ask, every, onSignOut } from "./api.js";
+import { $, make, onClick, soft, svg, update } from "./dom.js";
+import { bar, stageClass, timeline } from "./timeline.js";
+import { when } from "./units.js";
+
+const SHOWN_MAX = 20, RECENT_SECONDS = 60;
+let requests = [], chosen = "";
+
+function item(request) {
+  const many = request.requests > 1 ? `, ${request.requests} requests in one batch` : "";
+  return make("li", make("button", [
+    make("span", request.verdict), soft(` · ${when(request.ts)}, ${request.gateway} of ${request.member}${many}`),
+    svg("svg", { class: "stages" }, request.spans.map(span => bar(span, request.total_ns, stageClass(span)))),
+  ], { "data-request": request.id, "aria-pressed": request.id === chosen }), { class: "waterfall" });
+}
+
+// The last minute's requests come first, slowest first. Older ones follow, newest first.
+function showList() {
+  const cutoff = Math.max(...requests.map(one => one.ts)) - RECENT_SECONDS, isRecent = one => !one.finished || one.ts >= cutoff;
+  const older = requests.filter(one => !isRecent(one)).sort((a, b) => b.ts - a.ts);
+  const shown = [...requests.filter(isRecent).slice(0, SHOWN_MAX / 2), ...older].slice(0, SHOWN_MAX);
+  update($("slow"), shown.length ? shown.map(item) : soft("No request has been captured yet.", "li"));
+  return shown;
+}
+
+async function choose(id) {
+  chosen = id;
+  showList();
+  const content = await ask(`traces.json?id=${encodeURIComponent(id)}`, TIMEOUT_MAX_MS).then(
+    ([trace]) => trace ? timeline(trace) : soft("This request is not kept any more. Select another one.", "p"),
+    error => make("p", error.message, { class: "bad" }));
+  if (chosen === id) update($("timeline"), content);
+}
+
+async function download() {
+  const trace = await ask("traces.json?perfetto&limit=10", 4 * TIMEOUT_MAX_MS);
+  const url = URL.createObjectURL(new Blob([JSON.stringify(trace)], { type: "application/json" }));
+  make("a", null, { href: url, download: "trouped-trace.json" }).click();
+  URL.revokeObjectURL(url);
+}
+
+every(3000, async () => {
+  requests = await ask("slowest.json");
+  const [first] = showList();
+  if (first && !chosen) await choose(first.id);
+});
+onClick("[data-request]", ({ request }) => choose(request));
+$("export").onclick = () => download().catch(error => update($("timeline"), make("p", error.message, { class: "bad" })));
+onSignOut(() => { requests = []; chosen = ""; });

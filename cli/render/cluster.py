@@ -1,0 +1,83 @@
+"""Renders `troupectl top --endpoints`: the members of a cluster, and the actors of all of them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any, Final
+
+from rich.console import Group, RenderableType
+from rich.live import Live
+from rich.text import Text
+
+from trouped.base.redaction import map_strings, printable
+from trouped.cli.render import top
+from trouped.cli.render.console import console
+from trouped.cli.render.keyboard import quits
+from trouped.cli.render.table import Column, table
+from trouped.observe.member_view import ObserveError
+
+COLUMNS: Final = (
+    Column("member"),
+    Column("id", rank=3),
+    Column("role", min_width=8),
+    Column("term", right=True),
+    Column("revision", right=True),
+    Column("lag", right=True, min_width=5),
+    Column("unapplied", right=True, rank=1),
+    Column("writes/s", right=True, rank=2),
+    Column("condition", wraps=True),
+)
+
+
+def render(overview: dict[str, Any], width: int) -> RenderableType:
+    """Render the leader, a table of the members, and a table of every member's actors."""
+    members = overview["members"]
+    leader = next((one["name"] for one in members if one["id"] == overview["leader"]), "")
+    actors = [
+        (member["name"] if position == 0 else "", *top.cells(actor))
+        for member in members
+        for position, actor in enumerate(member.get("actors", ()))
+    ]
+    return Group(
+        Text(top.leadership(leader, overview["term"], overview["revision"]), "bold"),
+        table(COLUMNS, [_cells(member) for member in members], width),
+        Text(),
+        table((Column("member"), *top.COLUMNS), actors, width),
+    )
+
+
+def follow(overview: dict[str, Any], fetch: Callable[[], dict[str, Any]]) -> None:
+    """Redraw every second until the user quits. While `fetch` fails, the last figures remain."""
+    output = console()
+    live = Live(console=output, auto_refresh=False, vertical_overflow="crop")
+    status = Text()
+    with quits() as wait_for_quit, live:
+        while True:
+            head = Text.assemble(time.strftime("%H:%M:%S  "), ("q: quit  ", "dim"), status)
+            live.update(Group(head, render(map_strings(printable, overview), output.width)))
+            live.refresh()
+            if wait_for_quit(top.SECOND):
+                return
+            try:
+                overview, status = fetch(), Text()
+            except ObserveError as error:
+                status = Text(printable(str(error)), "red")
+
+
+def _cells(member: dict[str, Any]) -> tuple[str | Text, ...]:
+    role = Text(member["role"], "bold" if member["role"] == "leader" else "")
+    identity = member["name"], member["id"], role
+    lag = "-" if member["lag"] is None else str(member["lag"])
+    if member["problem"]:
+        return *identity, "-", "-", lag, "-", "-", Text(member["problem"], "red")
+    raft, troubles = member["raft"], member["troubles"]
+    return (
+        *identity,
+        str(raft["term"]),
+        str(raft["revision"]),
+        lag,
+        str(max(0, raft["commit_index"] - raft["applied_index"])),
+        str(member["writes_per_second"]),
+        Text(", ".join(troubles), "yellow") if troubles else Text("healthy", "green"),
+    )

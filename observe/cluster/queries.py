@@ -1,0 +1,85 @@
+"""The queries that a member answers about itself, for its own page and for its peers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import IntEnum
+from typing import Any, Final
+
+from trouped.observe import crash, explain, fault_client, peek, recorder, state, tap
+from trouped.observe.activity import Activity
+from trouped.observe.figures import Figures
+from trouped.observe.member_view import MemberView, ObserveError
+from trouped.transport.local.control import ControlTimeoutError
+
+TAP_SECONDS: Final = 1.0
+TAP_MESSAGES: Final = 100
+KEEP: Final = "keep"
+"""The query that asks for `Activity.keep`. It reveals nothing and gets no answer."""
+
+
+class Privilege(IntEnum):
+    """What a client of the debug routes has proved. A higher privilege includes the lower ones."""
+
+    NONE = 0
+    CERTIFICATE = 1
+    ROOT = 2
+
+
+class MemberQueries:
+    """Answers queries about one member. Any thread may use it. Answers may take a few seconds."""
+
+    def __init__(self, view: MemberView) -> None:
+        self._view = view
+        self.activity = Activity(view)
+        self._of_member: dict[str, Callable[..., Any]] = {
+            "figures": Figures(view).read,
+            "history": self._history,
+            "slowest": lambda: explain.slowest(view),
+            "activity": self.activity.during,
+            "crashes": lambda: crash.listing(view),
+            "fault": self._fault,
+        }
+
+    def answer(self, query: str, arguments: dict[str, Any]) -> Any:
+        """Return the answer to a query as JSON-compatible data. Raises ObserveError."""
+        try:
+            if query in self._of_member:
+                return self._of_member[query](**arguments)
+            if query not in OF_ACTOR:
+                raise ObserveError(f"unknown query {query!r}")
+            if arguments.get("actor") not in self._view.shm.names:
+                raise ObserveError(f"no actor {arguments.get('actor')!r}")
+            return OF_ACTOR[query](self._view, arguments["actor"])
+        except ControlTimeoutError as error:
+            raise ObserveError(f"no answer to {error}") from None
+
+    def _history(self, seconds: float) -> dict[str, Any]:
+        answer = peek.ask_actor(self._view, "root", "history", seconds=seconds)
+        if answer is None or "error" in answer:
+            raise ObserveError("the supervisor does not answer")
+        return answer
+
+    def _fault(self, verb: str, target: str, options: dict[str, Any]) -> dict[str, Any]:
+        if not fault_client.key(self._view.run_dir):
+            raise ObserveError(f"start {self._view.info['name']} with --enable-faults")
+        try:
+            return fault_client.inject(self._view, verb, target, **options)
+        except (ValueError, TypeError) as error:
+            raise ObserveError(str(error)) from None
+
+
+def _tap(view: MemberView, name: str) -> list[dict[str, Any]]:
+    """Return the messages that an actor handles within one second, omitting stored values."""
+    seen: list[dict[str, Any]] = []
+    tap.tap(view, name, seen.append, limit=TAP_MESSAGES, seconds=TAP_SECONDS, remote=True)
+    return seen
+
+
+OF_ACTOR: Final[dict[str, Callable[[MemberView, str], Any]]] = {
+    "recorder": recorder.recorder,
+    "state": state.state,
+    "peek": peek.peek,
+    "tap": _tap,
+}
+"""The queries about one actor."""

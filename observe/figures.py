@@ -1,0 +1,194 @@
+"""A member's live figures in one document: Raft status, actors, edges, peer links and events.
+
+All counters come from one copy of shared memory, and all rates cover the same interval. The figures
+therefore agree with each other: an actor's `handled_per_second` and `sent_per_second` are the sums
+over its edges.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from typing import Any, Final
+
+from trouped import __version__
+from trouped.base.records import frozen
+from trouped.observe import edges, fault_client, peers, top
+from trouped.observe.member_view import EdgeSample, MemberView, Sample, can_run, pss_bytes
+from trouped.observe.peek import ask_actor
+from trouped.transport.shm.table import Cell
+
+REUSE_SECONDS: Final = 0.4
+"""How long figures are reused, which bounds their cost however many clients poll."""
+INTERVAL_SECONDS_MAX: Final = 5.0
+FIRST_INTERVAL_SECONDS: Final = 0.2
+"""The interval that rates cover if there is no sample newer than INTERVAL_SECONDS_MAX."""
+MEMORY_SECONDS: Final = 10.0
+"""How often memory is measured, which costs more than all other figures together."""
+ANSWER_SECONDS: Final = 0.25
+EVENTS_SHOWN: Final = 30
+BACKLOG_DEPTH: Final = 20
+BACKLOG_SECONDS: Final = 0.25
+"""A mailbox has a backlog if it holds BACKLOG_DEPTH messages, or one that is this old."""
+_EDGE_FIELDS: Final = ("sender", "receiver", "batch_mean", "depth", "dropped", "lost")
+_SUPERVISION_FIELDS: Final = ("used", "allowed", "period", "unlimited", "last_exit", "reason")
+
+
+@frozen
+class _Counters:
+    """A member's counters at one moment. `view` reads the copy of shared memory that had them."""
+
+    taken: float
+    view: MemberView
+    actors: dict[str, Sample]
+    edges: dict[tuple[str, str], EdgeSample]
+
+
+class Figures:
+    """Measures one member on demand, and does nothing otherwise. Any thread may call `read`."""
+
+    def __init__(self, view: MemberView) -> None:
+        self._view = view
+        self._lock = threading.Lock()
+        self._counters: _Counters | None = None
+        self._figures: dict[str, Any] = {}
+        self._memory: dict[int, int] = {}  # by pid
+        self._memory_expires = 0.0
+
+    def read(self) -> dict[str, Any]:
+        """Return the current figures, with rates since the previous call. Do not modify them."""
+        with self._lock:
+            before = self._counters
+            age = time.monotonic() - before.taken if before else INTERVAL_SECONDS_MAX
+            if age < REUSE_SECONDS:
+                return self._figures
+            if before is None or age >= INTERVAL_SECONDS_MAX:
+                before = self._take()
+                time.sleep(FIRST_INTERVAL_SECONDS)
+            now = self._take()
+            self._figures = self._between(before, now)
+            self._counters = now
+            return self._figures
+
+    def _take(self) -> _Counters:
+        view = self._view.snapshot()
+        taken = time.monotonic()
+        by_ends = {(edge.sender, edge.receiver): edge for edge in view.edges()}
+        return _Counters(taken, view, top.samples(view), by_ends)
+
+    def _between(self, before: _Counters, now: _Counters) -> dict[str, Any]:
+        view, seconds = now.view, now.taken - before.taken
+        edge_rows = [
+            _edge_row(edge, before.edges.get(ends), seconds) for ends, edge in now.edges.items()
+        ]
+        tree = self._ask("root", "tree")
+        writes = max(0, view.applier("requests") - before.view.applier("requests"))
+        faults_enabled = bool(fault_client.key(view.run_dir))
+        links = peers.rows(peers.samples(view), peers.samples(before.view), seconds)
+        figures = {
+            "version": __version__,
+            "seconds": round(seconds, 3),
+            "supervisor": "running" if tree else "silent",
+            "faults_enabled": faults_enabled,
+            "writes_per_second": round(writes / seconds),
+            "raft": self._raft(view, now.actors["raft-node"]),
+            "actors": self._actor_rows(before, now, edge_rows, tree),
+            "edges": edge_rows,
+            "peers": self._with_faults(links) if faults_enabled and links else links,
+            "events": self._ask("root", "events").get("events", [])[-EVENTS_SHOWN:],
+        }
+        return figures | {"troubles": _troubles(figures)}
+
+    def _actor_rows(
+        self,
+        before: _Counters,
+        now: _Counters,
+        edge_rows: list[dict[str, Any]],
+        tree: dict[str, Any],
+    ) -> list[dict[str, Any]]:
+        def total(end: str, name: str, rate: str) -> int:
+            return sum(edge[rate] for edge in edge_rows if edge[end] == name)
+
+        if now.taken >= self._memory_expires:
+            self._memory, self._memory_expires = {}, now.taken + MEMORY_SECONDS
+        specs = {spec["name"]: spec for spec in now.view.info["children"]}
+        reported = {child["name"]: child for child in tree.get("children", ())}
+        rows = []
+        for name, sample in now.actors.items():
+            if sample.pid not in self._memory:
+                self._memory[sample.pid] = pss_bytes(sample.pid)
+            supervision = reported.get(name, {}) | specs.get(name, {})
+            rows.append(
+                top.row(sample, before.actors[name], now.taken - before.taken)
+                | {field: supervision.get(field) for field in _SUPERVISION_FIELDS}
+                | {
+                    "has_backlog": sample.depth >= BACKLOG_DEPTH
+                    or sample.oldest_seconds >= BACKLOG_SECONDS,
+                    "pss_bytes": self._memory[sample.pid],
+                    "handled_per_second": total("receiver", name, "handled_per_second"),
+                    "sent_per_second": total("sender", name, "sent_per_second"),
+                }
+            )
+        return rows
+
+    def _raft(self, view: MemberView, raft_node: Sample) -> dict[str, Any]:
+        """Return the member's Raft status. On a leader, `lag` has each other member's lag.
+
+        The lag is the number of committed entries that the member has not acknowledged. The leader
+        knows it even for members that are down.
+        """
+        stats = self._ask("raft-node", "stats")
+        leader, commit = view.raft("leader"), view.raft("commit")
+        role = "leader" if leader and leader == view.raft("member") else "follower"
+        if "Candidate" in stats.get("role", ""):
+            role = "candidate"
+        return {
+            # Shared memory still has the last role of a raft node that is dead or frozen.
+            "role": role if raft_node.state == "running" else raft_node.state,
+            "leader": f"{leader:x}" if leader else "",
+            "term": view.raft("term"),
+            "commit_index": commit,
+            "applied_index": view.applier("applied_index"),
+            "revision": view.applier("revision"),
+            "lag": {
+                member: max(0, commit - progress["match"])
+                for member, progress in stats.get("progress", {}).items()
+                if member != stats["id"]
+            },
+        }
+
+    def _with_faults(self, links: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Add to each peer link the names of the faults that are injected into it."""
+        reported = self._ask("transport", "peers").get("peers", ())
+        faults = {peer["id"]: peer["faults"] for peer in reported}
+        return [link | {"faults": faults.get(link["id"], [])} for link in links]
+
+    def _ask(self, name: str, command: str) -> dict[str, Any]:
+        """Return a process's response to a control command, or {} unless it responds promptly."""
+        if not can_run(self._view.shm.get(name, Cell.PID)):
+            return {}
+        answer = ask_actor(self._view, name, command, ANSWER_SECONDS) or {}
+        return {} if "error" in answer else answer
+
+
+def _troubles(figures: dict[str, Any]) -> list[str]:
+    """Describe in a few words each thing that is wrong with a member."""
+    found = [] if figures["supervisor"] == "running" else ["supervisor not responding"]
+    for actor in figures["actors"]:
+        if actor["state"] != "running":
+            found.append(f"{actor['name']} {actor['state']}")
+        elif actor["has_backlog"]:
+            found.append(f"backlog in {actor['name']}")
+    if not figures["raft"]["leader"]:
+        found.append("knows no leader")
+    silent = [peer["name"] or peer["id"] for peer in figures["peers"] if peer["state"] != "active"]
+    return [*found, f"cannot reach {' and '.join(silent)}"] if silent else found
+
+
+def _edge_row(edge: EdgeSample, before: EdgeSample | None, seconds: float) -> dict[str, Any]:
+    """Return an edge's figures. Rates are whole numbers, so that their sums are exact."""
+    row = edges.row(edge, before, seconds)
+    return {field: row[field] for field in _EDGE_FIELDS} | {
+        "sent_per_second": round(row["per_second"]),
+        "handled_per_second": round(row["handled_per_second"]),
+    }

@@ -1,0 +1,202 @@
+"""The status page of a three-member cluster, in a real browser.
+
+`pytest --rewrite -m long` also takes the screenshots in docs/images.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.observe.chromium import Browser, chromium
+from tests.support.observe.cluster import enable_auth, fault, is_whole, overview_when, writing
+from trouped.observe import fault_client
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+
+pytestmark = [
+    pytest.mark.e2e,
+    pytest.mark.long,
+    pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine"),
+]
+IMAGES = Path(__file__).parents[3] / "docs" / "images"
+MARKUP = "<u>m3</u>&lt;"
+FACTS = "document.getElementById('facts').textContent"
+
+
+def count(selector: str) -> str:
+    return f"document.querySelectorAll({json.dumps(selector)}).length"
+
+
+def shows(selector: str, text: str) -> str:
+    found = f"[...document.querySelectorAll({json.dumps(selector)})]"
+    return f"{found}.some(one => one.textContent.includes({json.dumps(text)}))"
+
+
+def actor_box(member_id: str, actor: str) -> str:
+    return f'#diagrams [data-member="{member_id}"][data-target="{actor}"]'
+
+
+@pytest.fixture(scope="module")
+def cluster(
+    tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest
+) -> Iterator[Cluster]:
+    """Three members with faults enabled. The name of the third is HTML, except in screenshots."""
+    made = Cluster(tmp_path_factory.mktemp("page"), flags=["--enable-faults", "--bcrypt-cost=4"])
+    if not request.config.getoption("--rewrite"):
+        made.members[2].name = MARKUP
+    with made:
+        yield made
+
+
+def open_page(browser: Browser, member: ClusterMember) -> dict[str, str]:
+    """Open a member's page, wait until it shows all members, and return their IDs by name."""
+    overview = overview_when(member, is_whole, "all members answer")
+    browser.open(f"{member.url}/debug/actors#key={fault_client.key(member.view.run_dir)}")
+    browser.until(f"{count('#diagrams svg')} === 3")
+    return {one["name"]: one["id"] for one in overview["members"]}
+
+
+def test_all_members_appear_through_one_port_and_names_stay_text(
+    cluster: Cluster, browser: Browser
+) -> None:
+    m1, _, m3 = cluster.members
+    with writing(m3):
+        ids = open_page(browser, m1)
+        browser.until(shows("#timeline h4", f"Meanwhile on {m3.name}"))
+        browser.click(actor_box(ids[m3.name], "applier"))
+        browser.until(shows("#inside", "applied_index"))
+        browser.click("[data-view=tap]")
+        browser.until(shows("#tap", "Apply #"))
+
+    for part in ("#member-rows", "#diagrams h3", "#events", "#slow", "#h-detail", "#member-tabs"):
+        browser.until(shows(part, m3.name))
+    browser.until(f"/leader .+term \\d+.*revision \\d+.*3 of 3/.test({FACTS})")
+    assert browser.evaluate(count("u")) == 0
+    assert not browser.evaluate(shows("body", "secret"))
+    assert {url.split("/")[2] for url in browser.requests} == {m1.endpoint}
+    browser.check_no_problems()
+
+
+def test_every_column_is_explained(cluster: Cluster, browser: Browser) -> None:
+    open_page(browser, cluster.members[0])
+
+    heads = browser.evaluate("[...document.querySelectorAll('main th')].map(th => th.textContent)")
+    glossary = browser.evaluate(
+        "[...document.querySelectorAll('.glossary dt')]"
+        ".filter(dt => dt.nextSibling.textContent).map(dt => dt.textContent)"
+    )
+
+    assert len(heads) > 30
+    assert heads == glossary
+
+
+def test_click_kills_the_leaders_raft_node_and_the_election_shows(
+    cluster: Cluster, browser: Browser
+) -> None:
+    leader = cluster.leader()
+    ids = open_page(browser, cluster.others(leader)[0])
+    term, pid = cluster.term(), leader.actor("raft-node")
+    box = actor_box(ids[leader.name], "raft-node")
+
+    browser.click(box)
+    browser.click("[data-verb=kill]:enabled")
+
+    browser.until(shows("#outcome", "kill raft-node: done"))
+    browser.until(f"Number(/term (\\d+)/.exec({FACTS})[1]) > {term}")
+    browser.until(count(f"{box} .badge"))
+    browser.until(shows("#events", f"raft-node of {leader.name} exited"))
+    elections = "[...document.querySelectorAll('#charts .mark.election title')]"
+    browser.until(f"{elections}.some(one => Number(/\\d+$/.exec(one.textContent)) > {term})")
+    assert leader.actor("raft-node") != pid
+    browser.check_no_problems()
+
+
+def test_backlog_and_cut_link_are_marked_and_can_be_healed(
+    cluster: Cluster, browser: Browser
+) -> None:
+    m1, m2, _ = cluster.members
+    ids = open_page(browser, m1)
+    browser.evaluate("document.getElementById('seconds').value = 600")
+
+    with writing(m1, 0.02):
+        browser.click(actor_box(ids[m2.name], "applier"))
+        browser.click("[data-verb=suspend]:enabled")
+        browser.until(shows("#outcome", "suspend applier: done"), 30)
+        browser.until(count(f"{actor_box(ids[m2.name], 'applier')}.warn"))
+        browser.until(count("#diagrams .edge.backlog"))
+        browser.until(shows("#member-rows", "backlog in applier"))
+    browser.click(f'#ring [data-member="{ids[m1.name]}"][data-target="{ids[m2.name]}"]')
+    browser.click("[data-verb=cut]:enabled")
+    browser.until(shows("#ring .edge.broken text", "cut"))
+    browser.click("[data-verb=heal]")
+
+    browser.until(f"{count('#ring .edge.broken, #diagrams .edge.backlog')} === 0")
+    browser.check_no_problems()
+
+
+def test_screenshots(cluster: Cluster, browser: Browser, request: pytest.FixtureRequest) -> None:
+    if not request.config.getoption("--rewrite"):
+        pytest.skip("takes the screenshots for the manual; run with --rewrite")
+    m1, m2, m3 = cluster.members
+    with writing(m1, 0.01), writing(m3, 0.05):
+        for width, dark in ((1440, False), (360, True)):
+            browser.begin(width, 900, dark=dark)
+            open_page(browser, m1)
+            time.sleep(0 if dark else 50)  # the graphs show a minute
+            fault(m1, m2.name, verb="suspend", target="applier", **{"for": 3})
+            browser.until(count("#diagrams .edge.backlog"))
+            browser.until(count("#timeline .lane"))
+            height = browser.evaluate("document.documentElement.scrollHeight")
+            browser.resize(width, min(height, 1500) if dark else height)
+            browser.screenshot(IMAGES / f"actors-{width}{'-dark' if dark else ''}.png")
+
+
+def test_page_stays_usable_with_a_member_down(
+    cluster: Cluster, browser: Browser, tmp_path: Path
+) -> None:
+    m1, m2, m3 = cluster.members
+    ids = open_page(browser, m1)
+    m2.kill()
+    try:
+        browser.until(f"/2 of 3/.test({FACTS}) && {count('#diagrams .down .stale')} === 1")
+        for width, dark in ((1440, False), (1440, True), (360, False), (360, True)):
+            browser.begin(width, 900, dark=dark)
+            browser.open(f"{m1.url}/debug/actors")
+            browser.until(shows("#member-rows", "not connected"))
+            browser.until(f"{count('#ring .edge.broken')} === 2 && {count('#ring .leads')} === 1")
+            browser.click(actor_box(ids[m3.name], "raft-node"))
+            browser.until(shows("#inside", "last_index"))
+            browser.screenshot(tmp_path / f"down-{width}-{'dark' if dark else 'light'}.png")
+
+            assert browser.evaluate("document.documentElement.scrollWidth") <= width
+            background = browser.evaluate("getComputedStyle(document.body).backgroundColor")
+            assert (int(background[4:].split(",")[0]) < 128) == dark
+            browser.check_no_problems()
+    finally:
+        m2.start()
+
+
+def test_nothing_is_shown_without_credentials(cluster: Cluster, browser: Browser) -> None:
+    """Runs last, because it leaves authentication on."""
+    m1 = cluster.members[0]
+    ids = open_page(browser, m1)
+    browser.click(actor_box(ids["m2"], "applier"))
+    browser.until(f"{count('#charts figure')} && {shows('#inside', 'applied_index')}")
+    asks = "document.getElementById('sign-in')?.hidden === false"
+    reveals = "/\\bm[123]\\b|applied_index/.test(document.documentElement.textContent)"
+
+    enable_auth(m1, "pass")
+    browser.until(asks)
+    assert not browser.evaluate(reveals)
+    browser.begin()
+    browser.open(f"{m1.url}/debug/actors")
+    browser.until(asks)
+    assert not browser.evaluate(reveals)
+
+    browser.evaluate("document.getElementById('password').value = 'pass'")
+    browser.click("#sign-in button")
+    browser.until(f"{count('#diagrams svg')} === 3")
