@@ -7,7 +7,6 @@ policy allows nothing but these files and requests to the same member.
 from __future__ import annotations
 
 from functools import cache
-from importlib.resources import files
 from pathlib import PurePath
 from typing import Final
 
@@ -39,6 +38,8 @@ def serve(request: Request) -> Response:
 
 @cache
 def _responses() -> dict[str, Response]:
+    from importlib.resources import files  # imported late: slow, and not needed at startup
+
     found = {}
     for file in files("trouped.actors.gateway.http").joinpath("web").iterdir():
         suffix = PurePath(file.name).suffix

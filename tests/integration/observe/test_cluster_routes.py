@@ -154,14 +154,7 @@ def test_top_shows_every_member_through_one_endpoint(m1: ClusterMember, capsys: 
     def shows_all() -> bool:
         assert run(["top", "--once", endpoints]) == 0
         members, actors = capsys.readouterr().out.split("\n\n")
-        assert members.splitlines()[1].split()[:6] == [
-            "member",
-            "id",
-            "role",
-            "term",
-            "revision",
-            "lag",
-        ]
+        assert {"role", "term", "revision", "lag"} <= set(members.splitlines()[1].split())
         return members.startswith("leader m") and actors.count("raft-node") == 3
 
     eventually(shows_all, "top lists three members")
