@@ -31,6 +31,11 @@ services:
       - --initial-cluster-token=trouped
       - --manage-members
       - --stopped-exit-code=143
+      - --manage-members
+      - --manage-space
+      - --audit-log=/var/lib/trouped/audit.log
+      - --enable-log-rotation
+      - --log-rotation-config-json={"maxbackups":3}
       - --enable-faults=${ENABLE_FAULTS:-false}
       - --cert-file=/run/secrets/member.crt
       - --key-file=/run/secrets/member.key
@@ -53,6 +58,11 @@ services:
       - --initial-cluster-token=trouped
       - --manage-members
       - --stopped-exit-code=143
+      - --manage-members
+      - --manage-space
+      - --audit-log=/var/lib/trouped/audit.log
+      - --enable-log-rotation
+      - --log-rotation-config-json={"maxbackups":3}
       - --enable-faults=${ENABLE_FAULTS:-false}
       - --cert-file=/run/secrets/member.crt
       - --key-file=/run/secrets/member.key
@@ -75,6 +85,11 @@ services:
       - --initial-cluster-token=trouped
       - --manage-members
       - --stopped-exit-code=143
+      - --manage-members
+      - --manage-space
+      - --audit-log=/var/lib/trouped/audit.log
+      - --enable-log-rotation
+      - --log-rotation-config-json={"maxbackups":3}
       - --enable-faults=${ENABLE_FAULTS:-false}
       - --cert-file=/run/secrets/member.crt
       - --key-file=/run/secrets/member.key

@@ -45,6 +45,11 @@ services:
       - --initial-cluster-token=trouped
       - --manage-members
       - --stopped-exit-code=143
+      - --manage-members
+      - --manage-space
+      - --audit-log=/var/lib/trouped/audit.log
+      - --enable-log-rotation
+      - --log-rotation-config-json={"maxbackups":3}
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:2379:2379"
@@ -66,6 +71,11 @@ services:
       - --initial-cluster-token=trouped
       - --manage-members
       - --stopped-exit-code=143
+      - --manage-members
+      - --manage-space
+      - --audit-log=/var/lib/trouped/audit.log
+      - --enable-log-rotation
+      - --log-rotation-config-json={"maxbackups":3}
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:22379:2379"
@@ -86,6 +96,11 @@ services:
       - --initial-cluster-token=trouped
       - --manage-members
       - --stopped-exit-code=143
+      - --manage-members
+      - --manage-space
+      - --audit-log=/var/lib/trouped/audit.log
+      - --enable-log-rotation
+      - --log-rotation-config-json={"maxbackups":3}
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:32379:2379"

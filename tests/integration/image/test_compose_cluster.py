@@ -120,6 +120,24 @@ def serves(compose: Compose, name: str) -> bool:
     return True
 
 
+def test_a_member_whose_volume_is_lost_replaces_itself_and_that_is_audited(
+    compose: Compose,
+) -> None:
+    compose.client("m1").put(b"kept", b"value")
+    compose.run("rm", "--stop", "--force", "m3")
+    docker("volume", "rm", f"{compose.project}_m3")
+
+    compose.run("up", "--detach", "--no-recreate", "m3")
+
+    def audited() -> str:
+        return docker("exec", compose.container("m1"), "cat", "/var/lib/trouped/audit.log")
+
+    wait_for(lambda: serves(compose, "m3"), "m3 serves again")
+    wait_for(lambda: "MemberRemoved" in audited() and "MemberAdded" in audited(), "it is audited")
+    assert compose.client("m3").get(b"kept") == b"value"
+    assert '"keys":["kept"]' in audited()
+
+
 def test_three_containers_are_one_cluster(compose: Compose) -> None:
     for number, name in enumerate(MEMBERS):
         compose.client(name).put(b"key", b"%d" % number)
