@@ -24,6 +24,7 @@ services:
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
       - --log-rotation-config-json={"maxbackups":3}
+      - --manage-space
       - --enable-faults=${ENABLE_FAULTS:-false}
 
 volumes:

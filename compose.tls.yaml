@@ -36,6 +36,7 @@ services:
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
       - --log-rotation-config-json={"maxbackups":3}
+      - --manage-space
       - --enable-faults=${ENABLE_FAULTS:-false}
       - --cert-file=/run/secrets/member.crt
       - --key-file=/run/secrets/member.key
@@ -63,6 +64,7 @@ services:
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
       - --log-rotation-config-json={"maxbackups":3}
+      - --manage-space
       - --enable-faults=${ENABLE_FAULTS:-false}
       - --cert-file=/run/secrets/member.crt
       - --key-file=/run/secrets/member.key
@@ -90,6 +92,7 @@ services:
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
       - --log-rotation-config-json={"maxbackups":3}
+      - --manage-space
       - --enable-faults=${ENABLE_FAULTS:-false}
       - --cert-file=/run/secrets/member.crt
       - --key-file=/run/secrets/member.key

@@ -50,6 +50,7 @@ services:
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
       - --log-rotation-config-json={"maxbackups":3}
+      - --manage-space
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:2379:2379"
@@ -76,6 +77,7 @@ services:
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
       - --log-rotation-config-json={"maxbackups":3}
+      - --manage-space
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:22379:2379"
@@ -101,6 +103,7 @@ services:
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
       - --log-rotation-config-json={"maxbackups":3}
+      - --manage-space
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:32379:2379"
