@@ -23,7 +23,8 @@ class UsageProcess:
     def __init__(self, directory: Path, query: Query) -> None:
         """Start to measure the database in `directory`. Raises OSError."""
         # The query goes through a pipe, because other users can see a command line. The program
-        # gets its own session so that its low priority takes effect (see bolt/save.py).
+        # gets its own session so that it does not use up the actors' share of the CPUs, which Linux
+        # may divide by session (autogroup).
         reading, writing = os.pipe()
         with open(reading, "rb") as stdin:
             with open(writing, "wb") as pipe:

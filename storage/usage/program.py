@@ -1,7 +1,7 @@
 """The program that measures a running member's database: `program DIRECTORY < QUERY`.
 
-An actor runs it as a child process of low priority (process.py), so that a measurement delays no
-client. QUERY is the fields of a `kv.usage.Query`, as MessagePack.
+An actor runs it as a child process (process.py), so that a measurement does not block the actor.
+QUERY is the fields of a `kv.usage.Query`, as MessagePack.
 
 The output is one JSON object per line: any number of {"progress": FRACTION}, and then {"usage":
 REPORT} or {"error": TEXT}. If the actor dies, the next line ends the program with SIGPIPE.
@@ -18,7 +18,6 @@ from typing import Any
 import msgpack
 
 from trouped.kv.usage import Query
-from trouped.storage.bolt.save import lower_priority
 from trouped.storage.db.database import DatabaseError
 from trouped.storage.usage.database import database_usage
 
@@ -31,7 +30,6 @@ def _write(**line: Any) -> None:
 def main() -> None:
     """Measure the database, and write the progress and the report to standard output."""
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    lower_priority()
     query = Query(*msgpack.unpackb(sys.stdin.buffer.read()))
     try:
         report = database_usage(

@@ -25,8 +25,8 @@ from trouped.net.grpc.connection import Call, Method
 
 SAMPLES_PER_SECOND: Final = 200
 TICK_SECONDS: Final = 0.1
-BURST_SAMPLES: Final = 500
-"""When the load jumps, the gaps double each time that this many keys have been counted."""
+BURST_SAMPLES: Final = 400
+"""When the load jumps, the gaps quadruple each time that this many keys have been counted."""
 REQUEST_TYPES: Final = {
     b"/etcdserverpb.KV/Put": PutRequest,
     b"/etcdserverpb.KV/DeleteRange": DeleteRangeRequest,
@@ -95,7 +95,7 @@ class HotSampler:
         self._keys += cost * weight
         self._burst_keys += cost
         if self._burst_keys >= BURST_SAMPLES:
-            self._weight, self._burst_keys = 2 * weight, 0
+            self._weight, self._burst_keys = 4 * weight, 0
         self._draw_gap()
 
     def _draw_gap(self) -> None:

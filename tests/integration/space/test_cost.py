@@ -125,10 +125,11 @@ def tracking_seconds(method: bytes, data: bytes, rate: float) -> float:
         for tenth in range(40):
             for handler in spent:
                 loop.call_later(tenth / 10, burst, handler)
+        loop.call_later(1.05, spent.update, dict.fromkeys(spent, 0.0))  # the end of the warm-up
         loop.call_later(4, loop.stop)
         loop.run_forever()
     without, tracked = spent.values()
-    return (tracked - without) / (40 * count)
+    return (tracked - without) / (29 * count)
 
 
 @pytest.mark.parametrize("op", ["put", "serializable"])
