@@ -469,7 +469,7 @@ def test_heal_thaws_and_an_earlier_freeze_does_not_end_a_later_one(tmp_path: Pat
 
 
 def test_heal_continues_past_an_unresponsive_actor(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     asked: list[tuple[str, str]] = []
 
@@ -477,7 +477,11 @@ def test_heal_continues_past_an_unresponsive_actor(
         asked.append((name, known.get("verb", cmd)))
         return None if name == "applier" else {}
 
+    (tmp_path / fault_client.KEY_FILE).touch()
+
     class View:
+        run_dir = tmp_path
+
         class shm:  # noqa: N801 - as an attribute
             names = ("root", "applier", "transport", "lessor")
 
