@@ -70,6 +70,8 @@ ERRORS: Final = {
     for code in Code
     if code is not Code.OK
 } | ETCD_ERRORS
+_UNCERTAIN: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.INTERNAL)
+"""The codes after which a client must assume that its write may have been applied."""
 
 
 class ClientFaultError(ValueError):
@@ -135,7 +137,7 @@ def parse(verb: str, target: str, options: Mapping[str, Any]) -> ClientFault:
         seconds=_number(given, "for", SECONDS, SECONDS_MAX),
         methods=_methods(verb, given.get("method", ()), has_prefix=prefix is not None),
         prefix=prefix,
-        error=_error(given.get("error", "timeout")),
+        error=_error(verb, given.get("error", "timeout")),
         ms=_number(given, "ms", DELAY_MS if verb == "delay-calls" else 0.0, SECONDS_MAX * 1000),
         ratio=_number(given, "ratio", 1.0, 1.0),
         count=int(count),
@@ -189,9 +191,12 @@ def _methods(verb: str, given: object, *, has_prefix: bool) -> tuple[str, ...]:
     return tuple(dict.fromkeys(found))
 
 
-def _error(given: object) -> str:
+def _error(verb: str, given: object) -> str:
     name = re.sub(r"[\s_]", "-", str(given).lower())
     if name not in ERRORS:
         known = f"{', '.join(ETCD_ERRORS)}, or a gRPC code such as unavailable"
         raise ClientFaultError("error", f"unknown error {given!r:.40}; use {known}")
+    if verb == "lose-response" and ERRORS[name].code not in _UNCERTAIN:
+        known = ", ".join(each for each, status in ERRORS.items() if status.code in _UNCERTAIN)
+        raise ClientFaultError("error", f"{name} would mean that nothing was applied; use {known}")
     return name

@@ -99,7 +99,7 @@ class Actions:
                 LEASE_NOT_FOUND.text if target else "no key with that prefix has a lease"
             )
         await asyncio.gather(*map(self._expire, leases))
-        return {"leases": [f"{lease.id:x}" for lease in leases]}
+        return {"leases": [f"{lease.id:016x}" for lease in leases]}
 
     async def _expire(self, lease: Lease) -> None:
         for _ in range(EXPIRY_ATTEMPTS):  # an expiry is ignored if the term changes meanwhile

@@ -94,6 +94,17 @@ def test_lost_response_is_applied_over_grpc_and_json(member, faults, client) -> 
     assert faults.hits(fault) == 2
 
 
+def test_large_read_can_lose_its_response(member, faults, client) -> None:
+    for number in range(4):
+        client.put(b"large/%d" % number, bytes(300_000))
+    faults.lose_response("Range", prefix="large/", count=2, seconds=LONG)
+    request = pb.RangeRequest(key=b"large/", range_end=b"large0")
+
+    assert client.answer(request).text == errors.TIMEOUT.text
+    assert http(member, "/v3/kv/range", {"key": b64("large/"), "range_end": b64("m")})[0] == 503
+    assert len(client.range(request).kvs) == 4
+
+
 def test_lost_response_of_a_lock_leaves_it_held(member, faults, client) -> None:
     lease = grant(client)
     faults.lose_response("Lock", prefix="mutex/", count=1, seconds=LONG)

@@ -231,6 +231,25 @@ def test_given_cluster_with_tls_and_a_password(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+def test_given_members_are_found_by_role_and_name(cluster, tmp_path: Path) -> None:
+    text = """
+        load: {duration: 1.5s, timeout: 30s}
+        faults:
+          - {at: 0, fault: delay, member: all, target: leader, ms: 5, for: 0.5s}
+          - {at: 1s, fault: kill, member: m2, target: applier}
+    """
+    keys = ",".join(fault_client.key(member.view.run_dir) for member in cluster.members)
+    before = cluster.members[1].faults.incarnation("applier")
+
+    endpoints = f"--endpoints={','.join(cluster.endpoints)}"
+    code, printed = run(tmp_path, text, endpoints, TROUPED_FAULT_KEY=keys)
+
+    assert code == 0, printed
+    assert printed.count(" s  delay m") == 2
+    assert cluster.members[1].faults.incarnation("applier") > before
+
+
+@pytest.mark.long
 def test_killed_member_is_restarted_and_passes(tmp_path: Path) -> None:
     text = SHORT + "faults: [{at: 0.8s, fault: kill-member}]\n"
 

@@ -33,6 +33,7 @@ def test_command_line_offers_every_verb() -> None:
         ("fail-calls", "", {"prefix": "\ud800"}, "not valid Unicode"),
         ("fail-calls", "applier", {}, "does not take target"),
         ("lose-response", "", {"method": "Watch"}, "is a stream"),
+        ("lose-response", "", {"error": "no-space"}, "nothing was applied"),
         ("no-leader", "", {"prefix": "a"}, "does not take prefix"),
         ("compact", "", {"for": 5}, "does not take for"),
         ("expire-lease", "", {}, "either a lease ID or a prefix"),
