@@ -83,6 +83,7 @@ def parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     _fault(command)
+    commands.add_parser("scenario", help="run a load and timed faults, and check the history")
     commands.add_parser("isolate", help="run one actor in isolation, with scripted neighbours")
     commands.add_parser("snapshot", help="save, restore or inspect a trouped or etcd backup")
     commands.add_parser("defrag", help="defragment the database of a stopped member")
