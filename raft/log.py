@@ -107,8 +107,6 @@ class RaftLog:
 
     def match_term(self, index: int, term: int) -> bool:
         """Return whether the log has an entry at `index` whose term is `term`."""
-        if index > self.last_index():
-            return False
         try:
             return self.term(index) == term
         except (CompactedError, UnavailableError):
@@ -249,22 +247,21 @@ class RaftLog:
 
     def has_next_committed_entries(self, allow_unstable: bool) -> bool:
         """Return whether next_committed_entries() would return any entries."""
-        if self.applying >= self.committed or self.applying_paused:
-            return False
-        if self.unstable.snapshot is not None:
+        if self.applying_paused or self.unstable.snapshot is not None:
             return False
         return self.applying < self.max_appliable_index(allow_unstable)
 
     def next_committed_entries(self, allow_unstable: bool) -> tuple[Entry, ...]:
         """Return the next committed entries to apply, within the limit on bytes being applied."""
-        if not self.has_next_committed_entries(allow_unstable):
+        last = self.max_appliable_index(allow_unstable)
+        if self.applying >= last or self.applying_paused or self.unstable.snapshot is not None:
             return ()
         budget = self.max_applying_size
         if budget < NO_LIMIT:
             budget -= self.applying_size
             if budget < 0:
                 raise InvariantError(f"applying entry size is {-budget} above its limit")
-        return self.slice(self.applying + 1, self.max_appliable_index(allow_unstable) + 1, budget)
+        return self.slice(self.applying + 1, last + 1, budget)
 
     def accept_applying(self, index: int, size: int, allow_unstable: bool) -> None:
         """Record that entries up to `index` have been handed to the application to apply.

@@ -162,15 +162,15 @@ class RawNode:
 
         Raises StepLocalMessageError, StepPeerNotFoundError, ProposalDroppedError.
         """
-        kind, from_ = type(message), message.from_
-        if not is_local_target(from_):
-            if kind in LOCAL_MESSAGES:
+        r, from_ = self.raft, message.from_
+        if type(message) in LOCAL_MESSAGES:
+            if not is_local_target(from_):
                 raise StepLocalMessageError
+        elif from_ not in r.tracker.progress and type(message) in RESPONSES:
             # Our own append thread may still answer after this member has been removed.
-            known = from_ in self.raft.tracker.progress or from_ == self.raft.id
-            if kind in RESPONSES and not known:
+            if from_ != r.id and not is_local_target(from_):
                 raise StepPeerNotFoundError
-        step(self.raft, message)
+        step(r, message)
 
     def read_index(self, context: bytes) -> None:
         """Request a read index for a linearizable read; a later Ready has it as a ReadState.
@@ -237,20 +237,14 @@ class RawNode:
         unstable = log.unstable
         return bool(
             r.msgs_after_append
-            or self._hard_state_changed()
-            or r.lead != self._prev_lead
-            or r.state is not self._prev_state
-            or unstable.has_next_entries()
-            or log.has_next_committed_entries(not self._async)
-            or unstable.next_snapshot() is not None
-        )
-
-    def _hard_state_changed(self) -> bool:
-        r = self.raft
-        return (
-            r.log.committed != self._prev_commit
+            or log.committed != self._prev_commit
             or r.term != self._prev_term
             or r.vote != self._prev_vote
+            or r.lead != self._prev_lead
+            or r.state is not self._prev_state
+            or (unstable.entries and unstable.has_next_entries())
+            or (log.applying < log.committed and log.has_next_committed_entries(not self._async))
+            or (unstable.snapshot is not None and not unstable.snapshot_in_progress)
         )
 
     def ready(self) -> Ready:
@@ -263,24 +257,25 @@ class RawNode:
         if self._on_advance:
             raise InvariantError("two accepted Ready structs without call to Advance")
         ready = Ready()
+        if r.read_states:
+            ready.read_states, r.read_states = tuple(r.read_states), []
         if self._async and not self._has_changed():
             ready.messages, r.msgs = tuple(r.msgs), []
-            ready.read_states, r.read_states = tuple(r.read_states), []
             return ready
         self._check()
         if r.lead != self._prev_lead or r.state is not self._prev_state:
             ready.soft_state = SoftState(r.lead, r.state)
-        ready.entries = log.unstable.next_entries()
-        ready.must_sync = (
-            bool(ready.entries) or r.term != self._prev_term or r.vote != self._prev_vote
-        )
-        if self._hard_state_changed():
+        ready.must_sync = r.term != self._prev_term or r.vote != self._prev_vote
+        if ready.must_sync or log.committed != self._prev_commit:
             ready.hard_state = HardState(r.term, r.vote, log.committed)
-        ready.snapshot = log.unstable.next_snapshot()
-        if r.read_states:
-            ready.read_states = tuple(r.read_states)
-            r.read_states = []
-        ready.committed_entries = log.next_committed_entries(not self._async)
+        unstable = log.unstable
+        if unstable.entries or unstable.snapshot is not None:
+            ready.entries, ready.snapshot = unstable.next_entries(), unstable.next_snapshot()
+            unstable.accept_in_progress()
+            if ready.entries:
+                ready.must_sync = True
+        if log.applying < log.committed:
+            ready.committed_entries = log.next_committed_entries(not self._async)
         if self._async:
             ready.messages = self._async_messages(ready)
         else:
@@ -288,7 +283,6 @@ class RawNode:
         r.msgs = []
         r.msgs_after_append = []
         self._remember()
-        log.unstable.accept_in_progress()
         if committed := ready.committed_entries:
             # The size matters only if there is a limit.
             size = 0 if log.max_applying_size >= NO_LIMIT else entries_size(committed)

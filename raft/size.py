@@ -8,6 +8,7 @@ from typing import Final
 from trouped.raft.state import Entry
 
 NO_LIMIT: Final = (1 << 64) - 1
+_HEADER_BYTES_MAX: Final = 35  # what `entry_size` adds to an entry's data at most
 
 
 def entry_size(entry: Entry) -> int:
@@ -42,6 +43,8 @@ def payload_size(entries: Sequence[Entry]) -> int:
 def limit_size(entries: tuple[Entry, ...], max_size: int) -> tuple[Entry, ...]:
     """Return the longest prefix within `max_size` bytes, but at least one entry if there is one."""
     if max_size >= NO_LIMIT or len(entries) <= 1:
+        return entries
+    if payload_size(entries) + _HEADER_BYTES_MAX * len(entries) <= max_size:
         return entries
     size = entry_size(entries[0])
     for count in range(1, len(entries)):

@@ -65,6 +65,7 @@ _NUMBERS: Final = {
     for cls, hints in _HINTS.items()
 }
 _KINDS: Final = frozenset(int(kind) for kind in EntryType)
+_ONLY_INT: Final = frozenset({int})
 _BULKY: Final = frozenset({MsgApp, MsgProp})
 _APPEND: Final = int(Lane.APPEND)
 _CONTROL: Final = int(Lane.CONTROL)
@@ -114,14 +115,14 @@ def decode_peer(data: bytes) -> PeerMessage:
         fields = msgpack.unpackb(data, use_list=False)
         tag = fields[0]
         if tag == _APP:
-            to, from_, term, log_term, index, commit, *rest = fields[1:10]
-            _check_numbers((to, from_, term, log_term, index, commit))
-            entries = _entries(*rest, first_index=index + 1)
+            _check_numbers(fields[1:7])
+            to, from_, term, log_term, index, commit, terms, kinds, datas = fields[1:10]
+            entries = _entries(terms, kinds, datas, index + 1)
             return MsgApp(to, from_, term, log_term, index, entries, commit)
         if tag == _PROP:
-            to, from_, term, *rest = fields[1:7]
-            _check_numbers((to, from_, term))
-            return MsgProp(to, from_, term, _entries(*rest, first_index=0))
+            _check_numbers(fields[1:4])
+            to, from_, term, terms, kinds, datas = fields[1:7]
+            return MsgProp(to, from_, term, _entries(terms, kinds, datas, 0))
         if tag == _SNAP:
             to, from_, term, held, index, snapshot_term, conf = fields[1:8]
             conf_state = ConfState(*conf[:5])
@@ -130,8 +131,8 @@ def decode_peer(data: bytes) -> PeerMessage:
             metadata = SnapshotMetadata(index, snapshot_term, conf_state)
             return MsgSnap(to, from_, term, Snapshot(held, metadata))
         message: PeerMessage = _codec.rebuilt(fields)
-        fields_of, kinds = _FIELDS[type(message)]
-        _check_types(fields_of(message), kinds)
+        fields_of, types = _FIELDS[type(message)]
+        _check_types(fields_of(message), types)
         _check_numbers(_NUMBERS[type(message)](message))
     except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
         raise PeerMessageError(f"invalid Raft message: {error}") from error
@@ -191,13 +192,12 @@ def _check_types(values: Sequence[object], kinds: tuple[type, ...]) -> None:
 
 def _check_numbers(values: Sequence[Any]) -> None:
     """Raise PeerMessageError unless every index, term or id is a non-negative integer."""
-    for value in values:
-        if type(value) is not int or value < 0:
-            raise PeerMessageError(f"{value!r:.40} is not a valid index, term or id")
+    if not _ONLY_INT.issuperset(map(type, values)) or min(values) < 0:
+        raise PeerMessageError(f"{values!r:.200} are not all valid indexes, terms or ids")
 
 
 def _entries(
-    terms: Sequence[int], kinds: Sequence[int], datas: Sequence[bytes], *, first_index: int
+    terms: Sequence[int], kinds: Sequence[int], datas: Sequence[bytes], first_index: int
 ) -> tuple[Entry, ...]:
     """Build entries from parallel lists. `first_index` is 0 for proposals, which have no index."""
     entries = []

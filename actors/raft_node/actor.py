@@ -456,10 +456,8 @@ class RaftNode(Actor):
                 self.log.info("campaigning at once: led this term a moment ago", term=term)
         self._advance_raft()
         self._speculation.announce_commit(log.sync_ns)
-        if not self._node.is_leader:
-            self._sender.flush()  # first, because the leader is waiting for these responses
-        self._send_committed_entries()
         self._sender.flush()
+        self._send_committed_entries()
         if not log.settled and log.wake_when_synced(wanted=self._writer.is_sync_awaited()):
             self.actor_inbox.wake_at(time.monotonic())
         self._speculation.end_flush()

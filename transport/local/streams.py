@@ -348,10 +348,11 @@ class Links:
 
         This is only a hint, but it costs a twentieth as much as querying the socket.
         """
-        slots, has_pending = self._shm_slots, False
-        for edge, state in self._senders:
-            has_pending = has_pending or slots[edge] > state.expected
-        return has_pending
+        slots = self._shm_slots
+        for edge, state in self._senders:  # noqa: SIM110  # a generator costs three times as much
+            if slots[edge] > state.expected:
+                return True
+        return False
 
     def reopen(self, sender: str) -> None:
         """Ask another actor to restart its message stream from what this actor has received."""
