@@ -136,6 +136,12 @@ def batch_name(data: bytes) -> bytes | None:
     return data[:HEAD_BYTES]
 
 
+def session_prefix(session: int) -> bytes:
+    """Return the bytes that follow the first byte in every encoded batch of a session."""
+    prefix: bytes = msgpack.packb(session)
+    return prefix
+
+
 def decode_batch(data: bytes) -> Batch:
     """Decode the data of an entry, ignoring fields added by a newer release.
 

@@ -216,6 +216,7 @@ class RaftNode(Actor):
             outbox=sender.outbox,
             snapshot_sends=self._snapshot_sends,
             reads=self._batcher.reads,
+            clients=self._clients,
             leadership=self._leadership,
             sole_voter=sole_voter,
         )
@@ -253,7 +254,7 @@ class RaftNode(Actor):
         queue.
         """
         self._batcher.proposals.add(message.batch, urgent=not message.session)
-        self._clients.note(time.monotonic())
+        self._clients.proposed(message.session)
         self.count(RaftMetric.REQUESTS, message.count)
         self._speculation.requests += message.count
 
@@ -261,7 +262,6 @@ class RaftNode(Actor):
     def read_index(self, message: ReadIndex) -> None:
         """Queue a gateway's reads. The next Flush starts one ReadIndex round for all gateways."""
         self._batcher.reads.note(message.gateway, message.id)
-        self._clients.note(time.monotonic())
 
     @handles(TransferLeader)
     def transfer_leader(self, message: TransferLeader) -> None:
@@ -413,7 +413,6 @@ class RaftNode(Actor):
         self._node.tick()
         self._elections.raft_ticked(self._transport.active_peers)
         self._leadership.tick(now)
-        self._clients.poll(now)
         if not self._node.is_leader and self._clients.signal_due(now):
             self._node.read_index(CONTEXT)
         self._log.prepare()
@@ -499,9 +498,9 @@ class RaftNode(Actor):
     def _send_committed_entries(self) -> None:
         if self._apply_queue.is_drained:
             return
-        now = time.monotonic()
-        urgent = self._node.is_leader or bool(self._log.conf_indexes) or now < self._clients.until
-        self.actor_inbox.wake_at(self._apply_queue.pull(now, hurry=urgent))
+        # A leader never lags, because its lessor answers for the leases of the whole cluster.
+        hurry = self._node.is_leader or bool(self._log.conf_indexes) or self._clients.is_followed()
+        self.actor_inbox.wake_at(self._apply_queue.pull(time.monotonic(), hurry=hurry))
 
     def stats(self) -> dict[str, Any]:
         """Return the term, role and indexes and, on a leader, the progress of each follower."""

@@ -45,6 +45,7 @@ class ApplyQueue:
         self._is_open = is_open
         self.may_apply = 0
         """The index up to which all entries are committed and durable."""
+        self._awaited_index = 0
         self.sent_index = 0
         self.outstanding_bytes = 0
         self._outstanding: deque[tuple[int, int]] = deque()
@@ -85,6 +86,10 @@ class ApplyQueue:
         (response,) = request.responses
         self._responses.append((request.entries[-1].index, response))
 
+    def awaited(self, index: int) -> None:
+        """Record that a client of this member waits for the entries up to a committed index."""
+        self._awaited_index = max(self._awaited_index, index)
+
     def applied(self, index: int) -> list[MsgStorageApplyResp]:
         """Record the applied index, and return the acknowledgements to pass to the Raft core.
 
@@ -101,8 +106,8 @@ class ApplyQueue:
     def pull(self, now: float, *, hurry: bool) -> float:
         """Send committed entries to the applier, up to the flow-control limit.
 
-        Returns the time at which to call this method again, or inf. `hurry` is false if no client
-        is waiting. Entries are then sent at most once per LAZY_SECONDS.
+        Returns the time at which to call this method again, or inf. Unless `hurry` is set or
+        a client waits for one of them, entries are sent at most once per LAZY_SECONDS.
         """
         if not self._is_open():
             return inf
@@ -111,7 +116,7 @@ class ApplyQueue:
         may_apply = self.may_apply
         if self.sent_index >= may_apply:
             return inf
-        if not hurry and now < self._lazy_until:
+        if not hurry and self._awaited_index <= self.sent_index and now < self._lazy_until:
             return self._lazy_until
         self._lazy_until = now + LAZY_SECONDS
         while self.sent_index < may_apply and self.outstanding_bytes < APPLY_BYTES_MAX:

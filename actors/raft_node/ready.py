@@ -10,6 +10,7 @@ from __future__ import annotations
 from trouped.actors.messages import ReadStates
 from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.raft_node.apply_queue import ApplyQueue
+from trouped.actors.raft_node.batching.client_activity import ClientActivity
 from trouped.actors.raft_node.batching.reads import PendingReads
 from trouped.actors.raft_node.leadership import Leadership
 from trouped.actors.raft_node.log import RaftLog
@@ -39,6 +40,7 @@ class ReadyProcessor:
         outbox: list[PeerMessage],
         snapshot_sends: SnapshotSends,
         reads: PendingReads,
+        clients: ClientActivity,
         leadership: Leadership,
         sole_voter: SoleVoter,
     ) -> None:
@@ -50,6 +52,7 @@ class ReadyProcessor:
         self._outbox = outbox
         self._snapshot_sends = snapshot_sends
         self._reads = reads
+        self._clients = clients
         self._leadership = leadership
         self._sole_voter = sole_voter
 
@@ -65,6 +68,8 @@ class ReadyProcessor:
                 append = message
             elif type(message) is MsgStorageApply:
                 self._apply_queue.allow(message)
+                if self._clients.awaits(message.entries):
+                    self._apply_queue.awaited(message.entries[-1].index)
             elif type(message) is MsgSnap:
                 self._snapshot_sends.begin(message)
             else:
@@ -89,6 +94,7 @@ class ReadyProcessor:
     def _answer_reads(self, context: bytes, index: int) -> None:
         if self._leadership.confirm_lease(context):
             return
+        self._apply_queue.awaited(index)
         for gateway, read_id in self._reads.answered(context).items():
             self._actor.send(gateway, ReadStates(read_id, index))
             self._actor.count(RaftMetric.READ_INDEXES)

@@ -35,9 +35,9 @@ class GatewayState(SharedState):
 
     connections = Slot(
         Cell.CONNECTIONS,
-        readers="other gateways, raft node",
+        readers="other gateways",
         ordering=Ordering.NONE,
-        if_stale="Connections are spread less evenly, or a follower applies a little later.",
+        if_stale="Connections are spread less evenly.",
         why_shared="Polled for every new connection.",
     )
     """Open client connections."""
@@ -53,7 +53,7 @@ class GatewayState(SharedState):
 
     follows = Slot(
         Cell.SHARED + 2,
-        readers="applier",
+        readers="applier, raft node",
         ordering=Ordering.NONE,
         if_stale=(
             "The applier omits one notification. The gateway's 100 ms tick checks for new commits "
@@ -61,9 +61,10 @@ class GatewayState(SharedState):
         ),
         why_shared="Polled per commit, and needs no replay when the applier restarts.",
     )
-    """1 while this gateway has watchers or waiting reads.
+    """1 while this gateway has watchers, waiting reads, or clients that read serializably.
 
-    The applier then notifies the gateway of every commit.
+    The applier then notifies the gateway of every commit, and a follower's raft node receives and
+    applies entries without delay.
     """
 
     unread_revision = Slot(

@@ -1,47 +1,57 @@
 """Tracks what this member's clients wait for, so that a follower hurries only when it matters.
 
-A follower with clients applies committed entries at once (apply_queue.py). A follower with readers
-or watchers must also receive entries at once, which its leader decides (replication.py). The leader
-sees a reader's ReadIndex requests, but cannot see a watcher. A follower with watchers therefore
-sends a periodic ReadIndex request whose only purpose is to show that it has them.
+A follower applies committed entries at once if they include a request of its own, or if a client
+follows its changes, as a watcher does (apply_queue.py). For such a client it must also receive
+entries at once, which its leader decides (replication.py). The leader sees only ReadIndex requests,
+so the follower sends a periodic one whose sole purpose is to show that it has such a client.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from trouped.actors.shared.gateway_state import gateway_states
+from trouped.kv.batch import session_prefix
+from trouped.raft.state import Entry
 from trouped.transport.shm.table import SharedTable
 
 FOLLOW_SECONDS: Final = 1.0
-"""How long after a request its client is expected to send more."""
+"""How long after a ReadIndex request the leader keeps a follower up to date."""
 CONTEXT: Final = b"clients"  # marks a ReadIndex that only signals the presence of watchers
 
 
 class ClientActivity:
-    """Remembers when this member last had a client. The caller supplies the time."""
+    """Knows this member's sessions, and whether it has watchers. The caller supplies the time."""
 
     def __init__(self, shm: SharedTable) -> None:
         self._gateways = gateway_states(shm)
         self._signal_at = 0.0
-        self.until = 0.0
-        """The time until which clients may be waiting for this member to apply entries."""
+        self._sessions: dict[int, None] = {}
+        self._prefixes: tuple[bytes, ...] = ()
 
-    def note(self, now: float) -> None:
-        """Record that a gateway has sent a request for a client."""
-        self.until = now + FOLLOW_SECONDS
+    def proposed(self, session: int) -> None:
+        """Record that an actor of this member has proposed a batch in a session, or in none (0)."""
+        if session not in self._sessions:
+            # A restarted gateway has a new session, so the oldest ones have ended.
+            sessions = [*self._sessions, session][-2 * len(self._gateways) - 1 :]
+            self._sessions = dict.fromkeys(sessions)
+            self._prefixes = tuple(map(session_prefix, sessions))
 
-    def poll(self, now: float) -> None:
-        """Record client activity if any gateway has an open client connection.
+    def awaits(self, entries: Iterable[Entry]) -> bool:
+        """Return whether one of the entries holds requests of this member, or starts a term."""
+        for entry in entries:  # noqa: SIM110  # a generator costs three times as much
+            if not entry.data or entry.data.startswith(self._prefixes, 1):
+                return True
+        return False
 
-        Called once per heartbeat interval.
-        """
-        if any(gateway.connections for gateway in self._gateways):
-            self.note(now)
+    def is_followed(self) -> bool:
+        """Return whether a gateway has clients that need every change without delay."""
+        return any([gateway.follows for gateway in self._gateways])  # noqa: C419
 
     def signal_due(self, now: float) -> bool:
-        """Return whether it is time to tell the leader again that this member has watchers."""
-        due = now >= self._signal_at and any(gateway.follows for gateway in self._gateways)
+        """Return whether it is time to tell the leader again that this member is followed."""
+        due = now >= self._signal_at and self.is_followed()
         if due:
             self._signal_at = now + FOLLOW_SECONDS / 2
         return due
