@@ -136,6 +136,12 @@ class Backend(Protocol):
         response depends on more than the view.
         """
 
+    def catch_up(self, done: Callable[[], None]) -> bool:
+        """Return False if this member is kept up to date. Else call `done` once it has caught up.
+
+        `done` is also called if that takes too long, as it does without a quorum.
+        """
+
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:
         """Serve a large range read incrementally, over several event-loop iterations."""
 

@@ -168,7 +168,8 @@ class RawNode:
                 raise StepLocalMessageError
         elif from_ not in r.tracker.progress and type(message) in RESPONSES:
             # Our own append thread may still answer after this member has been removed.
-            if from_ != r.id and not is_local_target(from_):
+            is_own = from_ == r.id or is_local_target(from_)
+            if not is_own:
                 raise StepPeerNotFoundError
         step(r, message)
 

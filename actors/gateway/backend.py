@@ -16,6 +16,7 @@ from typing import Any, Final
 from trouped.actors.gateway.admin.backups import Backups
 from trouped.actors.gateway.admin.leader_transfer import Transfers
 from trouped.actors.gateway.admin.member_changes import MemberChanges
+from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS, CatchUp
 from trouped.actors.gateway.kv.heap_reserve import HeapReserve
 from trouped.actors.gateway.kv.lease_calls import LeaseCalls
 from trouped.actors.gateway.kv.proposals import Proposals
@@ -80,6 +81,7 @@ class GatewayBackend:
         self._actor = actor
         self._loop = actor.loop
         self._status = status
+        self._shared = resources.shared
         self._timeouts = timeouts
         self._defragments = resources.defragments
         self.reader = reader
@@ -258,9 +260,19 @@ class GatewayBackend:
         does not skip it while its Raft log is stalled: it then behaves like a member that has lost
         its quorum.
         """
+        self.reads.has_serializable_clients |= serializable
         fresh = serializable or (self._status.is_sole_voter and not self._log_stalled)
         self.reads.add(call, serve, serializable=fresh, found=found)
         self._actor.schedule_flush()
+
+    def catch_up(self, done: Callable[[], None]) -> bool:
+        """Implement `Backend.catch_up`."""
+        if self._shared.follows or self._status.is_leader or not self._status.leader:
+            return False
+        waiter = CatchUp(partial(self._actor.later, 0.0, done))
+        self.probe(waiter, lambda view, _: waiter.end(), serializable=False)
+        self.later(CATCH_UP_SECONDS, waiter.end)
+        return True
 
     def probe(self, call: Any, serve: Serve, *, serializable: bool) -> None:
         """Queue a health-check read. A linearizable one uses ReadIndex even on a sole voter."""

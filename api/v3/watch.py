@@ -173,14 +173,15 @@ class WatchStream:
         self._messages = 0
         self._batch_bytes_left = 0
         self._user = ""
-        self._held: list[bytes] | None = None  # requests that wait for the token lookup
+        self._held: list[bytes] | None = None  # requests that wait for a token lookup or catch-up
+        self._has_waited = False  # for the member to catch up, before the next create request
         self._held_bytes = 0
         self._token_error: Status | None = None  # the error from the token lookup, if any
 
     # --- requests -----------------------------------------------------------------------------
 
     def on_message(self, message: bytes) -> None:
-        """Handle one WatchRequest, or hold it while the stream's token is being looked up."""
+        """Handle one WatchRequest, or hold it while an earlier one waits."""
         if self._held is not None:
             self._held_bytes += getsizeof(message)
             if self._held_bytes > HELD_BYTES_MAX:
@@ -197,7 +198,7 @@ class WatchStream:
             return
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
-            if self._resolve_caller(message):
+            if self._resolve_caller(message) and self._is_caught_up(request, message):
                 self._create(request.create_request)
         elif kind == "cancel_request":
             self._cancel(request.cancel_request.watch_id)
@@ -240,6 +241,16 @@ class WatchStream:
         # Pass `self` instead of the call, so that a failed lookup does not end the stream: it may
         # have other watchers.
         self._service.backend.read(cast(Call, self), self._identify, serializable=True)
+        return False
+
+    def _is_caught_up(self, request: WatchRequest, message: bytes) -> bool:
+        """Return True unless a watch that starts now must wait for this member to catch up."""
+        has_waited, self._has_waited = self._has_waited, False
+        if has_waited or request.create_request.start_revision:
+            return True
+        if not self._service.backend.catch_up(guarded(self.call, self._replay_held)):
+            return True
+        self._held, self._held_bytes, self._has_waited = [message], getsizeof(message), True
         return False
 
     @property

@@ -90,6 +90,8 @@ class Reads:
     A batch times out while it waits for its ReadIndex to be confirmed, or for the database to apply
     the confirmed index.
     """
+    has_serializable_clients: bool = False
+    """Whether a client has asked for a serializable read since the gateway's last tick."""
     _new: list[Read] = field(default_factory=list)
     _now: list[Read] = field(default_factory=list)
     _rounds: deque[_Round] = field(default_factory=deque)

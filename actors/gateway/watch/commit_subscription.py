@@ -2,7 +2,8 @@
 
 Each notification wakes the gateway's process, and under light load that wake-up costs more than the
 commit itself. A gateway therefore subscribes to all commits only while it needs them: while it has
-watchers, or linearizable reads that wait for an index to be applied.
+watchers, or linearizable reads that wait for an index to be applied. A subscription also keeps a
+follower from lagging, so a gateway subscribes while it serves serializable reads as well.
 """
 
 from __future__ import annotations
@@ -40,8 +41,10 @@ class CommitSubscription:
 
     @property
     def _is_needed(self) -> bool:
-        v2 = self.v2
-        return self._reads.parked or len(self._hub) > 0 or (v2 is not None and len(v2) > 0)
+        reads, v2 = self._reads, self.v2
+        if reads.parked or reads.has_serializable_clients:
+            return True
+        return len(self._hub) > 0 or (v2 is not None and len(v2) > 0)
 
     def subscribe_if_needed(self) -> None:
         """Subscribe to all commits if a watcher or a read is waiting for one.
@@ -67,4 +70,5 @@ class CommitSubscription:
         if self._follows and not self._is_needed:
             self._follows = False
             self._shared.follows = 0
+        self._reads.has_serializable_clients = False
         self.subscribe_if_needed()

@@ -48,6 +48,20 @@ def test_a_write_through_any_member_is_read_through_every_member(cluster: Cluste
 
 
 @retry_if_starved
+def test_a_new_watch_starts_after_a_write_through_another_member(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    behind = []
+    for member in cluster.members:
+        with Watches(member.endpoint) as watches:
+            stream = watches.stream()
+            revision = cluster.client(leader).put(b"key", b"value")
+            behind.append(revision - stream.watch(b"key").header.revision)
+
+    with timing_checks():  # a member waits only briefly to catch up
+        assert behind == [0, 0, 0]
+
+
+@retry_if_starved
 def test_clients_at_all_members_see_one_linearizable_store(
     cluster: Cluster, history: History
 ) -> None:

@@ -77,7 +77,7 @@ class Node:
 
     def turn(self) -> list[PeerMessages]:
         """Flush, wait for syncs in flight, and apply. Return the messages for peers."""
-        self.actor._clients.note(inf)  # as if every member had clients, so that nothing is delayed
+        self.actor._clients.is_followed = lambda: True  # so that nothing is delayed
         for member in self.actor._applied.conf_state.voters:
             self.actor._replicator.has_readers(member, inf)
         self.actor.flush(Flush())

@@ -71,6 +71,9 @@ class Backend:
         self.snapshots: list[Any] = []
         self.later_calls: list[Callable[[], None]] = []
 
+    def catch_up(self, done: Callable[[], None]) -> bool:
+        return False
+
     def soon(self, callback: Callable[[], None]) -> None:
         callback()
 

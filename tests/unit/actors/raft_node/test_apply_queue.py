@@ -201,6 +201,19 @@ def test_while_entries_keep_coming_they_go_in_larger_batches_and_not_much_later(
     assert len(applier.sent) == 15
 
 
+def test_entries_up_to_an_awaited_index_go_at_once() -> None:
+    storage = log_of(5)
+    queue, applier = queue_of(storage)
+    for index in (1, 2):
+        queue.allow(order(storage, index, index))
+        queue.pull(10.0, hurry=False)
+
+    queue.awaited(2)
+    queue.pull(10.0, hurry=False)
+
+    assert applier.indexes() == [1, 2]
+
+
 def test_entries_that_come_seldom_go_at_once() -> None:
     storage = log_of(5)
     queue, applier = queue_of(storage)

@@ -1,43 +1,45 @@
-"""Detecting whether a member has clients, from connection counts and from gateway requests."""
+"""A follower recognises the entries that its own clients wait for, and its watchers."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from tests.support.actors.shm import make_shm
-from trouped.actors.raft_node.batching.client_activity import (
-    FOLLOW_SECONDS,
-    ClientActivity,
-)
+from trouped.actors.raft_node.batching.client_activity import FOLLOW_SECONDS, ClientActivity
 from trouped.actors.shared.gateway_state import GatewayStateWriter
-from trouped.transport.shm.table import Cell
+from trouped.kv.batch import Op, encode_batch
+from trouped.raft.state import Entry
+
+OWN, OTHER = 2**63 + 1, 2**63 + 2
 
 
-def test_an_idle_member_has_no_clients(tmp_path: Path) -> None:
+def entry(session: int) -> Entry:
+    return Entry(1, 1, encode_batch(session, 1, 1, bytes([Op.PUT]), [b"put"]))
+
+
+def test_only_entries_of_the_members_sessions_and_of_a_new_term_are_awaited(tmp_path: Path) -> None:
     clients = ClientActivity(make_shm(tmp_path))
-    clients.poll(10.0)
+    assert not clients.awaits([entry(OWN)])
 
-    assert clients.until <= 10.0
-    assert not clients.signal_due(10.0)
+    clients.proposed(OWN)
+
+    assert clients.awaits([entry(OTHER), entry(OWN)])
+    assert not clients.awaits([entry(OTHER), entry(0)])
+    assert clients.awaits([Entry(2, 2)])
 
 
-def test_a_connection_is_a_client_for_as_long_as_it_is_open(tmp_path: Path) -> None:
-    shm = make_shm(tmp_path)
-    clients = ClientActivity(shm)
-    shm.set("gateway-1", Cell.CONNECTIONS, 1)
-    clients.poll(10.0)
-    assert clients.until > 10.0
+def test_old_sessions_are_forgotten(tmp_path: Path) -> None:
+    clients = ClientActivity(make_shm(tmp_path))
 
-    shm.set("gateway-1", Cell.CONNECTIONS, 0)
-    clients.poll(10.0 + FOLLOW_SECONDS)
+    for session in range(OWN, OWN + 100):
+        clients.proposed(session)
 
-    assert clients.until <= 10.0 + FOLLOW_SECONDS
+    assert [clients.awaits([entry(session)]) for session in (OWN, OWN + 99)] == [False, True]
 
 
 def test_watchers_are_signalled_to_the_leader_periodically(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     clients = ClientActivity(shm)
-    clients.note(10.0)
     assert not clients.signal_due(10.0)
 
     GatewayStateWriter(shm, "gateway-1").follows = 1
