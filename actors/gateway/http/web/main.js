@@ -8,6 +8,7 @@ import "./member-tables.js";
 import "./history-charts.js";
 import "./events.js";
 import "./requests.js";
+import "./space.js";
 import "./detail.js";
 import "./faults.js";
 import "./keyboard.js";
