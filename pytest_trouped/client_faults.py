@@ -117,7 +117,7 @@ class ClientFaults:
         self._order("clear", fault)
 
     def _rule(self, verb: str, seconds: float, **options: Any) -> str:
-        return str(self._order(verb, **(options | {"for": seconds}))["id"])
+        return str(self._order(verb, "", **(options | {"for": seconds}))["id"])
 
     def _order(self, verb: str, target: str = "", **options: Any) -> dict[str, Any]:
         return inject_for_clients(self._views(), verb, target, options)

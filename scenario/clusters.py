@@ -111,7 +111,7 @@ class OwnCluster(LocalCluster[LocalClusterMember]):
 
 
 Post = Callable[[str, dict[str, Any]], None]
-"""Sends a fault to an endpoint's /debug/actors/faults. Raises FaultError."""
+"""Sends a fault to the named member's /debug/actors/faults. Raises FaultError."""
 
 
 class GivenCluster:
@@ -126,7 +126,7 @@ class GivenCluster:
     async def inject(self, member: str, verb: str, target: str, options: dict[str, Any]) -> None:
         """Inject a fault through the member's debug route."""
         fault = {"verb": verb, "target": target, **options}
-        await asyncio.to_thread(self._post, self.addresses[member], fault)
+        await asyncio.to_thread(self._post, member, fault)
 
     def end(self, member: str, verb: str) -> None:
         """Do nothing: every fault that HTTP can inject ends by itself."""

@@ -42,7 +42,7 @@ FLAGS: Final = (
         "fault-key",
         "strings",
         (),
-        f"with --endpoints: each member's fault key, in the same order (or {KEY_VARIABLE})",
+        f"with --endpoints: the first one's fault key, or a key for each (or {KEY_VARIABLE})",
     ),
     Option(
         "prefix", "string", "/trouped-scenario/", "the load uses a new random prefix below this"

@@ -10,6 +10,7 @@ from dataclasses import replace
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any, Final, TypeVar
+from urllib.parse import urlencode
 
 from google.protobuf.message import Message
 
@@ -71,24 +72,22 @@ async def given_cluster(
     identities = [await _identify(config, endpoint) for endpoint in config.endpoints]
     if len({cluster for cluster, _ in identities}) > 1:
         raise CommandError("the endpoints belong to different clusters")
-    addresses = {
-        name: each.text for (_, name), each in zip(identities, config.endpoints, strict=True)
-    }
-    if len(addresses) < len(identities):
+    members = {name: each for (_, name), each in zip(identities, config.endpoints, strict=True)}
+    if len(members) < len(identities):
         raise CommandError("two endpoints lead to the same member; give each member once")
-    routes = _FaultRoutes(config, flags, keys or ())
+    routes = _FaultRoutes(config, flags, members, keys or ())
     if keys is not None:
-        if len(keys) != len(addresses) or not all(key.isascii() and key.isalnum() for key in keys):
+        if len(keys) not in (1, len(members)) or not all(k.isascii() and k.isalnum() for k in keys):
             raise CommandError(
-                f"faults need one --fault-key for each of the {len(addresses)} endpoints; "
-                "`troupectl page` prints a member's key"
+                "faults need --fault-key with the first endpoint's key, or with one key for each "
+                "endpoint; `troupectl page` prints a member's key"
             )
-        for address in addresses.values():
+        for member in members:
             try:
-                routes.post(address, {"verb": "list"})
+                routes.post(member, {"verb": "list"})
             except FaultError as error:
-                raise CommandError(f"{address} accepts no faults: {error}") from None
-    return GivenCluster(addresses, routes.post)
+                raise CommandError(f"{member} accepts no faults: {error}") from None
+    return GivenCluster({name: each.text for name, each in members.items()}, routes.post)
 
 
 async def _identify(config: ClientConfig, endpoint: Endpoint) -> tuple[int, str]:
@@ -110,18 +109,27 @@ async def _identify(config: ClientConfig, endpoint: Endpoint) -> tuple[int, str]
 
 
 class _FaultRoutes:
-    """Posts faults to the debug route of each endpoint."""
+    """Posts faults to the members' debug routes. The first relays for those without a key."""
 
-    def __init__(self, config: ClientConfig, flags: Mapping[str, Any], keys: Sequence[str]) -> None:
+    def __init__(
+        self,
+        config: ClientConfig,
+        flags: Mapping[str, Any],
+        members: Mapping[str, Endpoint],
+        keys: Sequence[str],
+    ) -> None:
         self._config = config
         self._flags = flags
-        self._members = {
-            each.text: (each, key) for each, key in zip(config.endpoints, keys, strict=False)
-        }
+        self._members = members
+        self._keys = dict(zip(members, keys, strict=False))
 
-    def post(self, address: str, fault: dict[str, Any]) -> None:
-        """Inject a fault into the member at `address`. Raises FaultError."""
-        endpoint, key = self._members[address]
+    def post(self, member: str, fault: dict[str, Any]) -> None:
+        """Inject a fault into a member. Raises FaultError."""
+        path = "/debug/actors/faults"
+        if member not in self._keys:
+            path += "?" + urlencode({"member": member})
+            member = next(iter(self._keys))
+        endpoint, key = self._members[member], self._keys[member]
         config, headers = self._config, {"Fault-Key": key, "Content-Type": "application/json"}
         if config.token:
             headers["Authorization"] = config.token
@@ -130,7 +138,7 @@ class _FaultRoutes:
             headers["Authorization"] = f"Basic {login}"
         connection = self._connect(endpoint)
         try:
-            connection.request("POST", "/debug/actors/faults", json.dumps(fault), headers)
+            connection.request("POST", path, json.dumps(fault), headers)
             response = connection.getresponse()
             body = response.read(RESPONSE_BYTES_MAX)
         except (OSError, HTTPException) as error:

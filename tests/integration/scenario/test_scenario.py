@@ -231,14 +231,17 @@ def test_given_cluster_with_tls_and_a_password(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_given_members_are_found_by_role_and_name(cluster, tmp_path: Path) -> None:
+@pytest.mark.parametrize("key_count", [1, pytest.param(3, marks=pytest.mark.slow)])
+def test_given_members_are_found_by_role_and_name(cluster, tmp_path: Path, key_count: int) -> None:
     text = """
         load: {duration: 1.5s, timeout: 30s}
         faults:
           - {at: 0, fault: delay, member: all, target: leader, ms: 5, for: 0.5s}
+          - {at: 0.5s, fault: lose-response, count: 2}
+          - {at: 0.5s, fault: cancel-watch}
           - {at: 1s, fault: kill, member: m2, target: applier}
     """
-    keys = ",".join(fault_client.key(member.view.run_dir) for member in cluster.members)
+    keys = ",".join(fault_client.key(member.view.run_dir) for member in cluster.members[:key_count])
     before = cluster.members[1].faults.incarnation("applier")
 
     endpoints = f"--endpoints={','.join(cluster.endpoints)}"
