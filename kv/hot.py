@@ -58,11 +58,13 @@ class _Period:
         self.number = number
         self.tables: dict[str, _Table] = {name: {} for name in _TABLES}
         self.writes = self.reads = 0
-        self.weight_max = 1
+        self.weight_max = dict.fromkeys(_TABLES, 1)
 
     def add(self, table_name: str, item: Any, weight: int) -> None:
         table = self.tables[table_name]
         table[item] = table.get(item, 0) + weight
+        if weight > self.weight_max[table_name]:
+            self.weight_max[table_name] = weight
         if len(table) >= ENTRIES_MAX:
             median = sorted(table.values())[ENTRIES_MAX // 2]
             kept = {item: count - median for item, count in table.items() if count > median}
@@ -92,7 +94,6 @@ class HotCounts:
     def add_request(self, client: Client, weight: int, *, writes: bool) -> None:
         """Count a client's request."""
         period = self._periods[-1]
-        period.weight_max = max(period.weight_max, weight)
         period.add("writers" if writes else "readers", client, weight)
         if writes:
             period.writes += weight
@@ -104,26 +105,19 @@ class HotCounts:
         first = max(0, int((now - self._began) / PERIOD_SECONDS) - PERIODS + 1)
         periods = [period for period in self._periods.copy() if period.number >= first]
         seconds = max(1.0, now - self._began - first * PERIOD_SECONDS)
-        one_in = max((period.weight_max for period in periods), default=1)
-        least = 1 if one_in == 1 else SAMPLES_MIN * one_in
-
-        def largest(table_name: str) -> dict[Any, int]:
-            total: Counter[Any] = Counter()
-            for period in periods:
-                total.update(period.tables[table_name].copy())
-            return dict(total.most_common(ROWS_MAX))
+        one_in = max((max(period.weight_max.values()) for period in periods), default=1)
 
         def row(count: int, **names: Any) -> Report:
             return {**names, "count": count, "per_second": count / seconds}
 
-        writers, readers = largest("writers"), largest("readers")
+        writers, readers = _largest(periods, "writers"), _largest(periods, "readers")
         return {
             "seconds": seconds,
             "sampled_one_in": one_in,
             "writes": row(sum(period.writes for period in periods)),
             "reads": row(sum(period.reads for period in periods)),
             **{
-                name: [row(n, name=key_text(key)) for key, n in largest(name).items() if n >= least]
+                name: [row(n, name=key_text(key)) for key, n in _largest(periods, name).items()]
                 for name in KEY_LISTS
             },
             "clients": [
@@ -137,6 +131,18 @@ class HotCounts:
                 for client in writers | readers
             ],
         }
+
+
+def _largest(periods: list[_Period], table_name: str) -> _Table:
+    """Add up one table of all periods; return the largest entries, without those of mere chance."""
+    total: Counter[Any] = Counter()
+    least: _Table = {}
+    for period in periods:
+        table, weight = period.tables[table_name].copy(), period.weight_max[table_name]
+        total.update(table)
+        if weight > 1 and table_name in KEY_LISTS:
+            least |= dict.fromkeys(table, SAMPLES_MIN * weight)
+    return {item: n for item, n in total.most_common(ROWS_MAX) if n >= least.get(item, 0)}
 
 
 def merged(reports: list[Report], limit: int = ROWS_MAX) -> Report:

@@ -3,6 +3,7 @@
 A request that is not sampled costs one function call and a decrement. The gaps between samples are
 random, so no regular pattern of requests can hide from them. They are chosen so that about
 SAMPLES_PER_SECOND keys are counted, whatever the load; below that rate, every request is counted.
+Each method is sampled by itself, so that a flood of writes does not hide the reads.
 
 Requests are counted as they arrive, whether or not they then succeed. The sampler's timer runs
 only while there are requests.
@@ -49,6 +50,41 @@ class Loop(Protocol):
         """Run `callback` after `delay` seconds."""
 
 
+class _Pace:
+    """Chooses which requests of one method are sampled."""
+
+    __slots__ = ("_burst_keys", "_keys", "_random", "left", "weight")
+
+    def __init__(self, chance: random.Random) -> None:
+        self._random = chance
+        self.weight = 1
+        """The mean gap between samples, and so the number of requests that a sample stands for."""
+        self.left = 1
+        """The requests until the next sample."""
+        self._keys = 0  # requested since `adapt`, as estimated from the samples
+        self._burst_keys = 0  # sampled since the weight was last set
+
+    def sampled(self, keys: int) -> None:
+        """Record that a request with this many keys was sampled, and choose the next."""
+        self._keys += keys * self.weight
+        self._burst_keys += keys
+        if self._burst_keys >= BURST_SAMPLES:
+            self.weight, self._burst_keys = 4 * self.weight, 0
+        self._draw_gap()
+
+    def adapt(self, seconds: float) -> None:
+        """Fit the gaps to the load of the `seconds` since the last call."""
+        self.weight = max(1, round(self._keys / seconds / SAMPLES_PER_SECOND))
+        self._keys = self._burst_keys = 0
+        self._draw_gap()
+
+    def _draw_gap(self) -> None:
+        """Draw from the geometric distribution, which samples each request with equal chance."""
+        self.left = 1
+        if self.weight > 1:
+            self.left += int(log(1 - self._random.random()) / log(1 - 1 / self.weight))
+
+
 class HotSampler:
     """Wraps the KV handlers in `router`, and counts a sample of their requests."""
 
@@ -58,11 +94,8 @@ class HotSampler:
         self._counts = HotCounts(loop.time())
         self._is_ticking = False
         self._random = random.Random()
-        self._weight = 1  # the mean gap between samples
-        self._left = 1  # requests until the next sample
-        self._burst_keys = 0  # sampled since the weight was last set
-        self._keys = 0  # requested since `_adjusted_at`, as estimated from the samples
-        self._adjusted_at = loop.time()
+        self._paces: list[_Pace] = []
+        self._adapted_at = loop.time()
         # A client is identified one tick later, by when the call's token has been looked up.
         self._new: list[_Sample] = []
         self._older: list[_Sample] = []
@@ -72,37 +105,27 @@ class HotSampler:
             method.message = self._sampling(method.message, request_type)
 
     def _sampling(self, handler: Handler, request_type: Any) -> Handler:
+        pace = _Pace(self._random)
+        self._paces.append(pace)
+
         def handle(call: Call, data: bytes) -> None:
-            self._left = left = self._left - 1
+            pace.left = left = pace.left - 1
             if not left:
-                self._sample(call, data, request_type)
+                self._sample(pace, call, *_keys_of(request_type, data))
             handler(call, data)
 
         return handle
 
-    def _sample(self, call: Call, data: bytes, request_type: Any) -> None:
+    def _sample(self, pace: _Pace, call: Call, written: list[bytes], read: list[bytes]) -> None:
         if not self._is_ticking:
             self._tick()
             self._keep_ticking()
-        weight = self._weight
-        written, read = _keys_of(request_type, data)
         for key in written:
-            self._counts.add_key(key, weight, writes=True)
+            self._counts.add_key(key, pace.weight, writes=True)
         for key in read:
-            self._counts.add_key(key, weight, writes=False)
-        self._new.append((call, weight, bool(written)))
-        cost = len(written) + len(read) or 1
-        self._keys += cost * weight
-        self._burst_keys += cost
-        if self._burst_keys >= BURST_SAMPLES:
-            self._weight, self._burst_keys = 4 * weight, 0
-        self._draw_gap()
-
-    def _draw_gap(self) -> None:
-        """Draw from the geometric distribution, which samples each request with equal chance."""
-        self._left = 1
-        if self._weight > 1:
-            self._left += int(log(1 - self._random.random()) / log(1 - 1 / self._weight))
+            self._counts.add_key(key, pace.weight, writes=False)
+        self._new.append((call, pace.weight, bool(written)))
+        pace.sampled(len(written) + len(read) or 1)
 
     def _keep_ticking(self) -> None:
         self._is_ticking = True
@@ -111,7 +134,7 @@ class HotSampler:
     def _timer_fired(self) -> None:
         self._tick()
         self._is_ticking = False
-        if self._older or self._weight > 1:
+        if self._older or any(pace.weight > 1 for pace in self._paces):
             self._keep_ticking()
 
     def _tick(self) -> None:
@@ -121,11 +144,10 @@ class HotSampler:
         for call, weight, writes in self._older:
             self._counts.add_request(self._client(call), weight, writes=writes)
         self._older, self._new = self._new, []
-        seconds = now - self._adjusted_at
-        if seconds >= 1:
-            self._weight = max(1, round(self._keys / seconds / SAMPLES_PER_SECOND))
-            self._adjusted_at, self._keys, self._burst_keys = now, 0, 0
-            self._draw_gap()
+        if now - self._adapted_at >= 1:
+            for pace in self._paces:
+                pace.adapt(now - self._adapted_at)
+            self._adapted_at = now
 
     def _client(self, call: Any) -> Client:
         user = ""

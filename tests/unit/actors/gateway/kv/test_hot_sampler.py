@@ -103,11 +103,13 @@ def test_heavy_load_is_estimated_from_few_samples_despite_a_regular_pattern() ->
     for tick in range(60):
         for number in range(1000):
             gateway.put(b"hot" if number % 4 == 0 else b"cold/%d/%d" % (tick, number))
+        gateway.send("Range", pb.RangeRequest(key=b"rare").SerializeToString())
         gateway.wait(TICK_SECONDS)
 
     report = gateway.report()
 
-    assert gateway.handled == 60_000
+    assert gateway.handled == 60_060
+    assert counts(report, "read_keys") == {"rare": 60}
     assert report["sampled_one_in"] > 30
     assert report["writes"]["count"] == pytest.approx(60_000, rel=0.1)
     assert counts(report, "written_keys") == {"hot": pytest.approx(15_000, rel=0.2)}
