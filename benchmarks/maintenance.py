@@ -205,11 +205,15 @@ def measure(server: Server, folder: Path, keys: int, quiet: float) -> dict[str, 
     return found
 
 
+def _cell(number: float) -> str:
+    return str(number) if isinstance(number, int) else report.figure(number)
+
+
 def render(result: dict[str, Any]) -> str:
     """Return the result as a Markdown table."""
     columns = result["servers"]
     rows = [
-        [title, *(report.figure(column[name]) for column in columns.values())]
+        [title, *(_cell(column[name]) for column in columns.values())]
         for name, title in ROWS.items()
     ]
     return report.table([f"{result['megabytes']:,} MB of 10 KB values", *columns], rows)
@@ -225,7 +229,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     given = options.parse_args(arguments)
     megabytes = given.megabytes or (100 if given.quick else 1000)
     servers = bench.servers(given)[: 1 if given.alone else 2]
-    result = {"facts": results.facts(*servers), "megabytes": megabytes, "servers": {}}
+    result: dict[str, Any] = {
+        "facts": results.facts(*servers),
+        "megabytes": megabytes,
+        "servers": {},
+    }
     for server in servers:  # one after the other: they would compete for the page cache
         with folder_for_servers(given.directory) as folder:
             keys, quiet = megabytes * 10**6 // VALUE_BYTES, 1.0 if given.quick else QUIET_SECONDS

@@ -36,6 +36,7 @@ from trouped.actors.metrics.layout import (
 from trouped.actors.metrics.snapshot import receives, sends, snapshot_times
 from trouped.actors.peering.codec import decode_peer
 from trouped.actors.runtime.base import Actor, handles, run
+from trouped.actors.runtime.free_memory import TransferMemory
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.snapshotter.peer_messages import (
@@ -82,6 +83,7 @@ class Snapshotter(Actor):
         super().__init__(context)
         self._directory = context.data_dir / "member" / "db"
         self._files = default_files()
+        self._memory = TransferMemory()
         self._checkpointer: Checkpointer | None = None
         self._sender: SnapshotSender | None = None
         self._receiver: SnapshotReceiver | None = None
@@ -171,6 +173,7 @@ class Snapshotter(Actor):
                 self._checkpoint()
         if self._open():
             self._transfer(time.monotonic())
+        self._memory.tick(message.now)
         if self._applier.generation != self._generation:
             self._generation = self._applier.generation
             self._next_purge = min(self._next_purge, message.now + PURGE_RETRY_SECONDS)
@@ -242,6 +245,7 @@ class Snapshotter(Actor):
         return True
 
     def _emit(self, to: int, body: Message) -> bool:
+        self._memory.use()
         payload = encode(body)
         return self.send("transport", PeerMessages([to], [int(Lane.SNAPSHOT)], [payload]))
 

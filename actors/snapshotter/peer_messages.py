@@ -13,7 +13,7 @@ Rules:
 2. A chunk is stored only if it starts where the previous one ended, has the right CRC and fits the
    file size. Any other chunk is counted and dropped. The receiver answers a chunk after a gap or a
    damaged chunk with an Accept, and a duplicate with an Ack.
-3. At most WINDOW_BYTES are unacknowledged. This window is the only backpressure.
+3. At most WINDOW_CHUNKS chunks are unacknowledged. This window is the only backpressure.
 4. The file is trusted only if its SHA-256 and its contents match the Offer
    (storage.maintenance.snapshot.verify).
 
@@ -36,7 +36,7 @@ from trouped.transport.local.codec import Codec
 
 CHUNK_BYTES: Final = 256 << 10
 CHUNK_BYTES_MAX: Final = 1 << 20
-WINDOW_BYTES: Final = 8 * CHUNK_BYTES
+WINDOW_CHUNKS: Final = 8
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 4.0
 SILENCE_SECONDS_MAX: Final = 30.0

@@ -28,10 +28,11 @@ from zlib import crc32
 from trouped.actors.peering.codec import encode_peer
 from trouped.actors.snapshotter.peer_messages import (
     CHUNK_BYTES,
+    CHUNK_BYTES_MAX,
     RETRY_SECONDS,
     RETRY_SECONDS_MAX,
     SILENCE_SECONDS_MAX,
-    WINDOW_BYTES,
+    WINDOW_CHUNKS,
     Accept,
     Ack,
     Chunk,
@@ -54,6 +55,12 @@ RATE_BYTES_MAX: Final = 512 << 20
 
 The limit leaves room for Raft on a 10 Gbit/s link. On a slower link, the send window keeps the
 queue short.
+"""
+FAST_BYTES: Final = 8 << 20
+FAST_SECONDS: Final = 0.5
+"""A transfer that moves FAST_BYTES within this time uses the largest chunks, which cost less CPU.
+
+On a slow link, a large chunk would not be acknowledged before the retry timer fires.
 """
 BURST_SECONDS: Final = 0.01
 LINGER_SECONDS: Final = 30.0
@@ -93,6 +100,10 @@ class _Transfer:
     reached: int = 0
     accepted: bool = False
     rewound: bool = False
+    chunk_bytes: int = CHUNK_BYTES
+    timed_at: float = 0.0
+    timed_bytes: int = 0
+    """The bytes acknowledged since `timed_at`, which show the speed of the link."""
     pause: float = RETRY_SECONDS
 
 
@@ -289,6 +300,7 @@ class SnapshotSender:
             last_heard=now,
             advanced=now,
             repeat_at=now,
+            timed_at=now,
         )
         self._transfers[message.to] = transfer
         self._run_timers(transfer, now)
@@ -316,6 +328,7 @@ class SnapshotSender:
         if not transfer.accepted or not transfer.acked <= offset <= transfer.reached:
             self.counts.ignored += 1
         elif offset > transfer.acked:
+            _adapt_chunks(transfer, offset - transfer.acked, now)
             transfer.acked = offset
             transfer.sent = max(transfer.sent, offset)
             self._advanced(transfer, now)
@@ -338,6 +351,7 @@ class SnapshotSender:
             transfer.repeat_at = now + transfer.pause
             transfer.pause = min(2 * transfer.pause, RETRY_SECONDS_MAX)
             transfer.rewound = False
+            transfer.chunk_bytes = CHUNK_BYTES
             self._emit(
                 transfer.to, Offer(transfer.id, facts.size, facts.checksum, transfer.payload)
             )
@@ -358,7 +372,7 @@ class SnapshotSender:
 
     def _send_chunk(self, transfer: _Transfer) -> bool:
         file, offset = transfer.file, transfer.sent
-        length = min(CHUNK_BYTES, file.facts.size - offset)
+        length = min(transfer.chunk_bytes, file.facts.size - offset)
         data = self._storage.pread(file.descriptor, length, offset)
         assert len(data) == length, f"{file.facts.path} has been truncated"
         self._next_chunk += length / self._rate
@@ -393,6 +407,14 @@ def _fits(facts: SnapshotFile, message: MsgSnap) -> bool:
     return facts.index >= message.snapshot.metadata.index and facts.holds_member(message.to)
 
 
+def _adapt_chunks(transfer: _Transfer, acked_bytes: int, now: float) -> None:
+    transfer.timed_bytes += acked_bytes
+    if transfer.timed_bytes >= FAST_BYTES:
+        is_fast = now - transfer.timed_at <= FAST_SECONDS
+        transfer.chunk_bytes = CHUNK_BYTES_MAX if is_fast else CHUNK_BYTES
+        transfer.timed_at, transfer.timed_bytes = now, 0
+
+
 def _may_send(transfer: _Transfer) -> bool:
-    size = transfer.file.facts.size
-    return transfer.accepted and transfer.sent < min(size, transfer.acked + WINDOW_BYTES)
+    window_end = transfer.acked + WINDOW_CHUNKS * transfer.chunk_bytes
+    return transfer.accepted and transfer.sent < min(transfer.file.facts.size, window_end)

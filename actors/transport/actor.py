@@ -45,6 +45,7 @@ from trouped.actors.peering.joining import has_join_info, read_join_info
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, is_marked, mark
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.faults import DELAY_SECONDS_MAX, BadFaultError, number_of, seconds_of
+from trouped.actors.runtime.free_memory import TransferMemory
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import DirectStatus
 from trouped.actors.shared.raft_state import RaftState
@@ -113,6 +114,7 @@ class Transport(Actor):
             and not config.peer_curve_secret_file,
         )
         super().__init__(context)
+        self._memory = TransferMemory()
         self._database_path = context.data_dir / "member" / "db"
         self._reader: Reader | None = None
         self._peers: Peers | None = None
@@ -171,6 +173,8 @@ class Transport(Actor):
         if self._peers is None:
             self.count(TransportMetric.DROPPED, len(message.payloads))
             return
+        if Lane.SNAPSHOT in message.lanes:
+            self._memory.use()
         self._peers.send(message.to, message.lanes, message.payloads)
 
     @handles(PeersChanged)
@@ -291,6 +295,7 @@ class Transport(Actor):
     def tick(self, message: Tick) -> None:
         """Refresh the member list, run the connection timers, and publish the status of peers."""
         now = self._ticked_at = message.now
+        self._memory.tick(now)
         if now >= self._next_members or (self._peers is not None and self._peers.needs_member_list):
             self._read_members(now)
         if self._peers is None:

@@ -9,21 +9,15 @@ library.
 
 from __future__ import annotations
 
-import ctypes
 from collections.abc import Callable
 from typing import Final
 
+from trouped.actors.runtime.free_memory import KEPT_AT_REST_BYTES, keep_free
 from trouped.storage.read.piece_cache import PieceCache
 
 LARGE_BYTES: Final = 64 << 10
 KEPT_BYTES_MAX: Final = 256 << 20
-KEPT_AT_REST_BYTES: Final = 4 << 20
-"""Also the size above which an allocation gets a mapping of its own, outside the heap."""
 KEEP_SECONDS: Final = 2.0
-
-_M_TRIM_THRESHOLD: Final = -1
-_M_MMAP_THRESHOLD: Final = -3
-_LIBC: Final = ctypes.CDLL(None)
 
 
 class HeapReserve:
@@ -42,7 +36,7 @@ class HeapReserve:
         self._needed |= size >= LARGE_BYTES
         if not self._keeping and (self._needed or self._cache.needs_aging):
             self._keeping = True
-            _keep_free(KEPT_BYTES_MAX)
+            keep_free(KEPT_BYTES_MAX)
             self._later(KEEP_SECONDS, self._check)
 
     def _check(self) -> None:
@@ -52,12 +46,4 @@ class HeapReserve:
             self._later(KEEP_SECONDS, self._check)
         else:
             self._keeping = False
-            _keep_free(KEPT_AT_REST_BYTES)
-
-
-def _keep_free(size: int) -> None:
-    if hasattr(_LIBC, "malloc_trim"):
-        _LIBC.mallopt(_M_MMAP_THRESHOLD, KEPT_AT_REST_BYTES)
-        _LIBC.mallopt(_M_TRIM_THRESHOLD, size)
-        if size == KEPT_AT_REST_BYTES:
-            _LIBC.malloc_trim(0)
+            keep_free(KEPT_AT_REST_BYTES)

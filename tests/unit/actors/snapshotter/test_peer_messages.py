@@ -22,8 +22,9 @@ from tests.support.storage.snapshot_bench import CONF, TERM, Database
 from trouped.actors.snapshotter import sender as snapshot_sender
 from trouped.actors.snapshotter.peer_messages import (
     CHUNK_BYTES,
+    CHUNK_BYTES_MAX,
     SILENCE_SECONDS_MAX,
-    WINDOW_BYTES,
+    WINDOW_CHUNKS,
     Accept,
     Ack,
     Chunk,
@@ -41,6 +42,8 @@ from trouped.actors.snapshotter.sender import (
 from trouped.raft.state import ConfState
 from trouped.storage.db.database import open_installed, snapshot_name
 from trouped.storage.fs.files import OsFiles
+
+WINDOW_BYTES = WINDOW_CHUNKS * CHUNK_BYTES
 
 pytestmark = pytest.mark.thorough
 
@@ -249,6 +252,20 @@ def test_a_transfer_without_progress_times_out(
 
     assert link.leader.ended == [(FOLLOWER, 2001, False, "no progress")]
     assert len(chunks(link)) < 300
+
+
+@pytest.mark.parametrize(("seconds", "largest"), [(60.0, CHUNK_BYTES_MAX), (-1.0, CHUNK_BYTES)])
+def test_only_a_fast_link_gets_large_chunks(
+    start_link: Start, monkeypatch: pytest.MonkeyPatch, seconds: float, largest: int
+) -> None:
+    monkeypatch.setattr("trouped.actors.snapshotter.sender.FAST_BYTES", CHUNK_BYTES)
+    monkeypatch.setattr("trouped.actors.snapshotter.sender.FAST_SECONDS", seconds)
+    link = start_link()
+
+    link.leader.sender.start(snap_request(), link.now)
+    link.run(lambda: arrived(link))
+
+    assert max(len(chunk.data) for chunk in chunks(link)) == largest
 
 
 def test_at_most_one_window_is_in_flight(start_link: Start) -> None:
