@@ -123,8 +123,7 @@ class Replacing(Cluster):
         """Wipe a member, often the leader, if the others remain a quorum."""
         hosts = [host for host in self.hosts.values() if host.member is not None]
         leading = [host for host in hosts if host.member is self.leader()]
-        host = self.world.chance.choice(hosts + leading)
-        if self._can_lose(host):
+        if hosts and self._can_lose(host := self.world.chance.choice(hosts + leading)):
             self.wipe(host)
 
     def _can_lose(self, host: Host) -> bool:
@@ -245,7 +244,12 @@ class Replacing(Cluster):
         host = self.hosts.get(url)
         if host is not None and host.joiner is not None:
             report = host.joiner.answer(request, self.world.now)
-        elif host is not None and host.member and (transport := self._transport(host.member)):
+        elif (
+            host
+            and host.member
+            and host.member.node
+            and (transport := self._transport(host.member))
+        ):
             state = self._local_state(host.member, transport)
             report, change = transport.steps.answer(request, state, self.world.now)
             self._propose(host.member, transport, change)
@@ -279,7 +283,7 @@ class Replacing(Cluster):
             if (transport := self._transport(member)) is None:
                 continue
             listed = _state(member).members
-            if member.id in listed:
+            if member.id in listed and _state(member).progress.applied_term > 1:
                 self._published.add(member.id)
             for id_, facts in listed.items():
                 transport.heard.setdefault(id_, now)
@@ -338,6 +342,18 @@ class Replacing(Cluster):
             require(silent > ELECTION_SECONDS, text)
         self.world.point(f"proposed for a joiner: {change.kind}")
         member.processes["raft-node"].deliver(proposal_for(change))
+
+
+class StartsEmpty(Replacing):
+    """A cluster whose initial members must first agree to found it, while faults strike."""
+
+    def run(self) -> Report:
+        """Replace the initial members with joiners before anything has happened."""
+        # Without PreVote, founders that are no quorum raise their terms, and so seem to have data.
+        self.config["pre_vote"] = True
+        for host in self.hosts.values():
+            self.wipe(host)
+        return super().run()
 
 
 class LosesItsMajority(Replacing):

@@ -10,7 +10,7 @@ import pytest
 
 from tests.sim.cluster import Cluster, run_seed
 from tests.sim.mutants import MUTANTS, Change, planted
-from tests.sim.replacement import LosesItsMajority, Replacing
+from tests.sim.replacement import LosesItsMajority, Replacing, StartsEmpty
 from tests.support.seeds import some
 
 pytestmark = pytest.mark.thorough
@@ -125,9 +125,11 @@ def test_members_that_lose_their_disks_replace_themselves(seed: int) -> None:
     assert report.points["proposed for a joiner: promote"]
 
 
-def test_a_majority_that_loses_its_disks_waits() -> None:
-    report = run_seed(0, make=LosesItsMajority)
+@pytest.mark.parametrize("make", [StartsEmpty, LosesItsMajority])
+def test_members_found_a_cluster_only_if_none_has_data(make: type[Cluster]) -> None:
+    report = run_seed(0, make=make)
 
+    assert bool(report.points["cluster founded"]) == (make is StartsEmpty)
     assert not report.error, report.error
 
 
@@ -135,7 +137,7 @@ def test_a_majority_that_loses_its_disks_waits() -> None:
 @pytest.mark.parametrize("block", range(10))
 def test_five_hundred_worlds_with_lost_disks(block: int) -> None:
     for seed in range(50 * block, 50 * block + 50):
-        report = run_seed(seed, make=Replacing if seed % 10 else LosesItsMajority)
+        report = run_seed(seed, make={0: LosesItsMajority, 1: StartsEmpty}.get(seed % 5, Replacing))
 
         assert not report.error, f"seed {seed}: {report.error}"
 

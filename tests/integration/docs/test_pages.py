@@ -18,9 +18,9 @@ PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), ROOT / "storage" / 
 FOREIGN = {
     "build", "cluster", "command-timeout", "consistency", "endpoints", "home-dir", "learner",
     "entrypoint", "load", "now", "peer-urls", "profile", "shell", "sort-by", "stream", "system",
-    "user",
+    "replicas", "user",
 }  # fmt: skip
-"""Options of etcdctl, pip, docker and systemctl that the pages use."""
+"""Options of etcdctl, pip, docker, kubectl and systemctl that the pages use."""
 
 
 def by_name(path: Path) -> str:
