@@ -54,11 +54,16 @@ def rows(
 
 def row(edge: EdgeSample, before: EdgeSample | None, elapsed: float) -> dict[str, Any]:
     """Return an edge's counters, with its rates since the sample taken `elapsed` seconds ago."""
+    return asdict(edge) | rates(edge, before, elapsed)
+
+
+def rates(edge: EdgeSample, before: EdgeSample | None, elapsed: float) -> dict[str, Any]:
+    """Return an edge's message rates and batch size since the sample `before`."""
     sent = items = handled = 0
     if before is not None and before.stream == edge.stream:
         sent, items = edge.sent - before.sent, edge.sent_items - before.sent_items
         handled = max(0, edge.handled - before.handled)
-    return asdict(edge) | {
+    return {
         "per_second": round(sent / elapsed, 1),
         "handled_per_second": round(handled / elapsed, 1),
         "batch_mean": round(items / sent, 2) if sent else None,

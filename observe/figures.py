@@ -23,14 +23,15 @@ REUSE_SECONDS: Final = 0.4
 INTERVAL_SECONDS_MAX: Final = 5.0
 FIRST_INTERVAL_SECONDS: Final = 0.2
 """The interval that rates cover if there is no sample newer than INTERVAL_SECONDS_MAX."""
-MEMORY_SECONDS: Final = 10.0
+MEMORY_SECONDS: Final = 30.0
 """How often memory is measured, which costs more than all other figures together."""
+SUPERVISOR_SECONDS: Final = 5.0
+"""How often the supervisor is asked for its details while no actor changes its state."""
 ANSWER_SECONDS: Final = 0.25
 EVENTS_SHOWN: Final = 30
 BACKLOG_DEPTH: Final = 20
 BACKLOG_SECONDS: Final = 0.25
 """A mailbox has a backlog if it holds BACKLOG_DEPTH messages, or one that is this old."""
-_EDGE_FIELDS: Final = ("sender", "receiver", "batch_mean", "depth", "dropped", "lost")
 _SUPERVISION_FIELDS: Final = ("used", "allowed", "period", "unlimited", "last_exit", "reason")
 
 
@@ -54,6 +55,8 @@ class Figures:
         self._figures: dict[str, Any] = {}
         self._memory: dict[int, int] = {}  # by pid
         self._memory_expires = 0.0
+        self._supervisor: dict[str, Any] = {}
+        self._supervisor_expires = 0.0
 
     def read(self) -> dict[str, Any]:
         """Return the current figures, with rates since the previous call. Do not modify them."""
@@ -81,7 +84,7 @@ class Figures:
         edge_rows = [
             _edge_row(edge, before.edges.get(ends), seconds) for ends, edge in now.edges.items()
         ]
-        tree = self._ask("root", "tree")
+        tree = self._ask_supervisor(before, now)
         writes = max(0, view.applier("requests") - before.view.applier("requests"))
         faults_enabled = bool(fault_client.key(view.run_dir))
         links = peers.rows(peers.samples(view), peers.samples(before.view), seconds)
@@ -95,9 +98,22 @@ class Figures:
             "actors": self._actor_rows(before, now, edge_rows, tree),
             "edges": edge_rows,
             "peers": self._with_faults(links) if faults_enabled and links else links,
-            "events": self._ask("root", "events").get("events", [])[-EVENTS_SHOWN:],
+            "events": tree.get("events", [])[-EVENTS_SHOWN:],
         }
         return figures | {"troubles": _troubles(figures)}
+
+    def _ask_supervisor(self, before: _Counters, now: _Counters) -> dict[str, Any]:
+        """Return the supervisor's `children` and `events`, or {} if it does not respond."""
+        has_changed = any(
+            (one.pid, one.state) != (before.actors[name].pid, before.actors[name].state)
+            for name, one in now.actors.items()
+        )
+        if has_changed or now.taken >= self._supervisor_expires:
+            tree = self._ask("root", "tree")
+            events = self._ask("root", "events") if tree else {}
+            self._supervisor = tree | events
+            self._supervisor_expires = now.taken + SUPERVISOR_SECONDS if events else 0.0
+        return self._supervisor
 
     def _actor_rows(
         self,
@@ -137,9 +153,9 @@ class Figures:
         The lag is the number of committed entries that the member has not acknowledged. The leader
         knows it even for members that are down.
         """
-        stats = self._ask("raft-node", "stats")
         leader, commit = view.raft("leader"), view.raft("commit")
         role = "leader" if leader and leader == view.raft("member") else "follower"
+        stats = self._ask("raft-node", "stats") if role == "leader" or not leader else {}
         if "Candidate" in stats.get("role", ""):
             role = "candidate"
         return {
@@ -187,8 +203,14 @@ def _troubles(figures: dict[str, Any]) -> list[str]:
 
 def _edge_row(edge: EdgeSample, before: EdgeSample | None, seconds: float) -> dict[str, Any]:
     """Return an edge's figures. Rates are whole numbers, so that their sums are exact."""
-    row = edges.row(edge, before, seconds)
-    return {field: row[field] for field in _EDGE_FIELDS} | {
-        "sent_per_second": round(row["per_second"]),
-        "handled_per_second": round(row["handled_per_second"]),
+    rates = edges.rates(edge, before, seconds)
+    return {
+        "sender": edge.sender,
+        "receiver": edge.receiver,
+        "depth": edge.depth,
+        "dropped": edge.dropped,
+        "lost": edge.lost,
+        "batch_mean": rates["batch_mean"],
+        "sent_per_second": round(rates["per_second"]),
+        "handled_per_second": round(rates["handled_per_second"]),
     }

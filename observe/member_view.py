@@ -135,7 +135,7 @@ class MemberView:
         pid = shm.get(name, Cell.PID)
         tag = shm.get(name, Cell.TAG)
         direct = self._direct_edges() if name == "raft-node" else []
-        edges = [self.edge(sender, name) for sender in shm.names]
+        edges = [self.edge(sender, name) for sender in shm.names if self._is_used(sender, name)]
         edges += [edge for edge in direct if edge.receiver == name]
         sent = sum(shm.slots[shm.edge(name, peer) + Edge.SENT] for peer in shm.names)
         return Sample(
@@ -235,8 +235,12 @@ class MemberView:
     def edges(self) -> list[EdgeSample]:
         """Return the message counters of each sender and receiver pair that was ever used."""
         names = self.shm.names
-        found = [self.edge(sender, receiver) for sender in names for receiver in names]
-        return [edge for edge in found if edge.stream or edge.dropped] + self._direct_edges()
+        pairs = ((one, other) for one in names for other in names if self._is_used(one, other))
+        return [self.edge(*pair) for pair in pairs] + self._direct_edges()
+
+    def _is_used(self, sender: str, receiver: str) -> bool:
+        fields, first = self.shm.slots, self.shm.edge(sender, receiver)
+        return bool(fields[first + Edge.SENT_STREAM] or fields[first + Edge.DROPPED])
 
     def peer_table(self, kind: str) -> dict[int, dict[str, int]]:
         """Return the per-peer values in shared memory, keyed by member ID and then by name.
@@ -250,10 +254,8 @@ class MemberView:
         found, names = {}, layout["words"]
         for slot in range(layout["slots"]):
             first = layout["first"] + slot * len(names)
-            fields = {
-                name: self.shm.get(layout["actor"], first + offset)
-                for offset, name in enumerate(names)
-            }
+            first += self.shm.block(layout["actor"])
+            fields = dict(zip(names, self.shm.slots[first : first + len(names)], strict=True))
             if fields["id"]:
                 found[fields["id"]] = fields | {"slot": slot}
         return found

@@ -58,9 +58,8 @@ class Durations:
 
     def since(self, before: Durations) -> Durations:
         """Return the durations recorded since the snapshot `before`."""
-        counts = tuple(
-            max(0, now - then) for now, then in zip(self.counts, before.counts, strict=True)
-        )
+        pairs = zip(self.counts, before.counts, strict=True)
+        counts = tuple([now - then if now > then else 0 for now, then in pairs])
         return Durations(counts, max(0, self.sum_ns - before.sum_ns))
 
     def quantile(self, fraction: float) -> int | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from pathlib import Path
 
@@ -37,4 +38,4 @@ def test_old_member_is_listed_and_gets_no_debug_query(
 
     assert (status, answer) == (503, {"error": f"m3: {OLDER}"})
     assert "actor crashed" not in old.log
-    assert "rejected" not in old.log
+    assert not re.search(r'"version":[1-9]', old.log)  # the count of frames on unknown lanes

@@ -146,12 +146,13 @@ def test_screenshots(cluster: Cluster, browser: Browser, request: pytest.Fixture
         for width, dark in ((1440, False), (360, True)):
             browser.begin(width, 900, dark=dark)
             open_page(browser, m1)
-            time.sleep(0 if dark else 50)  # the graphs show a minute
+            time.sleep(0 if dark else 40)  # the graphs show a minute
             fault(m1, m2.name, verb="suspend", target="applier", **{"for": 3})
             browser.until(count("#diagrams .edge.backlog"))
             browser.until(count("#timeline .lane"))
-            height = browser.evaluate("document.documentElement.scrollHeight")
-            browser.resize(width, min(height, 1500) if dark else height)
+            last = "#diagrams article" if dark else "#requests"  # the image ends below it
+            bottom = f"document.querySelector('{last}').getBoundingClientRect().bottom"
+            browser.resize(width, round(browser.evaluate(bottom)) + (6 if dark else 20))
             browser.screenshot(IMAGES / f"actors-{width}{'-dark' if dark else ''}.png")
 
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support.certificates import Authority
 from tests.support.observe.cluster import (
     KEY,
     VALUE,
@@ -260,6 +262,35 @@ def test_frozen_member_is_listed_with_its_lag(cluster: Cluster, m1: ClusterMembe
 
     assert found["by_name"]["m3"]["problem"] in ("no answer", "not connected")
     assert "actors" not in found["by_name"]["m3"]
+
+
+@pytest.mark.long
+def test_member_that_requires_certificates_is_hidden_from_clients_without_one(
+    tmp_path: Path, capsys: Captured
+) -> None:
+    authority, port = Authority(tmp_path / "ca"), free_port()
+    server, client = authority.issue("server"), authority.issue("alice")
+    cluster = Cluster(tmp_path, 3, flags=["--gateways=1", "--peer-auto-tls"])
+    strict, _, lax = cluster.members
+    strict.flags = [*strict.flags, f"--trusted-ca-file={authority.path}", "--client-cert-auth"]
+    strict.flags += [f"--cert-file={server.cert}", f"--key-file={server.key}"]
+    plain_command, tls_url = strict.command, f"https://127.0.0.1:{port}"
+    strict.command = lambda: [*plain_command(), f"--listen-client-urls={strict.url},{tls_url}"]
+    top = ["top", "--json", f"--endpoints={tls_url}", f"--cacert={authority.path}"]
+    refusal = "shows its figures only to clients with a certificate"
+
+    def shows_all() -> bool:
+        assert run([*top, f"--cert={client.cert}", f"--key={client.key}"]) == 0
+        return is_whole(json.loads(capsys.readouterr().out))
+
+    with cluster:
+        overview_when(
+            lax,
+            lambda now: [one["problem"] for one in now["members"]] == [refusal, "", ""],
+            "the stricter member refuses",
+        )
+        eventually(shows_all, "a client with a certificate sees all members")
+        assert run(top) == 1
 
 
 def test_with_authentication_only_root_sees_the_cluster(

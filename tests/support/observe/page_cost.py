@@ -1,6 +1,6 @@
 """Measures what an open status page costs a three-member cluster.
 
-Run `python -m tests.support.observe.page_cost [--pairs 14]` on a quiet machine. It records the
+Run `python -m tests.support.observe.page_cost [--pairs 12]` on a quiet machine. It records the
 requests of the real page in Chromium, and then replays them, so that the browser does not compete
 with the members for the CPU. It prints two measurements as JSON:
 
@@ -75,6 +75,7 @@ def light_load_cpu(cluster: Cluster, page: Replay) -> dict[str, float]:
     pids = [pid for member in cluster.members for pid in member.pids()]
     found = {}
     with writing(cluster.members[0]):
+        time.sleep(INTERVAL_SECONDS)  # the first requests are all captured as the slowest
         for name, spend in (("open", page.run), ("closed", time.sleep)):
             before = sum(map(cpu_seconds, pids))
             spend(LIGHT_SECONDS)
@@ -106,7 +107,7 @@ def throughput(cluster: Cluster, page: Replay, pairs: int) -> dict[str, Any]:
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description="what an open status page costs")
-    parser.add_argument("--pairs", type=int, default=14)
+    parser.add_argument("--pairs", type=int, default=12)
     pairs = parser.parse_args().pairs
     with tempfile.TemporaryDirectory() as folder, Cluster(Path(folder)) as cluster:
         leader = cluster.leader()

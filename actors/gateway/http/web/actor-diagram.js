@@ -15,7 +15,9 @@ const BOXES = {  // centre and width
 function boxesOf(member) {
   const gateways = member.actors.filter(actor => actor.name.startsWith("gateway-")), step = Math.min(150, WIDTH / gateways.length);
   const placed = gateways.map((actor, i) => [actor.name, [WIDTH / 2 + step * (i - (gateways.length - 1) / 2), 24, Math.min(124, step - 6)]]);
-  return { ...BOXES, ...Object.fromEntries(placed) };
+  // Optional actors go beside the transport.
+  const others = member.actors.filter(actor => !BOXES[actor.name] && !gateways.includes(actor));
+  return { ...BOXES, ...Object.fromEntries([...placed, ...others.map((actor, i) => [actor.name, [260 + 106 * i, 306, 100]])]) };
 }
 
 // Returns the member's edges, with the raft node's direct connections to all peers merged into one pair.
@@ -87,13 +89,13 @@ function peersBox(member) {
 
 function diagram(member) {
   const boxes = boxesOf(member), hasPeers = member.peers.length > 0;
-  const drawn = edgesOf(member).filter(edge => [edge.sender, edge.receiver].every(end => boxes[end] && (hasPeers || end !== PEERS)));
+  const drawn = edgesOf(member).filter(edge => [edge.sender, edge.receiver].every(end => hasPeers || end !== PEERS));
   const arrows = drawn.map(edge => arrow(member, edge, boxes));
   // Idle edges lie below the others, so that a click reaches a busy one.
   return svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, class: classes("diagram", member.problem && "stale") }, [
     svg("g", {}, arrows.filter(one => one.isIdle).map(one => one.line)), svg("g", {}, arrows.filter(one => !one.isIdle).map(one => one.line)),
     svg("g", {}, arrows.map(one => one.text)),
-    svg("g", {}, [member.actors.filter(actor => boxes[actor.name]).map(actor => box(member, actor, boxes[actor.name])), hasPeers && peersBox(member)]),
+    svg("g", {}, [member.actors.map(actor => box(member, actor, boxes[actor.name])), hasPeers && peersBox(member)]),
   ]);
 }
 

@@ -41,7 +41,7 @@ const showActors = explainedTable($("actors"), "rows", [
   { head: "work p99", kind: "n", help: "The time within which the actor handled 99 % of messages.", cell: actor => time(actor.work_p99_ns) },
   { head: "busy", kind: "n", help: "The share of time spent on messages, timers and flushes, including waits for the disk.", cell: actor => share(actor.busy) },
   { head: "cpu", kind: "n", help: "The process's CPU use, where 100 % is one core. A gateway's includes its work for clients.", cell: actor => share(actor.cpu) },
-  { head: "memory", kind: "n", help: "Proportional set size (PSS): shared pages count in equal parts for each process. Up to 10 s old.",
+  { head: "memory", kind: "n", help: "Proportional set size (PSS): shared pages count in equal parts for each process. Up to 30 s old.",
     cell: actor => actor.pss_bytes < 0 ? "–" : bytes(actor.pss_bytes) },
   { head: "handling", kind: "text", help: "The message that the actor is handling, and for how long.",
     cell: actor => actor.doing && `${actor.doing} ${seconds(actor.doing_seconds)}` },

@@ -41,7 +41,7 @@ async function download() {
   URL.revokeObjectURL(url);
 }
 
-every(3000, async () => {
+every(5000, async () => {
   requests = await ask("slowest.json");
   const [first] = showList();
   if (first && !chosen) await choose(first.id);
