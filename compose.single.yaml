@@ -19,12 +19,10 @@ services:
       - --initial-cluster-token=trouped
       - --manage-members
       - --stopped-exit-code=143
-      - --manage-members
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
       - --log-rotation-config-json={"maxbackups":3}
-      - --manage-space
       - --enable-faults=${ENABLE_FAULTS:-false}
 
 volumes:

@@ -45,12 +45,10 @@ services:
       - --initial-cluster-token=trouped
       - --manage-members
       - --stopped-exit-code=143
-      - --manage-members
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
       - --log-rotation-config-json={"maxbackups":3}
-      - --manage-space
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:2379:2379"
@@ -72,12 +70,10 @@ services:
       - --initial-cluster-token=trouped
       - --manage-members
       - --stopped-exit-code=143
-      - --manage-members
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
       - --log-rotation-config-json={"maxbackups":3}
-      - --manage-space
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:22379:2379"
@@ -98,12 +94,10 @@ services:
       - --initial-cluster-token=trouped
       - --manage-members
       - --stopped-exit-code=143
-      - --manage-members
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
       - --log-rotation-config-json={"maxbackups":3}
-      - --manage-space
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:32379:2379"

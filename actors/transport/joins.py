@@ -15,8 +15,7 @@ from trouped.actors.metrics.layout import TransportMetric
 from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.raft_state import RaftState
-from trouped.actors.transport.audit import audit_change
-from trouped.kv.cluster import Member, MemberChange
+from trouped.kv.cluster import MemberChange
 from trouped.kv.join.protocol import JoinRequest, Obstacle
 from trouped.kv.join.steps import JoinSteps, LocalState, Peer
 from trouped.storage.read.reader import Reader
@@ -61,8 +60,7 @@ class Joins:
             learners_max=config.max_learners,
         )
         self._pending: MemberChange | None = None
-        self._retry_at = 0.0
-        self._log_at = {False: 0.0, True: 0.0}  # by whether the obstacle is final
+        self._retry_at = self._log_at = 0.0
 
     def answer(self, asked: MemberListRequest, key: bytes) -> bytes:
         """Return the reply to a joiner that presented the CURVE key `key`. Raises ValueError."""
@@ -109,21 +107,16 @@ class Joins:
             text, counter = _ACTIONS[change.kind]
             self._actor.log.info(text, **_fields(change))
             self._actor.count(counter)
-            audit_change(self._actor, change.kind, change.member)
 
     def _note_obstacle(self, request: JoinRequest, obstacle: Obstacle, now: float) -> None:
         is_final = obstacle.is_final
         self._actor.count(
             TransportMetric.JOIN_REFUSED if is_final else TransportMetric.JOIN_DELAYED
         )
-        if now < self._log_at[is_final]:
-            return
-        self._log_at[is_final] = now + LOG_SECONDS
-        text = "refused a join request" if is_final else "delayed a join request"
-        self._actor.log.warning(text, member_name=request.name, reason=obstacle.reason)
-        if is_final:
-            joiner = Member(request.member_id, request.name)
-            audit_change(self._actor, "add", joiner, obstacle.reason)
+        if now >= self._log_at:
+            self._log_at = now + LOG_SECONDS
+            text = "refused a join request" if is_final else "delayed a join request"
+            self._actor.log.warning(text, member_name=request.name, reason=obstacle.reason)
 
     def _state(self, now: float) -> LocalState:
         """Read this member's view of the cluster, and settle the pending change against it."""

@@ -85,7 +85,6 @@ spec:
             # A pod with an empty volume replaces its member, or joins through the three above.
             - --manage-members
             - --manage-space
-            - --manage-space
             - --audit-log=/var/lib/trouped/audit.log
             - --enable-log-rotation
             - --log-rotation-config-json={"maxbackups":3}

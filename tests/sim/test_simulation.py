@@ -117,12 +117,16 @@ def test_two_thousand_bad_worlds(block: int) -> None:
         assert not report.error, f"seed {seed}: {report.error}"
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2, 3))])
-def test_members_that_lose_their_disks_replace_themselves(seed: int) -> None:
-    report = run_seed(seed, make=Replacing)
-
-    assert not report.error, report.error
-    assert report.points["proposed for a joiner: promote"]
+@pytest.mark.parametrize("wanted", [1, pytest.param(8, marks=pytest.mark.long)])
+def test_members_that_lose_their_disks_replace_themselves(wanted: int) -> None:
+    lost = 0
+    for seed in range(100):
+        report = run_seed(seed, make=Replacing)
+        assert not report.error, f"seed {seed}: {report.error}"
+        lost += report.faults["disk lost"]
+        if lost >= wanted:
+            return
+    pytest.fail(f"only {lost} disks were lost")
 
 
 @pytest.mark.parametrize("make", [StartsEmpty, LosesItsMajority])

@@ -46,15 +46,13 @@ def has_raft_log(member: ClusterMember) -> bool:
 
 
 def is_recorded(cluster: Cluster, action: str, text: str) -> bool:
-    """Return whether some member has logged, counted and audited a membership change."""
+    """Return whether some member has both logged and counted a membership change."""
     counted = f'trouped_managed_member_changes_total{{action="{action}"}} 1'
-    audited = f'"api":"peer","operation":"Member{action.title()}","keys":[],"result":"ok"'
-    logged = [one for one in cluster.members if f'"{text}' in one.log and audited in one.log]
-    return any(counted in scrape(one) for one in logged)
+    return any(f'"{text}' in one.log and counted in scrape(one) for one in cluster.members)
 
 
 def test_a_wiped_member_replaces_itself_and_a_duplicate_does_not(tmp_path: Path) -> None:
-    with Cluster(tmp_path, flags=[*MANAGED, "--audit-log=stdout"]) as cluster:
+    with Cluster(tmp_path, flags=MANAGED) as cluster:
         before, leader = ids(cluster), cluster.leader()
         wiped, other = cluster.others(leader)
         cluster.client(leader).put(b"kept", b"1")
@@ -155,14 +153,13 @@ def test_a_cluster_without_the_flag_admits_no_member(tmp_path: Path) -> None:
     "flags", [[], pytest.param(["--peer-auto-tls"], marks=pytest.mark.slow)], ids=str
 )
 def test_with_authentication_unverified_peers_cannot_join(tmp_path: Path, flags: list[str]) -> None:
-    with Cluster(tmp_path, 1, flags=[*LONE, *flags, "--audit-log=stdout"]) as cluster:
+    with Cluster(tmp_path, 1, flags=[*LONE, *flags]) as cluster:
         (first,) = cluster.members
         enable_auth(first)
 
         error = refusal(newcomer(cluster, "m2", first))
 
         assert "authentication is enabled, but the cluster does not authenticate its peers" in error
-        wait_logged(cluster, first, '"operation":"MemberAdd","keys":[],"result":"denied"')
         assert (
             len(call(first, log_in(first, "root"), "Cluster", pb.MemberListRequest()).members) == 1
         )
