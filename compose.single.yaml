@@ -17,7 +17,6 @@ services:
       - --initial-cluster=m1=http://m1:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
-      - --manage-members
       - --stopped-exit-code=143
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
@@ -27,5 +26,5 @@ services:
 
 volumes:
   m1-run:
-    driver_opts: {type: tmpfs, device: tmpfs, o: mode=1777}
+    driver_opts: {type: tmpfs, device: tmpfs, o: "mode=0700,uid=65532,gid=65532"}
   m1:

@@ -29,7 +29,6 @@ services:
       - --initial-cluster=m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
-      - --manage-members
       - --stopped-exit-code=143
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
@@ -55,7 +54,6 @@ services:
       - --initial-cluster=m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
-      - --manage-members
       - --stopped-exit-code=143
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
@@ -81,7 +79,6 @@ services:
       - --initial-cluster=m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
-      - --manage-members
       - --stopped-exit-code=143
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
@@ -94,7 +91,7 @@ services:
 
 volumes:
   m1-run:
-    driver_opts: {type: tmpfs, device: tmpfs, o: mode=1777}
+    driver_opts: {type: tmpfs, device: tmpfs, o: "mode=0700,uid=65532,gid=65532"}
   m1:
   m2:
   m3:

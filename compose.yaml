@@ -43,7 +43,6 @@ services:
       - --initial-cluster=m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
-      - --manage-members
       - --stopped-exit-code=143
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
@@ -54,7 +53,8 @@ services:
       - "127.0.0.1:2379:2379"
     volumes:
       - m1:/var/lib/trouped
-      - m1-run:/run/trouped # a tmpfs too, but one that the service `demo` can mount
+      # A tmpfs too, but one that the service `demo` can mount. `nocopy` keeps it private.
+      - m1-run:/run/trouped:nocopy
 
   m2:
     <<: *member
@@ -68,7 +68,6 @@ services:
       - --initial-cluster=m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
-      - --manage-members
       - --stopped-exit-code=143
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
@@ -92,7 +91,6 @@ services:
       - --initial-cluster=m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
-      - --manage-members
       - --stopped-exit-code=143
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
@@ -112,7 +110,7 @@ services:
     environment:
       ETCD_RUN_DIR: /run/m1
     volumes:
-      - m1-run:/run/m1:ro
+      - m1-run:/run/m1:ro,nocopy
     healthcheck:
       disable: true
     depends_on: [m1, m2, m3]
@@ -145,7 +143,7 @@ services:
 
 volumes:
   m1-run:
-    driver_opts: {type: tmpfs, device: tmpfs, o: mode=1777}
+    driver_opts: {type: tmpfs, device: tmpfs, o: "mode=0700,uid=65532,gid=65532"}
   m1:
   m2:
   m3:

@@ -19,7 +19,7 @@ from trouped.base.page_address import PATH
 from trouped.cli.demo.load import PREFIX, is_serving, plaintext_config, run_load
 from trouped.cli.etcdctl.config import DEFAULT_PORT, ClientConfig
 from trouped.cli.etcdctl.errors import CommandError
-from trouped.cli.etcdctl.terminal import escaped
+from trouped.cli.etcdctl.terminal import escaped, warn
 from trouped.observe import fault_client
 from trouped.supervisor.local.cluster import ClusterError, LocalClusterMember, local_cluster
 from trouped.supervisor.local.member import MemberError
@@ -165,7 +165,7 @@ async def _load_given_cluster(configs: list[ClientConfig]) -> None:
 
 
 def _page_of(config: ClientConfig) -> str:
-    """Return the address of a given member's status page. Raises RunDirectoryError.
+    """Return the address of a given member's status page.
 
     In compose.yaml the demo shares that member's run directory, and ETCD_RUN_DIR names it. The
     address is then the one that `troupectl page` prints, with the key for fault injection.
@@ -173,5 +173,9 @@ def _page_of(config: ClientConfig) -> str:
     endpoint = config.endpoints[0]
     if not os.environ.get("ETCD_RUN_DIR"):
         return escaped(f"http://{endpoint.authority}{PATH}")
-    key = fault_client.key(find_run_directory(None, os.environ))
+    try:
+        key = fault_client.key(find_run_directory(None, os.environ))
+    except RunDirectoryError as error:
+        warn(f"Warning: cannot read the key for fault injection: {error}")
+        key = ""
     return f"http://localhost:{endpoint.port}{PATH}" + (f"#key={key}" if key else "")

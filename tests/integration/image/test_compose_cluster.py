@@ -65,7 +65,6 @@ def test_troupectl_page_prints_an_address_that_a_browser_can_open(compose: Compo
 
 
 def test_the_demo_profile_sends_a_load_and_prints_the_key_for_faults(compose: Compose) -> None:
-    start_service(compose, "demo")
     wait_for(lambda: "Status page:" in compose.log("demo"), "the demo prints the page's address")
     page = compose.troupectl("m1", "page")
     count = pb.RangeRequest(key=b"/demo/", range_end=b"/demo0", count_only=True)

@@ -359,3 +359,12 @@ def test_a_full_disk_stops_neither_writes_nor_the_shutdown(tmp_path: Path) -> No
 
     (line,) = [json.loads(text) for text in member.log.splitlines() if "dropped lines" in text]
     assert line["lines"] == 50
+
+
+@pytest.mark.long
+def test_the_log_can_go_to_standard_output(tmp_path: Path) -> None:
+    with Member(tmp_path, flags=["--audit-log=stdout"]) as member:
+        with Client(member.endpoint) as client:
+            client.put(b"key", b"value")
+
+        eventually(lambda: '"operation":"Put","keys":["key"]' in member.log, "the line appears")

@@ -19,7 +19,7 @@ PORTS: Final = {**dict.fromkeys(MEMBERS, 2379), "prometheus": 9090, "grafana": 3
 
 
 class Compose:
-    """The members of compose.yaml, with fault injection enabled. A context manager."""
+    """The members of compose.yaml with fault injection, and the demo's load. A context manager."""
 
     def __init__(self, checkout: Path) -> None:
         self.project = f"trouped-test-{os.getpid()}"
@@ -38,7 +38,7 @@ class Compose:
 
     def __enter__(self) -> Self:
         try:
-            self.run("up", "--detach", "--build")
+            self.run("up", "--detach", "--build", "demo")  # it depends on the members
         except BaseException:
             self.__exit__()
             raise
