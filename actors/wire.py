@@ -86,6 +86,7 @@ NEIGHBOURS: Final[dict[str, tuple[str, ...]]] = {
     "lessor": ("gateway", "raft-node", "applier", "transport"),
     "compactor": ("raft-node", "applier", "transport"),
     "snapshotter": ("raft-node", "applier", "transport"),
+    "archiver": (),
     "transport": ("raft-node", "snapshotter", "lessor", "compactor"),
 }
 

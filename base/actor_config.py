@@ -90,6 +90,10 @@ class ActorConfig:
     gateways: int = 1
     manage_space: bool = False
     manage_space_keep_seconds: float = 300.0
+    backup_url: str = ""
+    backup_interval_seconds: float = 2.0
+    backup_snapshot_interval_seconds: float = 3600.0
+    backup_retention_seconds: float = 259_200.0
     manage_members: bool = False
     unsafe_rejoin: bool = False
     experimental_direct_peer_links: bool = True

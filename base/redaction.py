@@ -15,6 +15,8 @@ HIDDEN: Final = "***"
 SECRET_FLAGS: Final = frozenset({"discovery-password", "discovery-token", "fault-key", "password"})
 USER_FLAGS: Final = frozenset({"discovery-user", "user"})
 """Flags whose value is `name` or `name:password`."""
+URL_FLAGS: Final = frozenset({"backup-url"})
+"""Flags whose URL is refused if it has credentials. Those may be in its query, or contain "/"."""
 # Patterns are compiled at first use: most processes never need them.
 _URL_CREDENTIALS: Final = r"(?<=://)[^/\s]+@"
 _BYTES_LITERAL: Final = r"""\bb('(?:[^'\\\n]|\\.)*'?|"(?:[^"\\\n]|\\.)*"?)"""
@@ -37,6 +39,8 @@ def redact_flag(name: str, value: str) -> str:
     """Return a flag's value with any secret in it hidden. `name` has no leading dashes."""
     if name in SECRET_FLAGS and value:
         return HIDDEN
+    if name in URL_FLAGS and ("@" in value or "?" in value):
+        return HIDDEN
     if name in USER_FLAGS and ":" in value:
         return f"{value.partition(':')[0]}:{HIDDEN}"
     return redact_urls(value)
@@ -51,7 +55,10 @@ def redact_arguments(arguments: Sequence[str]) -> list[str]:
     shown = []
     for previous, argument in zip(("", *arguments), arguments, strict=False):
         flag, equals, value = argument.partition("=")
-        if previous.startswith("-") and previous.lstrip("-") in SECRET_FLAGS | USER_FLAGS:
+        if (
+            previous.startswith("-")
+            and previous.lstrip("-") in SECRET_FLAGS | USER_FLAGS | URL_FLAGS
+        ):
             shown.append(redact_flag(previous.lstrip("-"), argument))
         elif flag.startswith("-") and equals:
             shown.append(f"{flag}={redact_flag(flag.lstrip('-'), value)}")

@@ -86,6 +86,7 @@ def parser() -> argparse.ArgumentParser:
     commands.add_parser("scenario", help="run a load and timed faults, and check the history")
     commands.add_parser("isolate", help="run one actor in isolation, with scripted neighbours")
     commands.add_parser("snapshot", help="save, restore or inspect a trouped or etcd backup")
+    commands.add_parser("backup", help="list, verify, restore or export a continuous backup")
     commands.add_parser("defrag", help="defragment the database of a stopped member")
     commands.add_parser("leave", help="remove a member from its cluster")
     commands.add_parser("usage", help="show the space that keys take by prefix, like du")

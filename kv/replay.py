@@ -133,10 +133,14 @@ def replay(
         _check_event(event)
     if history:
         writer.write_recorded(history, latest)
+    facts = []
+    for event in batch.events:
+        # A store that keeps a journal (storage/archive) dates each event by the current revision.
+        progress.revision = min(batch.last, max(progress.revision, event[0]))
+        facts.append(_apply_event(event, store, progress.applied_index))
     progress.revision = batch.last
     if progress.compact_revision < batch.compact_revision <= progress.revision:
         progress.compact_revision = batch.compact_revision
-    facts = (_apply_event(event, store, progress.applied_index) for event in batch.events)
     return [fact for fact in facts if fact is not None]
 
 

@@ -106,6 +106,15 @@ CORE_ACTORS: Final = (
     ),
 )
 
+ARCHIVER: Final = ChildSpec(
+    name="archiver",
+    module="trouped.actors.archiver.actor",
+    exit_code=89,
+    reason="only with --backup-url; a failing backup must not stop the member",
+    backoff_max=2.0,
+    restarts=100,  # more than the backoff allows in one period
+    oom_score_adj=400,
+)
 
 GATEWAY_REASON: Final = "holds client buffers, so the OOM killer takes it first"
 STANDBY_REASON: Final = "standby: serves HTTP endpoints, and clients during failover or high load"
@@ -127,11 +136,12 @@ def gateway(slot: int, reason: str = GATEWAY_REASON) -> ChildSpec:
     )
 
 
-def children(gateways: int, standbys: int = 0) -> tuple[ChildSpec, ...]:
+def children(gateways: int, standbys: int = 0, *, archives: bool = False) -> tuple[ChildSpec, ...]:
     """Return the supervision policy of each of a member's actors, in start order.
 
     Standby gateways, the spares that serve clients while the active gateway is stuck, come last.
     """
     slots = range(gateways, gateways + standbys)
     waiting = (gateway(slot, STANDBY_REASON) for slot in slots)
-    return (*CORE_ACTORS, *map(gateway, range(gateways)), *waiting)
+    optional = (ARCHIVER,) if archives else ()
+    return (*CORE_ACTORS, *optional, *map(gateway, range(gateways)), *waiting)

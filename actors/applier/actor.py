@@ -49,6 +49,7 @@ from trouped.kv.machine import Machine
 from trouped.kv.operations import operations_of
 from trouped.raft.conf_change import decode, next_conf_state
 from trouped.raft.state import Entry, EntryType
+from trouped.storage.archive.journal import JournaledStore
 from trouped.storage.db.database import (
     generation,
     open_installed,
@@ -85,6 +86,7 @@ class Applier(Actor):
         self._transaction: OpenTransaction | None = None
         self._applied_index = 0  # as of the last COMMIT; the state machine may be ahead
         self._uncounted_requests = 0
+        self._store_class = JournaledStore if context.config.backup_url else SqliteStore
         self._shared = ApplierStateWriter(self.shm)
         self._speculation = Speculation(RaftState(self.shm), self._roll_back)
         self._publisher = Publisher(self, self._shared)
@@ -96,7 +98,7 @@ class Applier(Actor):
         """Open or create the database. Runs on the actor's thread."""
         self._directory = self.context.data_dir / "member" / "db"
         self._disk = DiskSpace(self, self._shared, self.context.data_dir / "member")
-        self._store = SqliteStore(
+        self._store = self._store_class(
             retry_while_disk_full(
                 partial(open_or_create, self._directory), self._disk.free_or_sleep
             )
@@ -405,14 +407,14 @@ class Applier(Actor):
         def switch() -> SqliteStore:
             connection = open_installed(self._directory, term, index)
             set_current(self._directory, snapshot_name(term, index))
-            return SqliteStore(connection)
+            return self._store_class(connection)
 
         return retry_while_disk_full(switch, self._disk.free_or_sleep)
 
     def _open_rewritten(self) -> None:
         """Switch to the file that a rewrite has made current. It holds the same state."""
         self._store.abandon()
-        self._store = SqliteStore(
+        self._store = self._store_class(
             retry_while_disk_full(partial(open_writer, self._directory), self._disk.free_or_sleep)
         )
         self._load_machine()

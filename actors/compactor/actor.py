@@ -20,6 +20,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, Final
 
+from trouped.actors.compactor.backup_hold import BackupHold
 from trouped.actors.compactor.saved_notes import SavedNotes
 from trouped.actors.messages import (
     CompactionScheduled,
@@ -92,6 +93,7 @@ class Compactor(Actor):
         self._corruption: CorruptionChecks | None = None
         if config.corrupt_check_time_seconds or config.has_feature("CompactHashCheck"):
             self._corruption = self._create_checks()
+        self._backup = BackupHold(self.shm) if config.backup_url else None
         self._space: SpaceManager | None = None
         if config.manage_space:
             from trouped.actors.compactor import space_manager  # imported late: it is optional
@@ -205,8 +207,10 @@ class Compactor(Actor):
         if self._space is not None:
             self.actor_inbox.wake_at(self._space.poll(message.now, is_pruning=self._pruning))
             self._rows_per_slice = self._space.slice_rows
+        compact = self._compact_revision
+        if self._backup is not None:
+            compact = min(compact, self._backup.poll(message.now))
         if self._pruning and not self._in_flight:
-            compact = self._compact_revision
             if message.now < self._next_slice:  # this tick was due for something else
                 self.actor_inbox.wake_at(self._next_slice)
             elif self._has_unread_events(compact):

@@ -197,6 +197,17 @@ class CompactorMetric(IntConstants):
     NOTES = 144  # the same for kv.auto_compaction's state
 
 
+class ArchiverMetric(IntConstants):
+    """The offsets of the archiver's metrics counters in shared memory."""
+
+    COMPLETE_MS = 0  # Unix time at which the backup was last up to date
+    REVISION = 1
+    SNAPSHOT_MS = 2  # Unix time of the newest full snapshot
+    FAILURES = 3
+    GAPS = 4
+    SEGMENT_BYTES = 5
+
+
 class SnapshotterMetric(IntConstants):
     """The offsets of the snapshotter's metrics counters in shared memory."""
 

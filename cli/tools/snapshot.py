@@ -129,13 +129,9 @@ def _restore(arguments: Arguments) -> None:
     flags = arguments.flags
     if len(arguments.positional) != 1:
         raise UsageError("snapshot restore requires exactly one argument")
-    if bool(flags["bump-revision"]) != flags["mark-compacted"]:
-        raise UsageError("--mark-compacted required if --revision-bump > 0")
+    bump = bump_of(arguments)
     (name,) = arguments.positional
-    founding = _founding(arguments)
-    data_dir = Path(flags["data-dir"] or f"{flags['name']}.etcd")
-    wal_dir = Path(flags["wal-dir"]) if flags["wal-dir"] else None
-    _check_directories_unused(data_dir, wal_dir)
+    founding, data_dir, wal_dir = new_member(arguments)
     paths = {
         "path": name,
         "wal-dir": str(wal_dir or data_dir / "member" / "wal"),
@@ -148,17 +144,39 @@ def _restore(arguments: Arguments) -> None:
         try:
             check(file)
             _log("restoring snapshot", paths)
-            bump = flags["bump-revision"]
             restore(file, data_dir, founding, wal_dir=wal_dir, bump=bump, confirm=hashing.result)
         except BoltError:
             hashing.result()  # a wrong hash explains any other damage
             raise
+    finish_restore(founding, data_dir)
+    _log_members(founding)
+    _log("restored snapshot", paths)
+
+
+def bump_of(arguments: Arguments) -> int:
+    """Return the amount by which a restore raises the revision. Raises UsageError."""
+    bump: int = arguments.flags["bump-revision"]
+    if bool(bump) != arguments.flags["mark-compacted"]:
+        raise UsageError("--mark-compacted required if --revision-bump > 0")
+    return bump
+
+
+def new_member(arguments: Arguments) -> tuple[NewCluster, Path, Path | None]:
+    """Return a restore's cluster, data directory and Raft log directory. Raises ValueError."""
+    flags = arguments.flags
+    founding = _founding(arguments)
+    data_dir = Path(flags["data-dir"] or f"{flags['name']}.etcd")
+    wal_dir = Path(flags["wal-dir"]) if flags["wal-dir"] else None
+    _check_directories_unused(data_dir, wal_dir)
+    return founding, data_dir, wal_dir
+
+
+def finish_restore(founding: NewCluster, data_dir: Path) -> None:
+    """Record in a restored data directory whether its peers use TLS."""
     if any(url.startswith("https:") for url in founding.members[founding.name]):
         from trouped.actors.peering.plaintext_fallback import mark
 
         mark(data_dir)
-    _log_members(founding)
-    _log("restored snapshot", paths)
 
 
 def _log(message: str, fields: Mapping[str, object]) -> None:

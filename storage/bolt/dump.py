@@ -47,25 +47,31 @@ from trouped.storage.db.store import load_alarms, load_auth_rows, meta
 from trouped.storage.read.history_hash import BLANKS
 
 _CACHE_KIB: Final = 2048  # nearly every page is read once
+_POSITION: Final = "SELECT revision, applied_index FROM progress"
 _CHANGES: Final = "SELECT id, key, create_revision, version, lease, value FROM history ORDER BY id"
 
 
-def dump(directory: Path, file: BinaryIO) -> None:
-    """Write a backup of the current database to `file`, which must be empty and also readable."""
+def dump(directory: Path, file: BinaryIO) -> tuple[int, int]:
+    """Write a backup of the current database, and return its revision and applied index.
+
+    `file` must be empty and also readable.
+    """
     _, connection = open_current(directory)
     connection.pragma("cache_size", -_CACHE_KIB)
     try:
         connection.execute("BEGIN")
+        reached: tuple[int, int] = connection.execute(_POSITION).get  # the transaction begins here
         write(file, _buckets(Queries(connection)))
         connection.execute("COMMIT")
     finally:
         connection.close()
+    return reached
 
 
 def _buckets(queries: Queries) -> Iterator[tuple[bytes, Iterable[Entry]]]:
     """Yield (name, entries) for each bucket, sorted by name."""
     statement = "SELECT compact_revision FROM progress"
-    compact: int = queries.execute(statement).get  # the transaction begins here
+    compact: int = queries.execute(statement).get
     yield ALARM, sorted(encode_alarm(*alarm) for alarm in load_alarms(queries))
     yield from _auth(queries)
     yield KEY, _history(queries)

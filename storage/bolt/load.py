@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import chain
-from typing import Final
+from typing import Final, TypeAlias
 from zlib import crc32
 
 import msgpack
@@ -41,6 +41,8 @@ from trouped.storage.db.page_size import Lengths
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.read.history_hash import BLANKS
 
+Replay: TypeAlias = Callable[[SqliteStore, Progress], None]
+
 RESTORED_REVISION_MAX: Final = REVISION_MAX - (1 << 32)
 """The highest revision that can be restored. It leaves headroom for writes below REVISION_MAX."""
 _SAMPLE_LEAVES: Final = 128
@@ -69,13 +71,15 @@ def load(
     store: SqliteStore,
     bump: int = 0,
     after_batch: Callable[[], object] = lambda: None,
+    replay: Replay | None = None,
 ) -> Progress:
     """Import a backup that passed `check` into an empty store. Raises BoltError.
 
     Returns a Progress with the imported revision, compact revision and hash. A non-zero `bump`
     raises the revision by that amount and marks all earlier history as compacted. A client that
     resumes a watch from the old cluster then gets a "compacted" error, instead of silently missing
-    events. `after_batch()` is called after each megabyte.
+    events. `after_batch()` is called after each megabyte. `replay(store, progress)` may add later
+    changes before the revision is raised.
     """
     progress = Progress(compact_revision=compact_revision(file))
     progress.revision = max(1, progress.compact_revision)
@@ -87,6 +91,12 @@ def load(
         last = batch[-1][0]
         progress.revision = max(progress.revision, decode_revision(last)[0])
         after_batch()
+    _load_auth(file, store)
+    for lease in decode_leases(file):
+        store.save_lease(lease)
+    store.save_alarms(set(decode_alarms(file)))
+    if replay is not None:
+        replay(store, progress)
     if bump:
         progress.revision += bump
         progress.compact_revision = progress.revision
@@ -98,10 +108,6 @@ def load(
         )
     if blanks:
         store.set_meta(BLANKS, msgpack.packb(blanks))
-    _load_auth(file, store)
-    for lease in decode_leases(file):
-        store.save_lease(lease)
-    store.save_alarms(set(decode_alarms(file)))
     return progress
 
 

@@ -21,7 +21,7 @@ from trouped.base.records import frozen
 from trouped.kv.cluster import Member
 from trouped.kv.identity import cluster_id, member_id
 from trouped.raft.state import ConfState, HardState, SnapshotMetadata
-from trouped.storage.bolt.load import load, sample_lengths
+from trouped.storage.bolt.load import Replay, load, sample_lengths
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.db.database import PAGE_BYTES, create, generation, open_writer
@@ -56,12 +56,13 @@ def restore(
     wal_dir: Path | None,
     bump: int = 0,
     confirm: Callable[[], object] = lambda: None,
+    replay: Replay | None = None,
 ) -> None:
     """Fill an empty or missing data directory from a file that passed `load.check`.
 
     On return the result is complete and durable. If BoltError, OSError or apsw.Error is raised,
     nothing is left behind. `confirm()` is called before the result becomes a data directory, and
-    can prevent that by raising an exception.
+    can prevent that by raising an exception. `bump` and `replay` are passed to `load`.
     """
     files = OsFiles()
     is_new = not data_dir.exists()
@@ -70,7 +71,7 @@ def restore(
     log = wal_dir or unfinished / "wal"
     try:
         files.make_directory(unfinished)
-        _make_database(file, unfinished / "db", founding, files, bump)
+        _make_database(file, unfinished / "db", founding, files, bump, replay)
         confirm()
         log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         _make_raft_log(log, founding, files)
@@ -88,7 +89,12 @@ def restore(
 
 
 def _make_database(
-    file: BoltFile, directory: Path, founding: NewCluster, files: Files, bump: int
+    file: BoltFile,
+    directory: Path,
+    founding: NewCluster,
+    files: Files,
+    bump: int,
+    replay: Replay | None,
 ) -> None:
     create(directory, files, choose_page_bytes(sample_lengths(file), file.size, PAGE_BYTES))
     path = directory / generation(directory)
@@ -98,7 +104,7 @@ def _make_database(
     connection.pragma("synchronous", "OFF")
     store = SqliteStore(connection)
     store.begin()
-    progress = load(file, store, bump, WriteBehind(descriptor_of(path)).follow)
+    progress = load(file, store, bump, WriteBehind(descriptor_of(path)).follow, replay)
     ids = founding.ids()
     for one, name in ids.items():
         store.save_member(Member(one, name, tuple(founding.members[name])))

@@ -44,7 +44,8 @@ def prune_slice(store: SqliteStore, rows: int, revision: int = REVISION_MAX) -> 
     has changed.
     """
     compact: int = store.execute("SELECT compact_revision FROM progress").get
-    allowed = min(compact, revision)
+    # The target never moves back, so that it bounds what has been deleted (archive/changes.py).
+    allowed = max(min(compact, revision), meta(store, "prune_target", -1))
     if store.pruned_to() >= allowed:
         return PruneProgress(0, 0, finished=allowed == compact)
     store.begin()

@@ -149,6 +149,10 @@ class Config:
     stuck_detection: bool
     manage_space: bool
     manage_space_keep_seconds: float
+    backup_url: str
+    backup_interval_seconds: float
+    backup_snapshot_interval_seconds: float
+    backup_retention_seconds: float
     manage_members: bool
     unsafe_rejoin: bool
     experimental_direct_peer_links: bool

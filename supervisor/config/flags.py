@@ -650,6 +650,15 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "History that --manage-space never compacts, even if writes are then refused.",
         ),
         Flag(
+            "backup-url",
+            _S,
+            "",
+            "Back up continuously to file:///PATH or s3://BUCKET/PREFIX. Set it on every member.",
+        ),
+        Flag("backup-interval", _D, "2s", "Time between uploads of new revisions."),
+        Flag("backup-snapshot-interval", _D, "1h", "Time between full snapshots of the backup."),
+        Flag("backup-retention", _D, "72h", "How far back the backup reaches; 0 keeps everything."),
+        Flag(
             "manage-members",
             _B,
             "false",

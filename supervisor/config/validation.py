@@ -74,6 +74,7 @@ def validate(config: Config) -> None:
     _check_listeners(config)
     _check_peer_keys(config)
     _check_token(config.auth_token)
+    _check_backup(config)
     if (keep := config.manage_space_keep_seconds) < 0:
         shown = format_duration(round(keep * SECOND))
         raise ConfigError(f"--manage-space-keep must be >=0 (set to {shown})")
@@ -81,6 +82,25 @@ def validate(config: Config) -> None:
         raise ConfigError(f"--gateways must be <={GATEWAYS_MAX} (set to {config.gateways})")
     if (code := config.stopped_exit_code) > EXIT_CODE_MAX:
         raise ConfigError(f"--stopped-exit-code must be <={EXIT_CODE_MAX} (set to {code})")
+
+
+def _check_backup(config: Config) -> None:
+    for flag, seconds, least in (
+        ("backup-interval", config.backup_interval_seconds, 0.1),
+        ("backup-snapshot-interval", config.backup_snapshot_interval_seconds, 1),
+        ("backup-retention", config.backup_retention_seconds, 0),
+    ):
+        if seconds < least:
+            bound, shown = (format_duration(round(one * SECOND)) for one in (least, seconds))
+            raise ConfigError(f"--{flag} must be >={bound} (set to {shown})")
+    if config.backup_url:
+        from trouped.storage.archive.bucket import check_url  # imported late: it is optional
+        from trouped.storage.archive.errors import ArchiveError
+
+        try:
+            check_url(config.backup_url)
+        except ArchiveError as error:
+            raise ConfigError(f"--backup-url: {error}") from None
 
 
 def _check_utf8(flag: str, text: str) -> None:

@@ -17,6 +17,7 @@ from tests.support.actors.shm import make_shm
 from trouped.actors.messages import Vacuuming
 from trouped.actors.metrics import layout
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.archiver_state import ArchiverState
 from trouped.actors.shared.compactor_state import CompactorState, CompactorStateWriter
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.actors.shared.member_status import SharedMemberStatus
@@ -33,7 +34,7 @@ from trouped.supervisor.isolate.script import METRICS, RETIRED
 from trouped.transport.shm.table import BLOCK_SLOTS, METRIC_SLOTS, Cell
 
 ROOT = Path(__file__).resolve().parents[4]
-STATES = (RaftState, ApplierState, GatewayState, TransportState, CompactorState)
+STATES = (RaftState, ApplierState, GatewayState, TransportState, CompactorState, ArchiverState)
 TABLES: dict[type[SharedState], range] = {RaftState: HEARD_ROWS, TransportState: PEER_ROWS}
 OWNERS = {
     "Raft": ("actors/raft_node/", "actors/runtime/disk_reserve.py"),
@@ -44,6 +45,7 @@ OWNERS = {
     "Peer": ("actors/transport/",),
     "Lessor": ("actors/lessor/",),
     "Compactor": ("actors/compactor/", "actors/shared/defragmentation.py"),
+    "Archiver": ("actors/archiver/",),
     "Snapshotter": ("actors/snapshotter/",),
 }
 """The code that runs in each owner's process, by the prefix of its state and counter classes."""

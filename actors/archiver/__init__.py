@@ -1,0 +1,1 @@
+"""The archiver: continuous backup to a directory or to S3-compatible storage."""

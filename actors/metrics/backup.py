@@ -1,0 +1,45 @@
+"""The metrics of --backup-url. A member without that flag has none."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from trouped.actors.metrics.layout import ArchiverMetric
+from trouped.actors.shared.raft_state import RaftState
+from trouped.transport.shm.table import Cell, SharedTable
+
+
+def backup_families(shm: SharedTable) -> Iterator[Metric]:
+    """Yield the archiver's metrics. The lag is computed here, so it grows if the archiver hangs."""
+    if "archiver" not in shm.names:
+        return
+
+    def read(slot: int) -> int:
+        return shm.get("archiver", Cell.METRICS + slot)
+
+    is_leader, complete_ms = RaftState(shm).is_leader, read(ArchiverMetric.COMPLETE_MS)
+    lag = max(0.0, time.time() - complete_ms / 1000) if is_leader and complete_ms else 0.0
+    for name, text, value in (
+        ("archiving", "1 if this member is the one that writes the backup.", is_leader),
+        ("lag_seconds", "Time since the backup was last up to date; 0 on followers.", lag),
+        (
+            "revision",
+            "Last restorable revision that this member archived.",
+            read(ArchiverMetric.REVISION),
+        ),
+        (
+            "snapshot_timestamp_seconds",
+            "Unix time of the current chain's newest full snapshot; 0 on followers.",
+            read(ArchiverMetric.SNAPSHOT_MS) / 1000,
+        ),
+    ):
+        yield GaugeMetricFamily(f"trouped_backup_{name}", text, value)
+    for name, text, slot in (
+        ("failures", "Failed attempts to write the backup.", ArchiverMetric.FAILURES),
+        ("gaps", "Times that changes were gone before they were archived.", ArchiverMetric.GAPS),
+        ("segment_bytes", "Compressed size of uploaded segments.", ArchiverMetric.SEGMENT_BYTES),
+    ):
+        yield CounterMetricFamily(f"trouped_backup_{name}", text, read(slot))

@@ -1,0 +1,90 @@
+"""`make bench-backup`: measures what --backup-url costs, and how fast a restore replays.
+
+One trouped member archives to a directory and the other does not. The load alternates between
+them. Each run waits until the backup has caught up, so no upload is charged to the other member.
+The backup is then restored from its first, empty snapshot, which replays every put.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from benchmarks import report
+from benchmarks.generator import Options, load
+from benchmarks.members import Server, members
+from benchmarks.pairs import ratios, spread, turns
+
+KEYS: Final = 10_000
+IN_FLIGHT: Final = (1, 100, 1000)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the benchmark."""
+    options = argparse.ArgumentParser(prog="benchmarks.backup", description=__doc__)
+    options.add_argument("--pairs", type=int, default=3)
+    options.add_argument("--seconds", type=float, default=2.0)
+    given = options.parse_args(arguments)
+    plain = Server.named("trouped")
+    rows = []
+    with tempfile.TemporaryDirectory() as folder:
+        url = f"file://{folder}/backup"
+        # At this interval, nearly all of a run's puts are archived while it is being measured.
+        flags = (f"--backup-url={url}", "--backup-interval=200ms")
+        with members([replace(plain, label="archiving", extra=flags), plain]) as both:
+            _wait_for_backup(both[0].endpoint)
+            for in_flight in IN_FLIGHT:
+                wanted = Options(op="put", in_flight=in_flight, seconds=given.seconds, keys=KEYS)
+                found: list[list[float]] = [[], []]
+                for order in turns(given.pairs):
+                    for which in order:
+                        found[which].append(load(both[which].endpoint, wanted).ops_per_second)
+                        _wait_for_backup(both[0].endpoint)
+                speeds = [f"{spread(runs).median:,.0f}" for runs in found]
+                ratio = report.spread_text(spread(ratios(*found)))
+                rows.append([f"put {in_flight}", *speeds, ratio])
+        print(report.table(["in flight", "archiving op/s", "plain op/s", "ratio"], rows))
+        return _restore(url, Path(folder, "restored"))
+
+
+def _wait_for_backup(endpoint: str) -> None:
+    while True:
+        with urllib.request.urlopen(f"http://{endpoint}/metrics") as response:
+            metrics = response.read().decode()
+        pattern = r"^(?:trouped_backup|etcd_debugging_mvcc_current)_revision (\S+)"
+        if len(set(map(float, re.findall(pattern, metrics, re.MULTILINE)))) == 1:
+            return
+        time.sleep(0.1)
+
+
+def _restore(url: str, data_dir: Path) -> int:
+    troupectl = Path(sys.executable).with_name("troupectl")
+    began = time.monotonic()
+    command = [str(troupectl), "backup", "restore", url, f"--data-dir={data_dir}"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout is not None
+        output = process.stdout.read()
+        _, status, usage = os.wait4(process.pid, 0)
+    seconds = time.monotonic() - began
+    if status:
+        return 1
+    revisions = int(output.split()[2])
+    print(
+        f"\nreplayed {revisions:,} revisions in {seconds:.1f} s: {revisions / seconds:,.0f} a "
+        f"second, in at most {usage.ru_maxrss / 1024:.0f} MiB"
+    )
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,245 @@
+"""`troupectl backup`: lists, verifies, restores and exports a continuous backup.
+
+None of these commands needs a running member, and none changes the backup.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from tempfile import gettempdir
+from typing import Final
+
+from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
+from trouped.cli.etcdctl.errors import CommandError, UsageError
+from trouped.cli.etcdctl.key_ranges import NO_END, key_range
+from trouped.cli.etcdctl.printers import Printer
+from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.tools.snapshot import FAILURES, RESTORE_FLAGS, bump_of, finish_restore, new_member
+from trouped.etcdpb.kv_pb2 import KeyValue
+from trouped.etcdpb.rpc_pb2 import RangeResponse, ResponseHeader
+from trouped.kv.store import KV, REVISION_MAX
+from trouped.proxy.options import Option
+from trouped.storage.archive.bucket import Bucket, open_bucket
+from trouped.storage.archive.catalog import Chain, format_time, list_chains
+from trouped.storage.archive.errors import ArchiveError
+from trouped.storage.archive.rebuild import Rebuild, Target, choose_chain, scratch_database
+from trouped.storage.archive.verify import problems_of
+from trouped.storage.bolt.dump import dump
+from trouped.storage.bolt.restore import restore
+from trouped.storage.db.database import open_current
+from trouped.storage.db.queries import Queries
+from trouped.storage.fs.files import OsFiles
+
+PROGRESS_SECONDS: Final = 1.0
+EXPORT_PAGE_KEYS: Final = 100
+TARGET_FLAGS: Final = (
+    Option("to-revision", "uint", 0, "the revision (default: the newest)"),
+    Option("to-time", "string", "", "the last state at this time, as in 2026-01-31T12:00:00Z"),
+)
+OUTPUT: Final = Option("output", "string", "", "write this snapshot file, not a data directory")
+EXPORT_FLAGS: Final = (
+    Option("prefix", "string", "", "print the keys with this prefix (default: all)"),
+    Option("print-value-only", "bool", False, "print only the values"),
+    Option("write-out", "string", "simple", "one of simple, json, fields"),
+    Option("hex", "bool", False, "print keys and values in hexadecimal"),
+)
+LIST_FORMAT: Final = Option("write-out", "string", "simple", "simple or json")
+
+
+def run(argv: Sequence[str]) -> int:
+    """Run the `troupectl backup` subcommand that `argv` names; return the exit code."""
+    restore_flags = (*TARGET_FLAGS, OUTPUT, *RESTORE_FLAGS)
+    commands = (
+        _command("list", "show the revisions and times that can be restored", _list, LIST_FORMAT),
+        _command("verify", "check every object, and replay every chain", _verify),
+        _command("restore", "create a data directory or a snapshot file", _restore, *restore_flags),
+        _command("export", "print keys as they were", _export, *TARGET_FLAGS, *EXPORT_FLAGS),
+    )
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes partial output
+    try:
+        return run_command("troupectl backup", commands, argv)
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+
+
+def _command(
+    name: str, summary: str, function: Callable[[Bucket, Arguments], None], *flags: Option
+) -> Command:
+    def run_it(arguments: Arguments) -> None:
+        if len(arguments.positional) != 1:
+            raise UsageError(f"backup {name} requires exactly one argument, the backup's URL")
+        try:
+            function(open_bucket(arguments.positional[0]), arguments)
+        except (ArchiveError, *FAILURES) as error:
+            raise CommandError(str(error)) from error
+
+    return Command(name, "URL", summary, run_it, flags)
+
+
+class _ProgressLines:
+    """Prints steps to standard error. Lines about the replay come at a limited rate."""
+
+    def __init__(self) -> None:
+        self._due = 0.0
+
+    def __call__(self, text: str) -> None:
+        if not text.startswith("replayed") or time.monotonic() >= self._due:
+            self._due = time.monotonic() + PROGRESS_SECONDS
+            warn(text)
+
+
+# --- list and verify ------------------------------------------------------------------------------
+
+
+def _list(bucket: Bucket, arguments: Arguments) -> None:
+    form = arguments.flags["write-out"]
+    if form not in ("simple", "json"):
+        raise CommandError("unsupported output format; choose from simple, json")
+    chains = list_chains(bucket)
+    if form == "json":
+        print(json.dumps([_summary(chain) for chain in chains if chain.snapshots]))
+        return
+    for chain in chains:
+        if chain is not chains[0]:
+            print("gap: the revisions between these chains cannot be restored")
+        print(_described(chain))
+        if chain.holes:
+            print(f"  missing or damaged segments: {chain.holes}; run `troupectl backup verify`")
+
+
+def _summary(chain: Chain) -> dict[str, int | str]:
+    first, (revision, time_ms) = chain.snapshots[0], chain.end
+    return {
+        "chain": chain.number,
+        "first_revision": first.position.revision,
+        "first_time": format_time(first.time_ms),
+        "last_revision": revision,
+        "last_time": format_time(max(time_ms, first.time_ms)),
+        "snapshots": len(chain.snapshots),
+        "missing_segments": chain.holes,
+    }
+
+
+def _described(chain: Chain) -> str:
+    if not chain.snapshots:
+        return f"chain {chain.number}: not restorable, because it has no full snapshot"
+    return (
+        "chain {chain}: revisions {first_revision} to {last_revision}, "
+        "{first_time} to {last_time}, snapshots: {snapshots}"
+    ).format_map(_summary(chain))
+
+
+def _verify(bucket: Bucket, _: Arguments) -> None:
+    chains = list_chains(bucket)
+    failed = 0
+    for chain in chains:
+        problems = list(problems_of(bucket, chain, Path(gettempdir()), _ProgressLines()))
+        verdict = ": DAMAGED" if problems else ": OK" if chain.snapshots else ""
+        print(_described(chain) + verdict, *(f"  {problem}" for problem in problems), sep="\n")
+        failed += bool(problems)
+    if failed:
+        raise CommandError(f"damaged chains: {failed} of {len(chains)}")
+    choose_chain(chains, Target())  # raises an error if the newest chain has no snapshot
+
+
+# --- restore and export ---------------------------------------------------------------------------
+
+
+def _target(arguments: Arguments) -> Target:
+    flags, given = arguments.flags, arguments.given
+    if {"to-revision", "to-time"} <= given:
+        raise UsageError("--to-revision and --to-time cannot be set at the same time, choose one")
+    if "to-revision" in given:
+        if not 0 < flags["to-revision"] <= REVISION_MAX:
+            raise UsageError(f"--to-revision must be between 1 and {REVISION_MAX}")
+        return Target(revision=flags["to-revision"])
+    if "to-time" not in given:
+        return Target()
+    try:
+        since_epoch = datetime.fromisoformat(flags["to-time"]) - datetime.fromtimestamp(0, UTC)
+    except (ValueError, TypeError):  # a TypeError if the time has no zone
+        raise UsageError(
+            f"--to-time={flags['to-time']} is not a time with a zone, such as 2026-01-31T12:00:00Z"
+        ) from None
+    return Target(time_ms=since_epoch // timedelta(milliseconds=1))
+
+
+def _plan(bucket: Bucket, arguments: Arguments) -> tuple[Rebuild, list[Chain]]:
+    """Return the replay that the flags ask for, and the chains before the one that it uses."""
+    target = _target(arguments)
+    chains = list_chains(bucket)
+    chain = choose_chain(chains, target)
+    return Rebuild(bucket, chain, target, _ProgressLines()), chains[: chains.index(chain)]
+
+
+def _restore(bucket: Bucket, arguments: Arguments) -> None:
+    bump = bump_of(arguments)
+    if "output" in arguments.given:
+        path = Path(arguments.flags["output"])
+        rebuild = _restore_file(bucket, arguments, path, bump)
+    else:
+        founding, path, wal_dir = new_member(arguments)
+        rebuild, earlier = _plan(bucket, arguments)
+        scratch = next(one for one in (path, *path.absolute().parents) if one.is_dir())
+        with rebuild.base(scratch, earlier) as file:
+            restore(file, path, founding, wal_dir=wal_dir, bump=bump, replay=rebuild.replay)
+        finish_restore(founding, path)
+    bumped = f", as revision {rebuild.revision + bump}" if bump else ""
+    print(
+        f"Restored revision {rebuild.revision} of {format_time(rebuild.time_ms)} to {path}{bumped}"
+    )
+
+
+def _restore_file(bucket: Bucket, arguments: Arguments, path: Path, bump: int) -> Rebuild:
+    if arguments.given & {"data-dir", "wal-dir"}:
+        raise UsageError("--output writes a snapshot file, so it excludes --data-dir and --wal-dir")
+    if path.exists():
+        raise CommandError(f'output "{path}" exists')
+    if not path.parent.is_dir():
+        raise CommandError(f'the directory of output "{path}" does not exist')
+    rebuild, earlier = _plan(bucket, arguments)
+    with (
+        scratch_database(rebuild, path.parent, earlier, bump) as directory,
+        (directory / "snapshot").open("x+b") as file,
+    ):
+        os.fchmod(file.fileno(), 0o600)
+        dump(directory, file)
+        file.flush()
+        os.fsync(file.fileno())
+        os.rename(file.name, path)
+    OsFiles().sync_directory(path.parent)
+    return rebuild
+
+
+def _export(bucket: Bucket, arguments: Arguments) -> None:
+    printer = Printer(arguments)
+    key, end = key_range([arguments.flags["prefix"]], prefix=True, from_key=False)
+    rebuild, earlier = _plan(bucket, arguments)
+    with scratch_database(rebuild, Path(gettempdir()), earlier) as directory:
+        warn(f"keys at revision {rebuild.revision} of {format_time(rebuild.time_ms)}")
+        header = ResponseHeader(revision=rebuild.revision)
+        _, connection = open_current(directory)
+        with closing(connection):
+            scan = Queries(connection).scan
+            while page := scan(key, None if end == NO_END else end, limit=EXPORT_PAGE_KEYS):
+                printer.print(RangeResponse(header=header, kvs=map(_key_value, page)))
+                key = page[-1][0] + b"\0"
+
+
+def _key_value(kv: KV) -> KeyValue:
+    key, value, created, modified, version, lease = kv
+    return KeyValue(
+        key=key,
+        value=value,
+        create_revision=created,
+        mod_revision=modified,
+        version=version,
+        lease=lease,
+    )

@@ -1,0 +1,15 @@
+"""The errors of an archive. Their texts never contain credentials."""
+
+from __future__ import annotations
+
+
+class ArchiveError(Exception):
+    """The archive cannot be read or written. The text says why."""
+
+
+class DamagedError(ArchiveError):
+    """An object is missing, truncated or altered."""
+
+
+class NameTakenError(ArchiveError):
+    """An object was not created, because one with its name exists."""

@@ -1,0 +1,142 @@
+"""The format of a segment: the changes between two positions in a cluster's history.
+
+A segment is MAGIC, a MessagePack pair of its header and its zstd-compressed batches, and the
+SHA-256 of both.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+import msgpack
+import zstandard
+
+from trouped.base.records import frozen
+from trouped.kv.replay import ReplayError, Revisions, decode_revisions, encode_revisions
+from trouped.storage.archive.bucket import Bucket
+from trouped.storage.archive.errors import ArchiveError, DamagedError
+
+SEGMENTS: Final = "segments"
+MAGIC: Final = b"trouped segment\n"
+FORMAT: Final = 1
+SEGMENT_BYTES_MAX: Final = 512 << 20
+"""The limit for reading. A segment exceeds a few megabytes only if one revision does."""
+_SHA_BYTES: Final = 32
+
+
+class Position(NamedTuple):
+    """A point in a cluster's history. Positions compare like tuples.
+
+    Leases and users change without a new revision, so the Raft index orders those changes.
+    """
+
+    revision: int
+    raft_index: int
+
+
+class Header(NamedTuple):
+    """What a segment says about itself, and about the cluster that wrote it."""
+
+    sequence: int
+    chain: int
+    """The sequence number of the chain's first segment."""
+    time_ms: int
+    """The Unix time by which all changes up to `end` had been committed."""
+    compact_revision: int
+    cluster_id: int
+    session: int
+    """The cluster's newest gateway session. Unlike the cluster ID, this number is random."""
+    last_row_crc: int
+    start: Position
+    end: Position
+
+
+@frozen
+class Batch:
+    """Changes that had been committed by `time_ms`. Each event has its index in `raft_indexes`."""
+
+    time_ms: int
+    revisions: Revisions
+    raft_indexes: Sequence[int]
+
+    def after(self, position: Position) -> Revisions:
+        """Return the changes that a store at `position` lacks."""
+        whole = self.revisions
+        if whole.after > position.revision:
+            return whole
+        events = [
+            event
+            for event, index in zip(whole.events, self.raft_indexes, strict=True)
+            if (event[0], index) > position
+        ]
+        known = len(whole.up_to(position.revision).rows)
+        return Revisions(position.revision, whole.rows[known:], events, whole.compact_revision)
+
+
+@frozen
+class Segment:
+    """A segment whose checksum has been verified."""
+
+    header: Header
+    compressed: bytes
+
+    def batches(self) -> Iterator[Batch]:
+        """Decode the batches, one at a time. Raises DamagedError."""
+        try:
+            if not 0 <= zstandard.frame_content_size(self.compressed) <= SEGMENT_BYTES_MAX:
+                raise ValueError("too large")
+            for time_ms, data, indexes in msgpack.unpackb(zstandard.decompress(self.compressed)):
+                revisions = decode_revisions(data)
+                if len(indexes) != len(revisions.events):
+                    raise ValueError("an event has no index")
+                yield Batch(int(time_ms), revisions, [int(index) for index in indexes])
+        except (zstandard.ZstdError, ValueError, TypeError, ReplayError):
+            raise DamagedError(f"{segment_name(self.header.sequence)} is malformed") from None
+
+
+def segment_name(sequence: int) -> str:
+    """Return a segment's object name. Names sort by sequence number."""
+    return f"{SEGMENTS}/{sequence:012}"
+
+
+def list_sequences(bucket: Bucket, after: int = 0) -> Iterator[int]:
+    """Yield the sequence numbers above `after` in order. Other objects are ignored."""
+    for name in bucket.names(SEGMENTS, segment_name(after)):
+        if found := re.fullmatch(rf"{SEGMENTS}/([0-9]{{12}})", name):
+            yield int(found[1])
+
+
+def encode_segment(header: Header, batches: Sequence[Batch]) -> bytes:
+    """Return a segment's content."""
+    body = [(one.time_ms, encode_revisions(one.revisions), one.raft_indexes) for one in batches]
+    compressed = zstandard.compress(msgpack.packb(body), level=1)
+    data: bytes = MAGIC + msgpack.packb((FORMAT, header, compressed))
+    return data + hashlib.sha256(data).digest()
+
+
+def read_segment(bucket: Bucket, sequence: int) -> Segment:
+    """Download a segment and verify its checksum. Raises DamagedError or ArchiveError."""
+    name = segment_name(sequence)
+    data = bytearray()
+    for chunk in bucket.read(name):
+        data += chunk
+        if len(data) > SEGMENT_BYTES_MAX:
+            raise DamagedError(f"{name} is larger than any segment")
+    content = memoryview(data)[:-_SHA_BYTES]
+    if not data.startswith(MAGIC) or hashlib.sha256(content).digest() != data[-_SHA_BYTES:]:
+        raise DamagedError(f"{name} is truncated or altered: its checksum is wrong")
+    try:
+        version, *rest = msgpack.unpackb(content[len(MAGIC) :])
+        if version != FORMAT:
+            raise ArchiveError(f"{name} has format {version}; use a newer trouped")
+        (*numbers, start, end), compressed = rest
+        fields = [*map(int, numbers), Position(*map(int, start)), Position(*map(int, end))]
+        header = Header._make(fields)
+    except (ValueError, TypeError):
+        raise DamagedError(f"{name} is malformed") from None
+    if header.sequence != sequence or not 0 < header.chain <= sequence:
+        raise DamagedError(f"{name} has the content of segment {header.sequence}")
+    return Segment(header, compressed)

@@ -1,0 +1,75 @@
+"""The program that adds a full snapshot to an archive, and then deletes expired objects.
+
+Its arguments are URL DIRECTORY PARENT CHAIN SEQUENCE RETENTION_MS. The archiver runs it as a
+separate process at low priority, so that segments are not delayed. It prints the snapshot's time
+once that is stored, and reports an error as one line on standard error.
+
+The snapshot is first written to a nameless file next to the database, so that a slow destination
+keeps no read transaction open. As in bolt/save.py, a nearly full disk ends the program.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Iterable, Iterator
+from io import BufferedRandom
+from pathlib import Path
+from tempfile import TemporaryFile
+
+from trouped.storage.archive.bucket import CHUNK_BYTES, Bucket, open_bucket
+from trouped.storage.archive.changes import now_ms
+from trouped.storage.archive.errors import ArchiveError
+from trouped.storage.archive.retention import expire
+from trouped.storage.archive.segment import Position
+from trouped.storage.archive.snapshots import Snapshot, compress
+from trouped.storage.bolt.dump import dump
+from trouped.storage.bolt.save import WatchedFile, lower_priority
+from trouped.storage.fs.gradual_removal import free_gradually
+
+
+def add_snapshot(
+    bucket: Bucket, directory: Path, parent: int, chain: int, sequence: int
+) -> Snapshot:
+    """Upload a snapshot of the database in `directory`. Raises ArchiveError and OSError."""
+    with (
+        TemporaryFile(dir=directory, prefix="snapshot.") as nameless,
+        BufferedRandom(WatchedFile(os.dup(nameless.fileno()), parent), CHUNK_BYTES) as file,
+    ):
+        position = Position(*dump(directory, file))
+        snapshot = Snapshot(sequence, chain, position, now_ms())
+        try:
+            bucket.create(snapshot.name, _while_running(parent, compress(file)))
+        finally:
+            free_gradually(nameless.fileno())
+    return snapshot
+
+
+def _while_running(parent: int, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    for chunk in chunks:
+        if os.getppid() != parent:
+            sys.exit("the archiver has exited")
+        yield chunk
+
+
+def main() -> None:
+    """Run the program."""
+    url, directory, *numbers = sys.argv[1:]
+    parent, chain, sequence, retention_ms = map(int, numbers)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that a partial upload is removed
+    lower_priority()
+    try:
+        bucket = open_bucket(url)
+        snapshot = add_snapshot(bucket, Path(directory), parent, chain, sequence)
+        os.write(1, b"%d\n" % snapshot.time_ms)
+        if retention_ms:
+            expire(bucket, snapshot.time_ms - retention_ms)
+    except ArchiveError as error:
+        sys.exit(str(error))
+    except OSError as error:
+        sys.exit(f"the data directory: {(error.strerror or str(error)).lower()}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""Tests of --backup-url and `troupectl backup` with real members."""

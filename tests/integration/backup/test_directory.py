@@ -1,0 +1,116 @@
+"""Continuous backup to a directory."""
+
+from __future__ import annotations
+
+import urllib.request
+from datetime import UTC, datetime
+
+import pytest
+
+from tests.support.backup.checks import (
+    check_restores,
+    destroy,
+    kill_actors_and_leaders,
+    wait_archived,
+)
+from tests.support.backup.load import Load
+from tests.support.space import logged, troupectl
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.cluster import Cluster
+from trouped.storage.archive.catalog import list_chains
+from trouped.storage.archive.directory import DirectoryBucket
+from trouped.storage.archive.snapshots import list_snapshots
+
+pytestmark = pytest.mark.e2e
+
+
+@pytest.fixture
+def url(tmp_path):
+    return f"file://{tmp_path}/archive"
+
+
+@pytest.fixture
+def bucket(tmp_path):
+    return DirectoryBucket(tmp_path / "archive")
+
+
+def metric(member, name):
+    with urllib.request.urlopen(f"{member.url}/metrics") as response:
+        lines = response.read().decode().splitlines()
+    return next(float(one.split()[1]) for one in lines if one.startswith(f"trouped_backup_{name} "))
+
+
+def test_member_restored_to_a_time_serves_and_keeps_out_of_the_old_backup(tmp_path, url, bucket):
+    flags = [f"--backup-url={url}", "--backup-interval=100ms"]
+    with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
+        (member,) = cluster.members
+        client = cluster.client(member)
+        wait_archived(cluster, bucket)
+        client.call(pb.LeaseGrantRequest(ID=7, TTL=600), pb.LeaseGrantResponse)
+        client.call(pb.PutRequest(key=b"a", value=b"1", lease=7), pb.PutResponse)
+        revision = client.put(b"b", b"2")
+        client.call(pb.CompactionRequest(revision=revision, physical=True), pb.CompactionResponse)
+        cluster.wait_for(lambda: metric(member, "revision") == revision, "the metric")
+        before = datetime.now(UTC).isoformat()
+        client.call(pb.LeaseRevokeRequest(ID=7), pb.LeaseRevokeResponse)
+        wait_archived(cluster, bucket, revision + 1)
+        member.kill()
+        member.data_dir.rename(tmp_path / "lost")
+        done = troupectl(
+            *("backup", "restore", url, f"--to-time={before}", f"--data-dir={member.data_dir}"),
+            *("--name=m1", f"--initial-cluster=m1={member.peer_url}"),
+            f"--initial-advertise-peer-urls={member.peer_url}",
+            *("--bump-revision=1000", "--mark-compacted"),
+        )
+        assert done.stdout.startswith(f"Restored revision {revision} of "), done.stderr
+        member.start()
+        assert client.answer(pb.RangeRequest(key=b"a"), wait=True).message.kvs[0].lease == 7
+        assert client.put(b"c", b"3") == revision + 1001
+        cluster.wait_for(lambda: "another history" in member.log, "the refusal")
+        assert [chain.end[0] for chain in list_chains(bucket)] == [revision + 1]
+
+
+@pytest.mark.long
+def test_compaction_during_an_outage_starts_a_new_chain(tmp_path, url, bucket):
+    flags = [f"--backup-url={url}", "--backup-interval=100ms"]
+    with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
+        (member,) = cluster.members
+        client = cluster.client(member)
+        wait_archived(cluster, bucket)
+        partial = tmp_path / "archive/partial"
+        partial.rmdir()
+        partial.touch()  # no object can be written
+        revision = max(client.put(b"k", b"v") for _ in range(3))
+        client.call(pb.CompactionRequest(revision=revision, physical=True), pb.CompactionResponse)
+        cluster.wait_for(lambda: metric(member, "lag_seconds") > 2, "lag")
+        assert metric(member, "failures_total")
+        partial.unlink()
+        wait_archived(cluster, bucket, client.put(b"k", b"later"))
+        assert metric(member, "gaps_total") == len(logged(member, "the backup has a gap")) == 1
+        assert "gap: " in troupectl("backup", "list", url).stdout
+        cluster.wait_for(lambda: metric(member, "lag_seconds") < 1, "no lag")
+
+
+@pytest.mark.long
+def test_old_objects_expire(tmp_path, url, bucket):
+    flags = [f"--backup-url={url}", "--backup-snapshot-interval=1s", "--backup-retention=1ms"]
+    with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
+        wait_archived(cluster, bucket)
+        first = list_snapshots(bucket)[0]
+        cluster.wait_for(lambda: first not in list_snapshots(bucket), "expiry")
+    assert troupectl("backup", "verify", url).returncode == 0
+
+
+@pytest.mark.long
+def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket):
+    flags = [f"--backup-url={url}", "--backup-snapshot-interval=5s"]
+    with Cluster(tmp_path / "cluster", flags=flags) as cluster:
+        wait_archived(cluster, bucket)
+        with Load(cluster) as load:
+            kill_actors_and_leaders(cluster, load, leaders=2)
+            with cluster.frozen(leader := cluster.leader()):
+                cluster.wait_for(lambda: cluster.leads_without(leader), "a new leader")
+            load.wait_for_samples(50)
+            destroyed_at = destroy(cluster)
+    assert troupectl("backup", "verify", url).returncode == 0
+    check_restores(bucket, load, destroyed_at, tmp_path)

@@ -1,0 +1,137 @@
+"""Continuous backup to S3-compatible storage. All endpoints are on loopback."""
+
+from __future__ import annotations
+
+import os
+import time
+import urllib.request
+
+import pytest
+
+from tests.support.backup.checks import (
+    check_restores,
+    destroy,
+    kill_actors_and_leaders,
+    wait_archived,
+)
+from tests.support.backup.load import Load
+from tests.support.backup.s3 import (
+    BUCKET,
+    KEY_ID,
+    SECRET,
+    create_bucket,
+    proxy_to,
+    s3_environment,
+    seaweedfs,
+)
+from tests.support.space import troupectl
+from trouped.pytest_trouped.cluster import Cluster
+from trouped.storage.archive.bucket import open_bucket
+from trouped.storage.archive.errors import NameTakenError
+from trouped.storage.archive.segment import list_sequences, segment_name
+
+s3 = pytest.importorskip("trouped.storage.archive.s3", reason="needs the extra trouped[s3]")
+pytestmark = pytest.mark.e2e
+URL = f"s3://{BUCKET}/cluster one"
+OUTAGE_SECONDS = 60
+
+
+@pytest.fixture
+def confine(monkeypatch):
+    """Points this process and its children at one loopback port."""
+
+    def to(port):
+        for name in [name for name in os.environ if name.startswith("AWS_")]:
+            monkeypatch.delenv(name)
+        for name, value in s3_environment(port).items():
+            monkeypatch.setenv(name, value)
+
+    return to
+
+
+@pytest.fixture
+def proxy(tmp_path_factory, confine):
+    with seaweedfs(tmp_path_factory.mktemp("weed")) as port, proxy_to(port) as proxy:
+        confine(port)
+        create_bucket()
+        confine(proxy.server_port)
+        yield proxy
+
+
+@pytest.mark.long
+def test_credentials_appear_in_no_log_page_or_crash_report(tmp_path, confine):
+    with proxy_to(0) as proxy:
+        proxy.mode = "deny"
+        confine(proxy.server_port)
+        with Cluster(tmp_path, 1, flags=[f"--backup-url={URL}"]) as cluster:
+            (member,) = cluster.members
+            cluster.wait_for(lambda: "AccessDenied" in member.log, "the failure")
+            texts = [troupectl("state", "archiver", "--data-dir", member.data_dir).stdout]
+            assert "AccessDenied" in texts[0]
+            cluster.kill_actor(member, "archiver")
+            cluster.wait_for(lambda: member.log.count("AccessDenied") > 1, "the restart")
+            for path in ("/metrics", "/debug/vars", "/debug/actors"):
+                with urllib.request.urlopen(member.url + path) as response:
+                    texts.append(response.read().decode())
+        texts += [troupectl("backup", "list", URL).stderr]
+    assert "the server answered AccessDenied" in texts[-1]
+    files = [path for path in tmp_path.rglob("*") if path.is_file()]
+    assert any("crash" in str(path.relative_to(tmp_path)) for path in files)
+    for content in [*map(str.encode, texts), *(path.read_bytes() for path in files)]:
+        assert KEY_ID.encode() not in content
+        assert SECRET.encode() not in content
+
+
+@pytest.mark.slow
+def test_objects_of_any_size_are_created_only_once(proxy):
+    bucket = open_bucket(URL)
+    for size in (10, s3.PART_BYTES, s3.PART_BYTES + 10):
+        name, content = f"folder/{size}", os.urandom(size)
+        bucket.create(name, [content[:5], content[5:]])
+        with pytest.raises(NameTakenError):
+            bucket.create(name, [bytes(size)])
+        assert b"".join(bucket.read(name)) == content
+    bucket.delete([*bucket.names("folder"), "folder/absent"])
+    assert not list(bucket.names("folder"))
+
+
+@pytest.mark.slow
+def test_restores_equal_the_source_after_kills_throttling_and_an_outage(
+    tmp_path, proxy, monkeypatch
+):
+    monkeypatch.setattr(s3, "PAGE_NAMES", 7)
+    bucket = open_bucket(URL)
+    flags = [f"--backup-url={URL}", "--backup-snapshot-interval=10s"]
+    with Cluster(tmp_path / "cluster", flags=flags) as cluster:
+        wait_archived(cluster, bucket)
+        with Load(cluster) as load:
+            kill_actors_and_leaders(cluster, load, leaders=2)
+            load.compacts = False  # a compaction during the outage would rightly end the chain
+            wait_archived(cluster, bucket, load.acknowledged[-1][1])
+            proxy.mode, before = "hang", len(load.acknowledged)
+            time.sleep(OUTAGE_SECONDS)
+            assert len(load.acknowledged) > before + OUTAGE_SECONDS
+            proxy.mode = "throttle"
+            cluster.wait_for(lambda: proxy.throttled > 3, "throttled uploads")
+            wait_archived(cluster, bucket, load.acknowledged[-1][1])
+            proxy.mode, load.compacts = "pass", True
+            load.wait_for_samples(100)
+            destroyed_at = destroy(cluster)
+    check_restores(bucket, load, destroyed_at, tmp_path)
+    assert proxy.continued_listings
+    assert troupectl("backup", "verify", URL).returncode == 0
+    check_damage(bucket, tmp_path / "restored")
+
+
+def check_damage(bucket, data_dir):
+    bucket.delete(list(bucket.names("snapshots"))[1:])
+    name = segment_name(list(list_sequences(bucket))[-2])
+    content = b"".join(bucket.read(name))
+    for damaged in (content[:-1], content[:50] + bytes([content[50] ^ 1]) + content[51:], None):
+        bucket.delete([name])
+        if damaged is not None:
+            bucket.create(name, [damaged])
+        done = troupectl("backup", "restore", URL, "--data-dir", data_dir)
+        assert f"Error: {name} is " in done.stderr
+        assert "the last restorable revision before it is " in done.stderr
+        assert not data_dir.exists()

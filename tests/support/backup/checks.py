@@ -1,0 +1,64 @@
+"""Checks of a continuous backup that real members write."""
+
+from __future__ import annotations
+
+import random
+import time
+
+from tests.support.backup.load import comparable
+from tests.support.backup.source import restored
+from trouped.storage.archive.catalog import list_chains
+from trouped.storage.archive.errors import ArchiveError
+
+ACTORS = ("archiver", "applier", "raft-node", "compactor", "lessor", "gateway-0")
+
+
+def restorable_revision(bucket):
+    """Return the newest restorable revision; 0 if there is none."""
+    try:
+        chain = list_chains(bucket)[-1]
+    except ArchiveError:
+        return 0
+    return chain.end[0] if chain.snapshots else 0
+
+
+def wait_archived(cluster, bucket, revision=1):
+    """Wait until a revision can be restored."""
+    cluster.wait_for(lambda: restorable_revision(bucket) >= revision, f"backup of {revision}")
+
+
+def kill_actors_and_leaders(cluster, load, leaders):
+    """Kill each kind of actor on the leader, and the whole leader `leaders` times."""
+    for name in ACTORS:
+        cluster.kill_actor(cluster.leader(), name)
+        load.wait_for_samples(10)
+    for _ in range(leaders):
+        leader = cluster.leader()
+        leader.kill()
+        load.wait_for_samples(20)
+        leader.start()
+        load.wait_for_samples(20)
+
+
+def destroy(cluster):
+    """Kill all members under load, and return the time."""
+    now = time.monotonic()
+    for member in cluster.members:
+        member.freeze()
+    for member in cluster.members:
+        member.kill()
+    return now
+
+
+def check_restores(bucket, load, destroyed_at, scratch):
+    """Check 50 random revisions against the source, and how many writes were lost."""
+    last = restorable_revision(bucket)
+    assert len(list_chains(bucket)) == 1
+    for revision in random.sample([one for one in load.states if one < last], 50):
+        state = restored(bucket, scratch, revision=revision)
+        assert comparable(state) == load.states[revision], revision
+        assert {kv[5] for kv in state[0]} <= {0, *state[1]}, revision
+    lost = [at for at, revision in load.acknowledged if revision > last]
+    seconds = destroyed_at - min([*lost, destroyed_at])
+    print(f"50 of {last} revisions restored; {seconds:.1f} s of writes lost")  # noqa: T201
+    assert seconds <= 5

@@ -1,0 +1,104 @@
+"""A state machine on a real database that is archived without any process, and what it holds."""
+
+from __future__ import annotations
+
+import os
+import random
+from contextlib import closing
+
+import msgpack
+
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.batch import Op, encode_batch
+from trouped.kv.machine import Machine
+from trouped.storage.archive.catalog import list_chains
+from trouped.storage.archive.journal import JournaledStore
+from trouped.storage.archive.rebuild import Rebuild, Target, choose_chain, scratch_database
+from trouped.storage.archive.snapshot_program import add_snapshot
+from trouped.storage.archive.writer import ArchiveWriter
+from trouped.storage.db.database import open_current, open_or_create
+from trouped.storage.db.leases import load_leases
+from trouped.storage.db.queries import Queries
+from trouped.storage.db.store import load_auth_rows
+from trouped.storage.maintenance.compaction import prune_slice
+
+CLUSTER_ID = 0xC1
+
+
+def state_of(directory):
+    """Return a database's keys, its leases as {id: TTL}, and its user names."""
+    with closing(open_current(directory)[1]) as connection:
+        queries = Queries(connection)
+        leases = {lease.id: lease.ttl for lease in load_leases(queries)}
+        users = [name.rpartition("/")[2] for name in load_auth_rows(queries, "auth/user/")]
+        return list(queries.scan(b"\0", None)), leases, sorted(users)
+
+
+def restored(bucket, scratch, **target):
+    """Restore a point of an archive, and return its `state_of`."""
+    chains = list_chains(bucket)
+    chain = choose_chain(chains, Target(**target))
+    rebuild = Rebuild(bucket, chain, Target(**target), lambda _: None)
+    with scratch_database(rebuild, scratch, chains[: chains.index(chain)]) as directory:
+        return state_of(directory)
+
+
+class Source:
+    """A one-member cluster without Raft."""
+
+    def __init__(self, directory, bucket):
+        self.directory, self.bucket = directory, bucket
+        self.store = None
+        self.reopen()
+        self.open_session()
+
+    def reopen(self, kind=JournaledStore):
+        """Open the database again, as a restarted applier does."""
+        if self.store is not None:
+            self.store.close()
+        self.store = kind(open_or_create(self.directory))
+        self.machine = Machine(self.store)
+
+    def open_session(self):
+        """Apply the first request of a restarted gateway."""
+        self.apply(Op.OPEN_SESSION, msgpack.packb((1, 0)), session=random.getrandbits(63) | 1)
+
+    def apply(self, op, *requests, session=0):
+        """Apply requests of one kind in one Raft entry, and return the revision."""
+        data = [one if isinstance(one, bytes) else one.SerializeToString() for one in requests]
+        self.store.begin()
+        batch = encode_batch(session, 0, 0, bytes([op] * len(data)), data)
+        self.machine.apply(self.machine.applied_index + 1, 1, batch)
+        self.machine.flush()
+        self.store.commit()
+        return self.machine.revision
+
+    def put(self, key=b"k", value=b"v", lease=0):
+        """Put a key."""
+        return self.apply(Op.PUT, pb.PutRequest(key=key, value=value, lease=lease))
+
+    def compact(self, *, prune=True):
+        """Compact to the current revision."""
+        self.apply(Op.COMPACT, pb.CompactionRequest(revision=self.machine.revision))
+        while prune and not prune_slice(self.store, 1000).finished:
+            pass
+
+    def writer(self):
+        """Return a writer, as a new leader creates one."""
+        return ArchiveWriter(self.bucket, self.directory, CLUSTER_ID)
+
+    def archive(self, marks=()):
+        """Archive all changes with a new writer, and return the outcome of its last append."""
+        writer = self.writer()
+        while (appended := writer.append(marks)).is_behind:
+            pass
+        return appended
+
+    def snapshot(self):
+        """Add a snapshot. Changes since the last segment are left unarchived."""
+        head = self.writer().head or self.archive().head
+        return add_snapshot(self.bucket, self.directory, os.getppid(), head.chain, head.sequence)
+
+    def state(self):
+        """Return the current `state_of`."""
+        return state_of(self.directory)

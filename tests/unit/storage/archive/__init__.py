@@ -1,0 +1,1 @@
+"""Tests of the continuous backup's format, writer and restore."""

@@ -1,0 +1,124 @@
+"""`troupectl backup` on intact and damaged archives, and with bad input."""
+
+import json
+
+import pytest
+
+from tests.support.backup.source import state_of
+from trouped.base.redaction import redact_arguments
+from trouped.cli.troupectl import run
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.batch import Op
+from trouped.storage.bolt.reader import BoltFile
+from trouped.storage.bolt.status import status_of
+
+DAMAGES = {
+    "missing": lambda path: path.unlink(),
+    "truncated": lambda path: path.write_bytes(path.read_bytes()[:-40]),
+    "altered": lambda path: path.write_bytes(flipped(path.read_bytes())),
+    "replaced": lambda path: path.write_bytes(max(path.parent.iterdir()).read_bytes()),
+}
+
+
+def flipped(data):
+    middle = len(data) // 2
+    return data[:middle] + bytes([data[middle] ^ 1]) + data[middle + 1 :]
+
+
+@pytest.fixture
+def backup(source, tmp_path, capfd):
+    """Runs a command on an archive with one segment for each of the revisions 2 to 5."""
+    for key in (b"a/1", b"a/2", b"b"):
+        source.put(key, b"value of " + key)
+        source.archive()
+    source.apply(Op.DELETE_RANGE, pb.DeleteRangeRequest(key=b"a/", range_end=b"a0"))
+    source.archive()
+
+    def command(name, *flags, url=f"file://{tmp_path}/archive"):
+        code = run(["backup", name, url, *map(str, flags)])
+        return code, *capfd.readouterr()
+
+    return command
+
+
+def test_list_and_verify(backup):
+    assert "chain 1: revisions 1 to 5, " in backup("list")[1]
+    assert json.loads(backup("list", "-w", "json")[1])[0]["last_revision"] == 5
+    code, output, _ = backup("verify")
+    assert (code, output[-5:]) == (0, ": OK\n")
+
+
+def test_export_prints_deleted_keys(backup):
+    assert backup("export", "--prefix=a/")[:2] == (0, "")
+    _, output, _ = backup("export", "--prefix=a/", "--to-revision=4")
+    assert output == "a/1\nvalue of a/1\na/2\nvalue of a/2\n"
+
+
+def test_restore_to_a_snapshot_file_with_a_bump(backup, tmp_path):
+    path = tmp_path / "out.db"
+    flags = ("--to-revision=3", "--bump-revision=1000", "--mark-compacted", "--output", path)
+    assert backup("restore", *flags)[0] == 0
+    with BoltFile(path) as file:
+        file.check_sha()
+        assert status_of(file).revision == 1003
+    assert "exists" in backup("restore", *flags)[2]
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_damaged_segment_names_the_last_restorable_revision(backup, tmp_path, damage):
+    DAMAGES[damage](tmp_path / "archive/segments/000000000004")
+    before = set(tmp_path.iterdir())
+    for flags in (("--data-dir", tmp_path / "new"), ("--output", tmp_path / "new")):
+        code, _, errors = backup("restore", *flags)
+        assert code == 1
+        assert "Error: segments/000000000004 " in errors
+        assert "the last restorable revision before it is 3\n" in errors
+        assert set(tmp_path.iterdir()) == before
+    code, output, _ = backup("verify")
+    assert (code, "DAMAGED" in output) == (1, True)
+    assert backup("restore", "--to-revision=3", "--data-dir", tmp_path / "new")[0] == 0
+    assert [kv[0] for kv in state_of(tmp_path / "new/member/db")[0]] == [b"a/1", b"a/2"]
+
+
+@pytest.mark.parametrize("damage", ["missing", "truncated", "altered"])
+def test_damaged_snapshot_is_replaced_by_an_older_one(backup, source, tmp_path, damage):
+    source.snapshot()
+    older, newer = sorted((tmp_path / "archive/snapshots").iterdir())
+    DAMAGES[damage](newer)
+    assert backup("export")[:2] == (0, "b\nvalue of b\n")
+    assert backup("verify")[0] == (damage != "missing")
+    DAMAGES[damage](older)
+    code, _, errors = backup("restore", "--data-dir", tmp_path / "new")
+    assert (code, "revision is restorable" in errors) == (1, True)
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize(
+    ("flags", "text"),
+    [
+        (["--to-revision=6"], "last restorable revision before that point is 5"),
+        (["--to-revision=0"], "must be between 1 and"),
+        (["--to-time=yesterday"], "not a time with a zone"),
+        (["--to-time=2026-01-01T00:00:00"], "not a time with a zone"),
+        (["--to-time=2001-01-01T00:00:00Z"], "first restorable revision is 1"),
+        (["--to-time=2001-01-01T00:00:00Z", "--to-revision=2"], "choose one"),
+        (["--bump-revision=5"], "--mark-compacted required"),
+        (["--output=file"], "excludes --data-dir"),
+    ],
+)
+def test_bad_flags_create_nothing(backup, tmp_path, flags, text):
+    code, _, errors = backup("restore", "--data-dir", tmp_path / "new", *flags)
+    assert code
+    assert text in errors
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["s3://id:se/hunter2@bucket/x", "s3://bucket/x?key=hunter2", "ftp://hunter2", "file://hunter2"],
+)
+def test_bad_url_is_refused_without_being_shown(backup, url):
+    code, _, errors = backup("list", url=url)
+    assert (code, "a backup URL" in errors, "hunter2" in errors) == (1, True, False)
+    if url.startswith("s3"):
+        assert "hunter2" not in str(redact_arguments(["--backup-url", url, f"--backup-url={url}"]))
