@@ -33,6 +33,17 @@ KEY_COMMANDS = {
     "del": "delete a key or a range of keys",
     "watch": "print changes of keys as they happen",
 }
+TOOL_COMMANDS = {
+    "scenario": "run a load and timed faults, and check the history",
+    "isolate": "run one actor in isolation, with scripted neighbours",
+    "snapshot": "save, restore or inspect a trouped or etcd backup",
+    "backup": "list, verify, restore or export a continuous backup",
+    "defrag": "defragment the database of a stopped member",
+    "leave": "remove a member from its cluster",
+    "usage": "show the space that keys take by prefix, like du",
+    "hot": "show the most requested keys and the busiest clients",
+}
+"""The commands that parse their own arguments (cli/tools/dispatch.py)."""
 
 
 def parser() -> argparse.ArgumentParser:
@@ -83,14 +94,8 @@ def parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     _fault(command)
-    commands.add_parser("scenario", help="run a load and timed faults, and check the history")
-    commands.add_parser("isolate", help="run one actor in isolation, with scripted neighbours")
-    commands.add_parser("snapshot", help="save, restore or inspect a trouped or etcd backup")
-    commands.add_parser("backup", help="list, verify, restore or export a continuous backup")
-    commands.add_parser("defrag", help="defragment the database of a stopped member")
-    commands.add_parser("leave", help="remove a member from its cluster")
-    commands.add_parser("usage", help="show the space that keys take by prefix, like du")
-    commands.add_parser("hot", help="show the most requested keys and the busiest clients")
+    for name, text in TOOL_COMMANDS.items():
+        commands.add_parser(name, help=text)
     _crash(add("crash", "list or show crash reports"))
     command = add("keygen", "generate a CURVE key pair for --peer-curve-secret-file")
     command.add_argument(
