@@ -39,8 +39,6 @@ def wake_ups(pid: int) -> int:
 def woken(cluster: Cluster, request: Callable[[Client], object]) -> list[str]:
     """Return the actors that wake for most requests to the leader, beyond their own timers."""
     leader = cluster.leader()
-    for follower in cluster.others(leader):
-        cluster.client(follower).close()  # a follower with clients is updated eagerly
     actors = [
         (f"{'leader' if member is leader else 'follower'} {name}", pid)
         for member in cluster.members
