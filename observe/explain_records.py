@@ -85,6 +85,12 @@ class RecordIndex:
                 return record
         return None
 
+    def next_flush(self, name: str, after_ns: int) -> Record | None:
+        """Find an actor's first Flush (end of a batch) that began at or after a time."""
+        tag = self.tag("Flush")
+        flushes = (one for one in self.by_actor[name] if one.tag == tag)
+        return next((one for one in flushes if one.time_ns >= after_ns), None)
+
     def applied(self, gateway: str, sent: Record) -> Record | None:
         """Find the applier's record of sending the results (Applied) of a batch of writes.
 

@@ -2,8 +2,8 @@
 
 A write is three messages: Propose from the gateway to the raft node, Apply from the raft node to
 the applier, and Applied from the applier to the gateway. The write's Apply is assumed to be the
-first one sent after the Propose arrived. If the Applied is lost or late, the write ends when the
-gateway reads its result from the database.
+first one sent after the Propose arrived, unless the applier became idle after it without answering.
+If the Applied is lost or late, the write ends when the gateway reads its result from the database.
 
 A read is two messages: ReadIndex from the gateway to the raft node, and ReadStates in reply.
 
@@ -104,7 +104,7 @@ def _follow_write(
     if proposed is None:
         return _mailbox(index, RAFT_NODE, gateway, sent)
     timeline.add(RAFT_NODE, IN_MAILBOX, proposed.time_ns)
-    apply = committing_message(index, index.next_to_applier("Apply", proposed.time_ns))
+    apply = _releasing_message(index, proposed, answer)
     if apply is None:
         if answer is None:
             _add_raft_spans(index, timeline, proposed.time_ns, index.now_ns)
@@ -122,6 +122,25 @@ def _follow_write(
     if answer is not None:
         timeline.add(APPLIER, AT_WORK, answer.time_ns)
     return location
+
+
+def _releasing_message(
+    index: RecordIndex, proposed: Record, answer: Record | None
+) -> Record | None:
+    """Find the raft node's message that allowed the applier to answer a write.
+
+    If the applier finished a message without answering, and then had to wait for the next, the
+    earlier message was about other writes.
+    """
+    message = committing_message(index, index.next_to_applier("Apply", proposed.time_ns))
+    while message is not None and answer is not None:
+        received = index.received(APPLIER, RAFT_NODE, message)
+        flush = received and index.next_flush(APPLIER, received.time_ns)
+        later = flush and committing_message(index, index.next_to_applier("Apply", end_ns(flush)))
+        if later is None or not message.time_ns < later.time_ns <= answer.time_ns:
+            break
+        message = later
+    return message
 
 
 def _add_raft_spans(index: RecordIndex, timeline: Timeline, since: int, until: int) -> None:

@@ -75,6 +75,9 @@ def test_all_members_appear_through_one_port_and_names_stay_text(
     for part in ("#member-rows", "#diagrams h3", "#events", "#slow", "#h-detail", "#member-tabs"):
         browser.until(shows(part, m3.name))
     browser.until(f"/leader .+term \\d+.*revision \\d+.*3 of 3/.test({FACTS})")
+    browser.evaluate("HTMLAnchorElement.prototype.click = function () { self.saved = this }, 0")
+    browser.click("#export")
+    browser.until("self.saved?.download === 'trouped-trace.json'")
     assert browser.evaluate(count("u")) == 0
     assert not browser.evaluate(shows("body", "secret"))
     assert {url.split("/")[2] for url in browser.requests} == {m1.endpoint}

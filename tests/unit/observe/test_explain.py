@@ -358,3 +358,18 @@ def test_explanation_includes_the_start_time(trace: RecordWriter) -> None:
     (one,) = explain(trace.fake.view())["slowest"]
 
     assert one["ts"] == pytest.approx(time.time(), abs=60)
+
+
+def test_wait_for_the_commit_is_not_blamed_on_the_applier_because_of_an_earlier_write(
+    trace: RecordWriter,
+) -> None:
+    trace.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
+    trace.handled("raft-node", "gateway-0", Propose, 1, 41, 9, wait=1)
+    for at, sequence in ((2, 5), (50, 6)):
+        trace.sent("raft-node", "applier", Apply, at, 65 + sequence, sequence)
+        trace.handled("applier", "raft-node", Apply, at + 1, 65 + sequence, sequence, wait=1)
+        trace.flushed("applier", at + 1.1, 1)
+    trace.sent("applier", "gateway-0", Applied, 52, 41, 3)
+    trace.handled("gateway-0", "applier", Applied, 53, 41, 3, wait=1)
+
+    assert "49.0 ms in raft-node" in str(trace.explained()["verdict"])

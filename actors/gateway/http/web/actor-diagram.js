@@ -100,7 +100,7 @@ function diagram(member) {
 }
 
 const card = member => make("article", [
-  make("h3", [make("i", null, { class: `swatch ${colourOf(member.id)}` }), member.name, " ", roleOf(member), " ",
+  make("h3", [make("i", null, { class: `swatch ${colourOf(member.id)}` }), member.name, " ", member.role !== "unknown" && roleOf(member), " ",
     member.problem ? make("span", member.problem, { class: "bad" }) : soft(`term ${member.raft.term}`)]),
   member.actors ? diagram(member) : soft("This member's actors cannot be shown.", "p"),
 ], { class: classes(member.role === "leader" && "leads", member.problem && "down") });

@@ -6,7 +6,7 @@ import { bar, stageClass, timeline } from "./timeline.js";
 import { when } from "./units.js";
 
 const SHOWN_MAX = 20, RECENT_SECONDS = 60;
-let requests = [], chosen = "";
+let requests = [], chosen = "", followsSlowest = true;  // until the user selects a request
 
 function item(request) {
   const many = request.requests > 1 ? `, ${request.requests} requests in one batch` : "";
@@ -44,8 +44,8 @@ async function download() {
 every(5000, async () => {
   requests = await ask("slowest.json");
   const [first] = showList();
-  if (first && !chosen) await choose(first.id);
+  if (first && followsSlowest && (first.id !== chosen || !first.finished)) await choose(first.id);
 });
-onClick("[data-request]", ({ request }) => choose(request));
+onClick("[data-request]", ({ request }) => { followsSlowest = false; choose(request); });
 $("export").onclick = () => download().catch(error => update($("timeline"), make("p", error.message, { class: "bad" })));
-onSignOut(() => { requests = []; chosen = ""; });
+onSignOut(() => { requests = []; chosen = ""; followsSlowest = true; });
