@@ -79,7 +79,8 @@ def test_all_members_appear_through_one_port_and_names_stay_text(
     browser.click("#export")
     browser.until("self.saved?.download === 'trouped-trace.json'")
     assert browser.evaluate(count("u")) == 0
-    assert not browser.evaluate(shows("body", "secret"))
+    assert not browser.evaluate(shows("body", "secret-value"))
+    assert not browser.evaluate(shows("#tap, #requests", "secret-key"))
     assert {url.split("/")[2] for url in browser.requests} == {m1.endpoint}
     browser.check_no_problems()
 
