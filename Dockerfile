@@ -8,13 +8,15 @@ ARG PYTHON_IMAGE=python:3.11-slim
 FROM ${PYTHON_IMAGE} AS build
 # `--build-arg PIP_NO_INDEX=1` installs only from the wheelhouse.
 ARG PIP_NO_INDEX
+# Optional dependencies, such as `s3` for backups to S3.
+ARG EXTRAS
 WORKDIR /src
 # An optional `wheelhouse` directory next to this file provides wheels for offline builds.
 # (LICENSE is copied too, because COPY fails if no source matches.)
 COPY LICENSE wheelhouse* /wheelhouse/
 COPY . .
 RUN python3 -m venv /opt/trouped \
-    && /opt/trouped/bin/pip install --no-cache-dir --find-links=/wheelhouse . \
+    && /opt/trouped/bin/pip install --no-cache-dir --find-links=/wheelhouse ".${EXTRAS:+[$EXTRAS]}" \
     && /opt/trouped/bin/pip uninstall --yes pip setuptools \
     && install -m 755 deploy/entrypoint.sh /opt/trouped/bin/trouped-entrypoint
 

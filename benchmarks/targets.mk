@@ -1,7 +1,7 @@
 # Side by side with etcd; see docs/benchmarks.md. ETCD_3_7=PATH names the etcd to compare with.
 .PHONY: bench bench-quick bench-kubernetes bench-idle bench-rounds bench-size bench-scale \
 	bench-compaction bench-watch bench-maintenance bench-leases bench-users bench-audit \
-	bench-v2 bench-docs
+	bench-backup bench-v2 bench-docs
 
 bench:             ## the loads of real clients, on three members and on one: seven minutes
 	$(PYTHON) -m benchmarks.throughput
@@ -41,6 +41,9 @@ bench-users:       ## what users and permissions cost: five minutes
 
 bench-audit:       ## what the audit log costs: a minute and a half
 	$(PYTHON) -m benchmarks.audit
+
+bench-backup:      ## what continuous backup costs, and the speed of its replay: a minute and a half
+	$(PYTHON) -m benchmarks.backup
 
 bench-v2:          ## puts and gets by the v2 API: about 12 minutes
 	$(PYTHON) -m benchmarks.v2

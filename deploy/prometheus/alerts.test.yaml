@@ -108,6 +108,24 @@ tests:
           - {labels: '{alertname="TroupedDatabaseNearQuota", severity="warning"}', value: 1}
           - {labels: '{alertname="TroupedDatabaseFull", severity="critical"}', value: 1}
 
+  - name: a backup that is behind, and one that no member writes
+    interval: 1m
+    input_series:
+      - {series: 'trouped_backup_archiving{job="a", instance="m1"}', values: 1x180}
+      - {series: 'trouped_backup_archiving{job="a", instance="m2"}', values: 0x180}
+      - {series: 'trouped_backup_lag_seconds{job="a", instance="m1"}', values: 0+60x180}
+      - {series: 'trouped_backup_gaps_total{job="a", instance="m1"}', values: 0x140 1x40}
+      - {series: 'trouped_backup_failures_total{job="a", instance="m1"}', values: 0+1x180}
+      - {series: 'trouped_backup_archiving{job="b", instance="m1"}', values: 0x180}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 150m
+        exp_samples:
+          - {labels: '{alertname="TroupedBackupLags", job="a"}', value: 1}
+          - {labels: '{alertname="TroupedBackupGap", job="a"}', value: 1}
+          - {labels: '{alertname="TroupedBackupFails", job="a"}', value: 1}
+          - {labels: '{alertname="TroupedBackupStopped", job="b"}', value: 1}
+
   - name: actors that crash, are stuck or are overloaded
     interval: 1m
     input_series:

@@ -155,6 +155,40 @@ groups:
           summary: A member is running out of file descriptors and will soon refuse clients.
           description: "{{ $labels.instance }} of {{ $labels.job }} has used {{ $value | humanizePercentage }}."
 
+  # Only members with --backup-url have these metrics.
+  - name: trouped-backup
+    rules:
+      - alert: TroupedBackupLags
+        expr: trouped_backup_lag_seconds > 60
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Recent writes are not backed up; `troupectl state archiver` shows why.
+          description: "{{ $labels.instance }} of {{ $labels.job }}: the backup is {{ $value | humanizeDuration }} behind."
+
+      - alert: TroupedBackupStopped
+        expr: sum without (instance, pod) (trouped_backup_archiving) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: No member writes the backup; set --backup-url on every member.
+          description: "{{ $labels.job }} has no leader with --backup-url."
+
+      - alert: TroupedBackupGap
+        expr: increase(trouped_backup_gaps_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Some revisions cannot be restored; `troupectl backup list` shows which.
+          description: "{{ $labels.instance }} of {{ $labels.job }} has started a new chain."
+
+      - alert: TroupedBackupFails
+        expr: increase(trouped_backup_failures_total[90m]) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: Uploads, snapshots or deletions keep failing; the member's log shows why.
+          description: "{{ $labels.instance }} of {{ $labels.job }}: {{ $value | humanize }} failures in 90 minutes."
+
   - name: trouped-actors
     rules:
       - alert: TroupedActorRestarts

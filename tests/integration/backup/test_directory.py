@@ -111,6 +111,6 @@ def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket):
             with cluster.frozen(leader := cluster.leader()):
                 cluster.wait_for(lambda: cluster.leads_without(leader), "a new leader")
             load.wait_for_samples(50)
-            destroyed_at = destroy(cluster)
+            destroy(cluster)
     assert troupectl("backup", "verify", url).returncode == 0
-    check_restores(bucket, load, destroyed_at, tmp_path)
+    check_restores(bucket, load, tmp_path)

@@ -116,8 +116,8 @@ def test_restores_equal_the_source_after_kills_throttling_and_an_outage(
             wait_archived(cluster, bucket, load.acknowledged[-1][1])
             proxy.mode, load.compacts = "pass", True
             load.wait_for_samples(100)
-            destroyed_at = destroy(cluster)
-    check_restores(bucket, load, destroyed_at, tmp_path)
+            destroy(cluster)
+    check_restores(bucket, load, tmp_path)
     assert proxy.continued_listings
     assert troupectl("backup", "verify", URL).returncode == 0
     check_damage(bucket, tmp_path / "restored")

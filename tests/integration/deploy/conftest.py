@@ -22,7 +22,8 @@ TIMEOUT_SECONDS = 60.0
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A cluster in which each member has served a write and a read."""
-    with Cluster(tmp_path_factory.mktemp("deploy")) as running:
+    folder = tmp_path_factory.mktemp("deploy")
+    with Cluster(folder, flags=[f"--backup-url=file://{folder}/backup"]) as running:
         for member in running.members:
             running.client(member).put(b"key", b"value")
             running.client(member).get(b"key")
