@@ -6,6 +6,7 @@ import errno
 import json
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +33,7 @@ from trouped.actors.snapshotter.actor import COPY_BYTES, LOG_BYTES_MAX, Snapshot
 from trouped.raft.messages import MsgSnap
 from trouped.storage.db.database import open_installed, set_current
 from trouped.storage.fs.files import OsFiles
+from trouped.storage.maintenance.rewrite import Rewrite
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.shm.table import Cell
@@ -196,6 +198,20 @@ def test_wal_growth_without_new_entries_is_checkpointed_too(
         found.append(leader.metric(SnapshotterMetric.CHECKPOINTS))
 
     assert found == [1, 1, 2, 2]
+
+
+def test_a_replaced_database_is_kept_while_a_snapshot_is_made_of_it(sides: dict[int, Side]) -> None:
+    leader = sides[LEADER]
+    leader.database.put(100)
+    directory = leader.database.directory
+    leader.actor.send_snapshot(SendSnapshot(FOLLOWER, encode_peer(snap_request())))
+    leader.tick()
+    with closing(Rewrite(directory / "db.0-1", leader.database.store, 4096, FILES)) as rewrite:
+        while not rewrite.step():
+            pass
+
+    assert leader.actor._purge()
+    assert "db.0-0" in FILES.list(directory)
 
 
 def test_the_old_database_is_purged_once_it_is_closed_everywhere(sides: dict[int, Side]) -> None:
