@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import report
+from benchmarks.children import tied_to_parent
 from benchmarks.generator import Options, load
 from benchmarks.members import Server, members
 from benchmarks.pairs import ratios, spread, turns
@@ -71,7 +72,7 @@ def _restore(url: str, data_dir: Path) -> int:
     troupectl = Path(sys.executable).with_name("troupectl")
     began = time.monotonic()
     command = [str(troupectl), "backup", "restore", url, f"--data-dir={data_dir}"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(tied_to_parent(command), stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         output = process.stdout.read()
         _, status, usage = os.wait4(process.pid, 0)

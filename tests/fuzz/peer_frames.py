@@ -33,6 +33,7 @@ from trouped.storage.db.database import generation
 from trouped.storage.fs.files import OsFiles
 from trouped.transport.peers import address
 from trouped.transport.peers import frame as wire
+from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings
 from trouped.transport.peers.membership import query
 from trouped.transport.peers.tcp import connection as direct
@@ -141,7 +142,7 @@ def _links(choices: Choices, folder: Path) -> None:
             received = peers.take()
             assert len(received.senders) == len(received.lanes) == len(received.payloads)
             assert set(received.senders) <= set(peers.links), "a payload from a non-member"
-            assert set(received.lanes) <= set(range(5)), "a payload that no actor takes"
+            assert set(received.lanes) <= set(Lane), "a payload that no actor takes"
         asking.outcome()
         json.dumps(peers.stats())
 

@@ -36,7 +36,7 @@ def break_when(owner, name, condition):
 
 break_when(kv, "check_put_request", lambda request: request.key == b"parsing")
 break_when(View, "range", lambda view, request: request.key == b"reading")
-break_when(Scan, "step", lambda scan: scan._request.key == b"scanning")
+break_when(Scan, "work", lambda scan: scan._request.key == b"scanning")
 break_when(json_call, "to_json", lambda message: message.DESCRIPTOR.name == "PutResponse")
 break_when(Http1Connection, "on_url", lambda connection, url: url == b"/connection")
 main()

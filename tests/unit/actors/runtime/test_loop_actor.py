@@ -17,7 +17,8 @@ class Turns(LoopActor):
 
     def __init__(self, end: Callable[[int], float]) -> None:
         self.loop = uvloop.new_event_loop()
-        self._flush_scheduled = self._flush_timer_set = False
+        self._flush_scheduled = False
+        self._flush_timer = None
         self._shm_slots: Any = [0] * 100
         self._block = 0
         self.observer: Any = SimpleNamespace(ends=lambda *_: None)
@@ -60,6 +61,20 @@ def test_flushes_in_between_add_no_timers() -> None:
     actor.run()
 
     assert len(actor.ended) == 4
+
+
+def test_a_shorter_delay_replaces_a_longer_one() -> None:
+    def end(which: int) -> float:
+        if which == 3:
+            actor.loop.stop()
+        return 2 * GUARD_SECONDS if which == 1 else 0.001
+
+    actor = Turns(end)
+    for after in (0.0, 0.004):
+        actor.loop.call_later(after, actor._flush_turn)
+    actor.run()
+
+    assert len(actor.ended) >= 3
 
 
 def test_flush_that_requests_no_delay_is_not_repeated() -> None:

@@ -56,6 +56,8 @@ DISPLAY = (
     "actors/gateway/v2/stats.py",
     "actors/runtime/stub_actors.py",
     "supervisor/startup/member.py",
+    "supervisor/load_history.py",
+    "supervisor/logs/audit_writer.py",
     "supervisor/logs/crash_file.py",
     "supervisor/isolate/",
 )
