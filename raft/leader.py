@@ -140,7 +140,7 @@ def on_app_resp(r: Raft, message: MsgAppResp) -> None:
     if message.index > r.log.last_index():
         r.trace(INFO, f"{r.id:x} ignoring an acknowledgement of what was not sent: {message}")
         return
-    was_blocked = progress.msg_app_flow_paused or progress.state is not REPLICATE
+    was_blocked = progress.state is not REPLICATE or progress.inflights.full()
     if not progress.maybe_update(message.index) and not (
         # A probe that finds the logs equal advances nothing, but still ends the probing.
         progress.match == message.index and progress.state is PROBE

@@ -168,6 +168,16 @@ def test_a_backlog_larger_than_the_window_is_sent_without_further_delay() -> Non
     assert len(cluster.applied()[0]) == 10
 
 
+def test_a_backlog_is_resumed_when_the_window_takes_two_acknowledgements_to_open() -> None:
+    cluster = Cluster(max_size_per_msg=1, max_inflight_bytes=50)
+    datas = [b"small", b"large" * 20, b"rest"]
+    cluster.leader.propose(datas)
+
+    cluster.exchange()
+
+    assert cluster.applied()[0] == datas
+
+
 def test_a_lost_acknowledgement_is_repeated_after_a_heartbeat() -> None:
     cluster = Cluster()
     cluster.put(b"a")
