@@ -74,7 +74,9 @@ def choose_page_bytes(sample: Sequence[Lengths], data_bytes: int, current: int) 
     if not sample or data_bytes < DATABASE_BYTES_MIN:
         return current
     large = sum(key + value >= LARGE_BYTES for key, value, _ in sample)
-    is_large = data_bytes >= LARGE_DATABASE_BYTES and large >= LARGE_SHARE_MIN * len(sample)
+    # Large pages may shrink the data below the threshold, which must not bring small ones back.
+    threshold = LARGE_DATABASE_BYTES // 2 if current >= LARGE_BYTES else LARGE_DATABASE_BYTES
+    is_large = data_bytes >= threshold and large >= LARGE_SHARE_MIN * len(sample)
     least = LARGE_BYTES if is_large else 0
     sizes = {page: estimate_bytes(sample, page) for page in PAGE_SIZES if page >= least}
     enough = max(ETCD_RATIO_MAX * estimate_etcd_bytes(sample), min(sizes.values()) * _NOISE)

@@ -9,6 +9,7 @@ import apsw
 import pytest
 
 from trouped.storage.db.page_size import (
+    LARGE_DATABASE_BYTES,
     PAGE_SIZES,
     choose_page_bytes,
     estimate_bytes,
@@ -67,6 +68,16 @@ def test_pages_grow_only_for_rows_that_fit_badly(key: int, value: int, page: int
 
 def test_pages_shrink_when_small_rows_prevail_again() -> None:
     assert choose_page_bytes(uniform(50, 10_000)[:200] + uniform(50, 256), GIGABYTE, 8192) == 2048
+
+
+def test_a_rewrite_that_shrinks_a_large_database_is_not_undone() -> None:
+    """Otherwise a defragmentation would alternate between two page sizes forever."""
+    sample, size = uniform(50, 9400), LARGE_DATABASE_BYTES
+    page = choose_page_bytes(sample, size, 2048)
+    rewritten = int(size * estimate_bytes(sample, page) / estimate_bytes(sample, 2048))
+    assert rewritten < size
+
+    assert choose_page_bytes(sample, rewritten, page) == page
 
 
 def test_old_versions_of_a_key_do_not_count_for_the_key_table() -> None:
