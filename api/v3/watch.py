@@ -174,7 +174,7 @@ class WatchStream:
         self._batch_bytes_left = 0
         self._user = ""
         self._held: list[bytes] | None = None  # requests that wait for a token lookup or catch-up
-        self._has_waited = False  # for the member to catch up, before the next create request
+        self._has_waited = False  # for the member to catch up, which covers all held requests
         self._held_bytes = 0
         self._token_error: Status | None = None  # the error from the token lookup, if any
 
@@ -245,8 +245,7 @@ class WatchStream:
 
     def _is_caught_up(self, request: WatchRequest, message: bytes) -> bool:
         """Return True unless a watch that starts now must wait for this member to catch up."""
-        has_waited, self._has_waited = self._has_waited, False
-        if has_waited or request.create_request.start_revision:
+        if self._has_waited or request.create_request.start_revision:
             return True
         if not self._service.backend.catch_up(guarded(self.call, self._replay_held)):
             return True
@@ -278,7 +277,7 @@ class WatchStream:
             if not self.call.closed:
                 self.on_message(message)
         if self._held is None:
-            self._token_error = None
+            self._token_error, self._has_waited = None, False
 
     def _check_permission(self, request: WatchCreateRequest) -> None:
         """Raise EtcdError unless the caller may read the requested key range."""

@@ -70,9 +70,12 @@ class Backend:
         self.expiries: dict[int, int] = {}
         self.snapshots: list[Any] = []
         self.later_calls: list[Callable[[], None]] = []
+        self.lags = False
 
     def catch_up(self, done: Callable[[], None]) -> bool:
-        return False
+        if self.lags:
+            self.later_calls.append(done)
+        return self.lags
 
     def soon(self, callback: Callable[[], None]) -> None:
         callback()

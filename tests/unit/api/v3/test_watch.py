@@ -471,6 +471,19 @@ def test_requests_held_for_the_token_lookup_are_bounded(
     assert harness.call.status == (TOO_MANY.code, TOO_MANY.text)
 
 
+def test_pipelined_creates_wait_once_for_a_lagging_member(harness: Harness) -> None:
+    harness.backend.lags = True
+    for _ in range(3):
+        harness.send(create_request=pb.WatchCreateRequest(key=b"a"))
+    assert not harness.call.responses
+
+    harness.backend.later_calls.pop()()
+    assert len(harness.call.responses) == 3
+
+    harness.create()
+    assert (len(harness.call.responses), len(harness.backend.later_calls)) == (3, 1)
+
+
 def test_an_anonymous_watch_ends_when_auth_is_enabled(harness: Harness) -> None:
     let_read(harness, 5, b"a", enabled=False)
     harness.create(b"a")
