@@ -203,8 +203,8 @@ def no_descriptor_left() -> bool:
 def open_current(directory: Path) -> tuple[str, apsw.Connection]:
     """Open the database file in use, read-only; return (file name, connection).
 
-    A snapshot may replace the file, and the old file may be deleted, while it is being opened. In
-    that case this function retries with the new file. Raises DatabaseError.
+    The file may be replaced and deleted while it is being opened. In that case this function
+    retries with the new file. Raises DatabaseError.
     """
     while True:
         name = generation(directory)

@@ -100,7 +100,7 @@ class Checkpointer:
         return Checkpoint(index, term, 0)
 
     def reopen(self) -> bool:
-        """Reconnect if a snapshot has replaced the database file; return whether it has."""
+        """Reconnect if the database file has been replaced; return whether it has."""
         if generation(self._directory) == self._generation:
             return False
         # The replaced file's WAL is no longer needed, so skip the checkpoint on close.

@@ -1,4 +1,4 @@
-"""A read-only connection that can switch to the new database file after a snapshot install."""
+"""A read-only connection that can switch to the database file of a snapshot or a rewrite."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class ReopeningReader:
         self._queries = Queries(self._connection)
 
     def reopen(self) -> bool:
-        """Reconnect if a snapshot has replaced the database file; return whether it has."""
+        """Reconnect if the database file has been replaced; return whether it has."""
         if generation(self._directory) == self._generation:
             return False
         self.close()

@@ -2,8 +2,8 @@
 
 Long v3 reads can switch to a new transaction midway, because they can read their original revision
 from the MVCC history. The v2 store keeps no old versions, so a listing must hold one transaction
-until it is complete. If a Raft snapshot replaces the database meanwhile, the listing restarts in
-the new database file.
+until it is complete. If a snapshot or a rewrite replaces the database meanwhile, the listing
+restarts in the new database file.
 """
 
 from __future__ import annotations
