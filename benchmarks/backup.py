@@ -17,6 +17,7 @@ import time
 import urllib.request
 from collections.abc import Sequence
 from dataclasses import replace
+from operator import sub
 from pathlib import Path
 from typing import Final
 
@@ -40,12 +41,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     rows = []
     with tempfile.TemporaryDirectory() as folder:
         url = f"file://{folder}/backup"
-        # At this interval, nearly all of a run's puts are archived while it is being measured.
-        flags = (f"--backup-url={url}", "--backup-interval=200ms")
+        # At this interval, most of a run's puts are archived while it is being measured.
+        flags = (f"--backup-url={url}", "--backup-interval=500ms")
         with members([replace(plain, label="archiving", extra=flags), plain]) as both:
             _wait_for_backup(both[0].endpoint)
             for in_flight in IN_FLIGHT:
                 wanted = Options(op="put", in_flight=in_flight, seconds=given.seconds, keys=KEYS)
+                before = _cpu_seconds(both[0].endpoint)
                 found: list[list[float]] = [[], []]
                 for order in turns(given.pairs):
                     for which in order:
@@ -53,18 +55,32 @@ def main(arguments: Sequence[str] | None = None) -> int:
                         _wait_for_backup(both[0].endpoint)
                 speeds = [f"{spread(runs).median:,.0f}" for runs in found]
                 ratio = report.spread_text(spread(ratios(*found)))
-                rows.append([f"put {in_flight}", *speeds, ratio])
-        print(report.table(["in flight", "archiving op/s", "plain op/s", "ratio"], rows))
+                own, total = map(sub, _cpu_seconds(both[0].endpoint), before)
+                rows.append([f"put {in_flight}", *speeds, ratio, f"{own / total:.1%}"])
+        heads = ["in flight", "archiving op/s", "plain op/s", "ratio", "archiver's share of CPU"]
+        print(report.table(heads, rows))
         return _restore(url, Path(folder, "restored"))
 
 
+def _samples(endpoint: str, name: str) -> list[float]:
+    """Return the values of the metrics that match a pattern."""
+    with urllib.request.urlopen(f"http://{endpoint}/metrics") as response:
+        text = response.read().decode()
+    return [float(value) for value in re.findall(rf"^{name} (\S+)", text, re.MULTILINE)]
+
+
+def _cpu_seconds(endpoint: str) -> tuple[float, float]:
+    """Return the CPU time of the archiver, and of all actors."""
+    name = 'trouped_actor_cpu_seconds_total{{actor="{}"}}'.format
+    return sum(_samples(endpoint, name("archiver"))), sum(_samples(endpoint, name(".*")))
+
+
 def _wait_for_backup(endpoint: str) -> None:
-    while True:
-        with urllib.request.urlopen(f"http://{endpoint}/metrics") as response:
-            metrics = response.read().decode()
-        pattern = r"^(?:trouped_backup|etcd_debugging_mvcc_current)_revision (\S+)"
-        if len(set(map(float, re.findall(pattern, metrics, re.MULTILINE)))) == 1:
-            return
+    revisions = "(?:trouped_backup|etcd_debugging_mvcc_current)_revision"
+    deadline = time.monotonic() + 60
+    while len(set(_samples(endpoint, revisions))) > 1:
+        if time.monotonic() > deadline:
+            raise TimeoutError("the backup has not caught up in a minute")
         time.sleep(0.1)
 
 

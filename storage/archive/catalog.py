@@ -62,7 +62,7 @@ def list_chains(bucket: Bucket) -> list[Chain]:
     last = max([*sequences[-1:], *(snapshot.sequence for snapshot in snapshots)], default=0)
     if not last:
         raise ArchiveError("there is no backup at this URL")
-    chains = []
+    chains: list[Chain] = []
     while last and (snapshots or not chains):
         floor = snapshots[-1].chain if snapshots else 0
         head = _last_intact(bucket, [number for number in sequences if floor <= number <= last])
