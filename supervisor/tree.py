@@ -114,6 +114,7 @@ ARCHIVER: Final = ChildSpec(
     backoff_max=2.0,
     restarts=100,  # more than the backoff allows in one period
     oom_score_adj=400,
+    nice=5,  # yields to clients, but still gets enough of a busy CPU to keep up
 )
 
 GATEWAY_REASON: Final = "holds client buffers, so the OOM killer takes it first"
