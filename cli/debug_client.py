@@ -1,99 +1,128 @@
-"""Reads the debug routes of a cluster over HTTP, with etcdctl's endpoints, TLS and credentials."""
+"""Requests the members' debug routes over HTTP, with etcdctl's endpoints, TLS and credentials."""
 
 from __future__ import annotations
 
-import argparse
 import json
-import os
 import socket
 from base64 import b64encode
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
 from http import HTTPStatus
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import Any, Final
 
 from trouped.base.page_address import PATH
-from trouped.cli.arguments import CONNECTION_FLAGS
-from trouped.cli.etcdctl.command_line import Command, parse
-from trouped.cli.etcdctl.config import ClientConfig, Endpoint, client_config
+from trouped.cli.etcdctl.config import ClientConfig, Endpoint, tls_context
 from trouped.cli.etcdctl.errors import CommandError
-from trouped.observe.member_view import ObserveError
-from trouped.proxy.options import OptionError
 
-RESPONSE_BYTES_MAX: Final = 32 << 20
-_HINTS: Final[dict[int, str]] = {
-    HTTPStatus.UNAUTHORIZED: "pass --user with the name of a user that has the root role",
-    HTTPStatus.NOT_FOUND: "this needs the client URL of a member that runs trouped 0.3 or later",
-}
+BODY_BYTES_MAX: Final = 32 << 20
+REASON_CHARACTERS_MAX: Final = 500
+
+
+class DebugError(CommandError):
+    """A request to a debug route has failed. `reason` is the text without the endpoint."""
+
+    def __init__(self, endpoint: Endpoint, reason: str) -> None:
+        super().__init__(f"{endpoint.text}: {reason}")
+        self.reason = reason
+
+
+class UnreachableError(DebugError):
+    """No connection to the endpoint could be opened, so another endpoint may be tried."""
 
 
 class DebugClient:
-    """Sends each request to the first endpoint that answers it, starting with the last that did."""
+    """Sends requests to routes below /debug/actors, each on a connection of its own."""
 
-    def __init__(self, arguments: argparse.Namespace) -> None:
-        """Take the settings from the flags, or from etcdctl's variables. Raises ObserveError."""
-        self._config = config = _config(arguments)
-        self._endpoints = list(config.endpoints)
-        self._headers: dict[str, str] = {}
-        if config.tls is not None:
-            config.tls.set_alpn_protocols(["http/1.1"])
+    def __init__(self, config: ClientConfig, flags: Mapping[str, Any]) -> None:
+        """`flags` are those from which `config` was built. Raises CommandError."""
+        self.endpoints = list(config.endpoints)
+        self._config = config
+        # The context in `config` negotiates HTTP/2, and gRPC clients may be using it.
+        self._tls = config.tls and tls_context(flags, "http/1.1")
+        self._credentials: dict[str, str] = {}
         if config.token:
-            self._headers["Authorization"] = f"Bearer {config.token}"
+            self._credentials["Authorization"] = config.token
         elif config.user:
             login = b64encode(f"{config.user}:{config.password}".encode()).decode()
-            self._headers["Authorization"] = f"Basic {login}"
+            self._credentials["Authorization"] = f"Basic {login}"
 
-    def get(self, route: str) -> Any:
-        """Return the JSON at a route below /debug/actors/. Raises ObserveError."""
+    def get(self, endpoint: Endpoint, route: str) -> Any:
+        """Return the JSON at a route. Raises DebugError."""
+        with self.opened(endpoint, route) as response:
+            return json.loads(response.read(BODY_BYTES_MAX))
+
+    def get_from_any(self, route: str) -> Any:
+        """Ask the endpoints in turn, starting with the last that answered. Raises CommandError."""
         problems = []
-        for endpoint in list(self._endpoints):
+        for endpoint in list(self.endpoints):
             try:
-                return self._get(endpoint, route)
-            except (OSError, HTTPException, ValueError, RecursionError, ObserveError) as error:
-                problems.append(f"{endpoint.text}: {getattr(error, 'strerror', None) or error}")
-                self._endpoints.append(self._endpoints.pop(0))
-        raise ObserveError("; ".join(problems))
+                return self.get(endpoint, route)
+            except DebugError as error:
+                problems.append(str(error))
+                self.endpoints.append(self.endpoints.pop(0))
+        raise CommandError("; ".join(problems))
 
-    def _get(self, endpoint: Endpoint, route: str) -> Any:
-        connection = HTTPConnection(endpoint.authority)
-        try:
-            connection.sock = self._connect(endpoint)
-            headers = {"Host": endpoint.authority, **self._headers}
-            connection.request("GET", f"{PATH}/{route}", headers=headers)
-            with connection.getresponse() as response:
-                body = response.read(RESPONSE_BYTES_MAX)
-        finally:
-            connection.close()
-        if response.status == HTTPStatus.OK:
-            return json.loads(body)
-        is_json = response.headers.get_content_type() == "application/json"
-        reason = json.loads(body).get("error") if is_json else response.reason
-        hint = _HINTS.get(response.status)
-        raise ObserveError(f"{reason}; {hint}" if hint else str(reason))
+    @contextmanager
+    def opened(
+        self,
+        endpoint: Endpoint,
+        route: str,
+        body: str | None = None,
+        headers: Mapping[str, str] | None = None,
+        seconds: float = 0.0,
+    ) -> Iterator[HTTPResponse]:
+        """GET a route or POST `body` to it, and yield the successful response. Raises DebugError.
+
+        `seconds`, or else the command timeout, limits each wait for data. In the `with` block, a
+        failure to read or parse the response also becomes a DebugError.
+        """
+        fields = {"Host": endpoint.authority, **self._credentials, **(headers or {})}
+        with closing(HTTPConnection("localhost")) as link:
+            try:
+                link.sock = self._connect(endpoint)
+            except OSError as error:
+                raise UnreachableError(endpoint, str(error.strerror or error)) from None
+            try:
+                link.sock.settimeout(_timeout(seconds or self._config.command_seconds))
+                link.request("GET" if body is None else "POST", f"{PATH}/{route}", body, fields)
+                with link.getresponse() as response:
+                    if response.status != HTTPStatus.OK:
+                        raise DebugError(endpoint, _refusal(response))
+                    yield response
+            except (OSError, HTTPException, ValueError, RecursionError) as error:
+                raise DebugError(endpoint, f"no valid HTTP response: {error!r}") from None
 
     def _connect(self, endpoint: Endpoint) -> socket.socket:
-        config = self._config
+        seconds = _timeout(self._config.dial_seconds)
         if endpoint.port is None:
-            plain = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+            link = socket.socket(socket.AF_UNIX)
         else:
-            plain = socket.create_connection((endpoint.host, endpoint.port), config.dial_seconds)
+            link = socket.create_connection((endpoint.host, endpoint.port), seconds)
         try:
-            plain.settimeout(config.command_seconds)
             if endpoint.port is None:
-                plain.connect(endpoint.host)
-            if config.tls is None or not endpoint.is_secure:
-                return plain
-            name = config.server_name or endpoint.server_name
-            return config.tls.wrap_socket(plain, server_hostname=name)
-        except (OSError, ValueError):
-            plain.close()
+                link.settimeout(seconds)
+                link.connect(endpoint.host)
+            if not endpoint.is_secure:
+                return link
+            assert self._tls is not None
+            name = self._config.server_name or endpoint.server_name
+            return self._tls.wrap_socket(link, server_hostname=name)
+        except OSError:
+            link.close()
             raise
 
 
-def _config(arguments: argparse.Namespace) -> ClientConfig:
-    given = {name: getattr(arguments, name.replace("-", "_")) for name in CONNECTION_FLAGS}
-    flags = [f"--{name}={value}" for name, value in given.items() if value is not None]
-    command = Command(arguments.command, "", "", lambda _: None, connects=True)
-    try:
-        return client_config(parse(command, flags, os.environ))
-    except (CommandError, OptionError) as error:
-        raise ObserveError(str(error)) from None
+def _timeout(seconds: float) -> float | None:
+    return seconds if seconds > 0 else None
+
+
+def _refusal(response: HTTPResponse) -> str:
+    if response.headers.get_content_type() == "application/json":
+        body = json.loads(response.read(BODY_BYTES_MAX))
+        if isinstance(body, dict) and "error" in body:
+            hint = "; pass --user" if response.status == HTTPStatus.UNAUTHORIZED else ""
+            return str(body["error"])[:REASON_CHARACTERS_MAX] + hint
+    if response.status == HTTPStatus.NOT_FOUND:
+        return "this command needs the client URL of a member that runs trouped 0.3 or later"
+    return f"HTTP status {response.status}"

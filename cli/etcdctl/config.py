@@ -6,6 +6,7 @@ import getpass
 import os
 import ssl
 import sys
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -85,7 +86,7 @@ def client_config(arguments: Arguments) -> ClientConfig:
     endpoints = tuple(parse_endpoint(text.strip(), prefers_tls=prefers_tls) for text in texts)
     if not endpoints:
         raise CommandError("etcdclient: no available endpoints")
-    tls = _tls_context(flags) if any(endpoint.is_secure for endpoint in endpoints) else None
+    tls = tls_context(flags, "h2") if any(endpoint.is_secure for endpoint in endpoints) else None
     user, password = _credentials(flags)
     if not (flags["auth-jwt-token"].isascii() and flags["auth-jwt-token"].isprintable()):
         raise UsageError("--auth-jwt-token must consist of printable ASCII characters")
@@ -142,10 +143,11 @@ def _discovered(flags: dict[str, Any]) -> list[str]:
     return urls
 
 
-def _tls_context(flags: dict[str, Any]) -> ssl.SSLContext:
+def tls_context(flags: Mapping[str, Any], protocol: str) -> ssl.SSLContext:
+    """Return the TLS settings of the flags, for this ALPN protocol. Raises UsageError."""
     try:
         return make_client_context(
-            "h2",
+            protocol,
             authority=flags["cacert"],
             cert=flags["cert"],
             key=flags["key"] or flags["cert"],  # one file may hold both

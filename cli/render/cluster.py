@@ -11,11 +11,11 @@ from rich.live import Live
 from rich.text import Text
 
 from trouped.base.redaction import map_strings, printable
+from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.render import top
 from trouped.cli.render.console import console
 from trouped.cli.render.keyboard import quits
 from trouped.cli.render.table import Column, table
-from trouped.observe.member_view import ObserveError
 
 COLUMNS: Final = (
     Column("member"),
@@ -61,7 +61,7 @@ def follow(overview: dict[str, Any], fetch: Callable[[], dict[str, Any]]) -> Non
                 return
             try:
                 overview, status = fetch(), Text()
-            except ObserveError as error:
+            except CommandError as error:
                 status = Text(printable(str(error)), "red")
 
 

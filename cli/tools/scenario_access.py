@@ -4,28 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import json
-from base64 import b64encode
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
-from http import HTTPStatus
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
 from google.protobuf.message import Message
 
+from trouped.cli.debug_client import BODY_BYTES_MAX, DebugClient, DebugError
 from trouped.cli.etcdctl.client import STALE_TOKEN, Client, RpcError
 from trouped.cli.etcdctl.config import ClientConfig, Endpoint, parse_endpoint
 from trouped.cli.etcdctl.dialer import DialError
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.net.tls.certificates import make_client_context
 from trouped.scenario.clusters import FaultError, GivenCluster
 from trouped.scenario.connection import CallError, unary
 
 M = TypeVar("M", bound=Message)
 FAULT_SECONDS: Final = 40.0
-RESPONSE_BYTES_MAX: Final = 1 << 20
 
 
 class MemberConnection:
@@ -75,7 +71,7 @@ async def given_cluster(
     members = {name: each for (_, name), each in zip(identities, config.endpoints, strict=True)}
     if len(members) < len(identities):
         raise CommandError("two endpoints lead to the same member; give each member once")
-    routes = _FaultRoutes(config, flags, members, keys or ())
+    routes = _FaultRoutes(DebugClient(config, flags), members, keys or ())
     if keys is not None:
         if len(keys) not in (1, len(members)) or not all(k.isascii() and k.isalnum() for k in keys):
             raise CommandError(
@@ -112,60 +108,22 @@ class _FaultRoutes:
     """Posts faults to the members' debug routes. The first relays for those without a key."""
 
     def __init__(
-        self,
-        config: ClientConfig,
-        flags: Mapping[str, Any],
-        members: Mapping[str, Endpoint],
-        keys: Sequence[str],
+        self, client: DebugClient, members: Mapping[str, Endpoint], keys: Sequence[str]
     ) -> None:
-        self._config = config
-        self._flags = flags
+        self._client = client
         self._members = members
         self._keys = dict(zip(members, keys, strict=False))
 
     def post(self, member: str, fault: dict[str, Any]) -> None:
         """Inject a fault into a member. Raises FaultError."""
-        path = "/debug/actors/faults"
+        route = "faults"
         if member not in self._keys:
-            path += "?" + urlencode({"member": member})
+            route += "?" + urlencode({"member": member})
             member = next(iter(self._keys))
-        endpoint, key = self._members[member], self._keys[member]
-        config, headers = self._config, {"Fault-Key": key, "Content-Type": "application/json"}
-        if config.token:
-            headers["Authorization"] = config.token
-        elif config.user:
-            login = b64encode(f"{config.user}:{config.password}".encode()).decode()
-            headers["Authorization"] = f"Basic {login}"
-        connection = self._connect(endpoint)
+        endpoint, body = self._members[member], json.dumps(fault)
+        headers = {"Fault-Key": self._keys[member], "Content-Type": "application/json"}
         try:
-            connection.request("POST", path, json.dumps(fault), headers)
-            response = connection.getresponse()
-            body = response.read(RESPONSE_BYTES_MAX)
-        except (OSError, HTTPException) as error:
-            raise FaultError(str(error) or type(error).__name__) from None
-        finally:
-            connection.close()
-        if response.status != HTTPStatus.OK:
-            raise FaultError(_reason(response.status, body))
-
-    def _connect(self, endpoint: Endpoint) -> HTTPConnection:
-        if endpoint.port is None:
-            raise FaultError("faults cannot be sent to a Unix socket")
-        if not endpoint.is_secure:
-            return HTTPConnection(endpoint.host, endpoint.port, FAULT_SECONDS)
-        flags = self._flags
-        context = make_client_context(
-            "http/1.1",
-            authority=flags["cacert"],
-            cert=flags["cert"],
-            key=flags["key"] or flags["cert"],
-            trusting=flags["insecure-skip-tls-verify"],
-        )
-        return HTTPSConnection(endpoint.host, endpoint.port, timeout=FAULT_SECONDS, context=context)
-
-
-def _reason(status: int, body: bytes) -> str:
-    try:
-        return str(json.loads(body)["error"])[:500]
-    except (ValueError, KeyError, TypeError):
-        return f"HTTP status {status}"
+            with self._client.opened(endpoint, route, body, headers, FAULT_SECONDS) as response:
+                response.read(BODY_BYTES_MAX)
+        except DebugError as error:
+            raise FaultError(error.reason) from None

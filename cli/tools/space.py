@@ -137,14 +137,14 @@ def _usage_of_files(
 
 def _remote_usage(arguments: Arguments, query: Query, progress: Progress) -> Report:
     """Ask the first endpoint that can be reached. All members hold the same keys."""
+    from trouped.cli.debug_client import BODY_BYTES_MAX, DebugClient, UnreachableError
     from trouped.cli.etcdctl.config import client_config
-    from trouped.cli.tools.debug_client import BODY_BYTES_MAX, UnreachableError, opened
 
-    config, failures = client_config(arguments), []
+    client, failures = DebugClient(client_config(arguments), arguments.flags), []
     fields = {name: getattr(query, name) for name in ("prefix", "separator", "depth", "limit")}
-    for endpoint in config.endpoints:
+    for endpoint in client.endpoints:
         try:
-            with opened(config, endpoint, f"usage?{urlencode(fields)}") as response:
+            with client.opened(endpoint, f"usage?{urlencode(fields)}") as response:
                 while line := response.readline(BODY_BYTES_MAX):
                     event = json.loads(line[5:]) if line.startswith(b"data:") else {}
                     if "usage" in event:
@@ -187,11 +187,8 @@ def _hot(arguments: Arguments) -> None:
 
 def _remote_hot(arguments: Arguments) -> dict[str, hot.Report]:
     """Ask every endpoint, because each member counts only the requests of its own clients."""
+    from trouped.cli.debug_client import DebugClient
     from trouped.cli.etcdctl.config import client_config
-    from trouped.cli.tools.debug_client import BODY_BYTES_MAX, opened
 
-    config, reports = client_config(arguments), {}
-    for endpoint in config.endpoints:
-        with opened(config, endpoint, "hot.json") as response:
-            reports[endpoint.text] = json.loads(response.read(BODY_BYTES_MAX))
-    return reports
+    client = DebugClient(client_config(arguments), arguments.flags)
+    return {endpoint.text: client.get(endpoint, "hot.json") for endpoint in client.endpoints}

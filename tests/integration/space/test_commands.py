@@ -177,7 +177,7 @@ def test_only_administrators_see_keys(tmp_path: Path, capsys: pytest.CaptureFixt
         printed(capsys, "put", "/private/key", "v", *root)
 
         for command in ("usage", "hot"):
-            assert "root role; see --user" in printed(capsys, command, *site.remote, code=1)
+            assert "root role; pass --user" in printed(capsys, command, *site.remote, code=1)
             assert "permission denied" in printed(capsys, command, *alice, code=1)
             assert "/private/key" in printed(capsys, command, *root)
         eventually(lambda: " root " in printed(capsys, "hot", *root), "the user is listed")
