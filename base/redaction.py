@@ -12,7 +12,9 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 HIDDEN: Final = "***"
-SECRET_FLAGS: Final = frozenset({"discovery-password", "discovery-token", "fault-key", "password"})
+SECRET_FLAGS: Final = frozenset(
+    {"auth-jwt-token", "discovery-password", "discovery-token", "fault-key", "password"}
+)
 USER_FLAGS: Final = frozenset({"discovery-user", "user"})
 """Flags whose value is `name` or `name:password`."""
 URL_FLAGS: Final = frozenset({"backup-url"})

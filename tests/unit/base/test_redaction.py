@@ -35,6 +35,7 @@ def test_url_credentials_are_hidden(text: str, shown: str) -> None:
         ("-discovery-password --a=b x", "-discovery-password *** x"),
         ("--discovery-token t --discovery-user u", "--discovery-token *** --discovery-user u"),
         ("--user=u:p --password p", "--user=u:*** --password ***"),
+        ("--auth-jwt-token t --fault-key=k", "--auth-jwt-token *** --fault-key=***"),
         ("--endpoints http://u:p@h:1", "--endpoints http://***@h:1"),
         ("--name password x", "--name password x"),
     ],
