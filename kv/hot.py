@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
-from trouped.etcdpb.rpc_pb2 import TxnRequest
+from trouped.etcdpb.rpc_pb2 import RequestOp, TxnRequest
 from trouped.kv.key_names import NAME_BYTES_MAX, key_text, most_specific, prefixes
 
 PERIOD_SECONDS: Final = 10.0
@@ -22,7 +22,8 @@ ENTRIES_MAX: Final = 256
 ROWS_MAX: Final = 100
 """The most rows of each list in a report."""
 PREFIX_DEPTH: Final = 3
-TXN_KEYS_MAX: Final = 128
+TXN_OPERATIONS_MAX: Final = 128
+"""The most operations of a txn that are examined. A nested txn is one, besides its own."""
 SAMPLES_MIN: Final = 3
 """When requests are sampled, an entry that was seen less often than this is mostly chance."""
 KEY_LISTS: Final = ("written_keys", "read_keys", "written_prefixes", "read_prefixes")
@@ -40,17 +41,21 @@ def txn_keys(request: TxnRequest) -> tuple[list[bytes], list[bytes]]:
     The outcome is not known when a request arrives, so this assumes the success branch, unless that
     is empty. A range counts as its first key.
     """
-    found = list(islice(_operations(request), TXN_KEYS_MAX))
-    return [key for key, writes in found if writes], [key for key, writes in found if not writes]
-
-
-def _operations(request: TxnRequest) -> Iterator[tuple[bytes, bool]]:
-    for op in islice(request.success or request.failure, TXN_KEYS_MAX):
+    written: list[bytes] = []
+    read: list[bytes] = []
+    for op in islice(_operations(request), TXN_OPERATIONS_MAX):
         kind = op.WhichOneof("request")
-        if kind == "request_txn":
+        if kind is not None and kind != "request_txn":
+            (read if kind == "request_range" else written).append(getattr(op, kind).key)
+    return written, read
+
+
+def _operations(request: TxnRequest) -> Iterator[RequestOp]:
+    """Yield every operation, even one without a key, so that the caller's limit bounds the work."""
+    for op in request.success or request.failure:
+        yield op
+        if op.HasField("request_txn"):
             yield from _operations(op.request_txn)
-        elif kind is not None:
-            yield getattr(op, kind).key, kind != "request_range"
 
 
 class _Period:

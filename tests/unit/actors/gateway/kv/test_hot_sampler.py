@@ -90,6 +90,15 @@ def test_txn_counts_as_its_success_branch() -> None:
     assert (report["writes"]["count"], report["reads"]["count"]) == (1, 0)
 
 
+def test_operations_without_keys_count_against_the_limit_of_a_txn() -> None:
+    gateway = Gateway()
+    first, last = (pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in (b"first", b"last"))
+    keyless = pb.RequestOp(request_txn=pb.TxnRequest(success=[pb.RequestOp()] * 100))
+    gateway.send("Txn", pb.TxnRequest(success=[first, keyless, keyless, last]).SerializeToString())
+
+    assert counts(gateway.report(), "written_keys") == {"first": 1}
+
+
 def test_malformed_request_still_reaches_its_handler() -> None:
     gateway = Gateway()
 
