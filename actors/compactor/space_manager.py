@@ -5,7 +5,9 @@ The database is read only after the applier has changed it, so an idle member re
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -55,6 +57,11 @@ class SpaceManager:
         )
         self._policy.window.resume(self._notes.load())
         self._full = FullReport(actor, self._directory)
+        self._is_alarm_injected: Callable[[], bool] = lambda: False
+        if config.enable_faults:
+            from trouped.observe.client_faults.rules import Rules  # imported late: it is optional
+
+            self._is_alarm_injected = partial(Rules(actor.context.run_dir).has, "fill-quota")
         self._reader: Reader | None = None
         self._facts: Facts | None = None
         self._read_at: tuple[int, ...] = ()  # the applier's progress when the facts were read
@@ -73,6 +80,8 @@ class SpaceManager:
         self._next_poll = now + POLL_SECONDS_MAX
         facts = self._current_facts(is_pruning=is_pruning)
         if facts is not None:
+            # A revision must not be dated before it was read, or it would leave the window early.
+            now = time.monotonic()
             self._act(now, facts)
             self._warn_of_foreign_alarms(now, facts)
             pause = self._policy.seconds_until_full(facts) / POLLS_UNTIL_FULL
@@ -125,6 +134,8 @@ class SpaceManager:
             actor.count(CompactorMetric.SPACE_COMPACTIONS)
             actor.log.info("compacting history to stay below the quota", revision=revision, **sizes)
         for member in actions.clear_alarms:
+            if member == facts.member_id and self._is_alarm_injected():
+                continue  # the gateway disarms it when the fault ends
             alarm = AlarmRequest(
                 action=AlarmRequest.DEACTIVATE, memberID=member, alarm=AlarmType.NOSPACE
             )

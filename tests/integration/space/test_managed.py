@@ -151,6 +151,21 @@ def test_corrupt_alarm_stays_and_that_of_an_unknown_member_is_cleared(tmp_path: 
 
 
 @pytest.mark.long
+def test_injected_alarm_lasts_as_long_as_its_fault(tmp_path: Path) -> None:
+    with (
+        Member(tmp_path, flags=[*flags(MIB, "0s"), "--enable-faults"]) as member,
+        Client(member.endpoint) as client,
+    ):
+        member.faults.fill_quota(600)
+        raise_alarm(client, 42, NOSPACE)  # once this one is cleared, the other has been seen too
+        eventually(lambda: (42, NOSPACE) not in alarms(client), "the other alarm is cleared")
+
+        assert client.answer(pb.PutRequest(key=b"key")).text == NO_SPACE.text
+        member.faults.clear()
+        client.put(b"key", b"v")
+
+
+@pytest.mark.long
 @pytest.mark.alone
 def test_follower_with_the_smallest_quota_keeps_the_cluster_writable(tmp_path: Path) -> None:
     """Writes 20 times the quota. The other members neither manage space nor are near theirs."""
