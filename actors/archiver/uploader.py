@@ -15,9 +15,10 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.archiver_state import ArchiverStateWriter
 from trouped.actors.shared.raft_state import RaftState
-from trouped.storage.archive.bucket import Bucket, open_bucket
+from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import view_of
 from trouped.storage.archive.errors import ArchiveError, NameTakenError
+from trouped.storage.archive.urls import open_bucket
 from trouped.storage.archive.writer import Appended, ArchiveWriter
 
 POLL_SECONDS: Final = 0.2

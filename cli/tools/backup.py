@@ -26,10 +26,11 @@ from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.etcdpb.rpc_pb2 import RangeResponse, ResponseHeader
 from trouped.kv.store import KV, REVISION_MAX
 from trouped.proxy.options import Option
-from trouped.storage.archive.bucket import Bucket, open_bucket
+from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.catalog import Chain, format_time, list_chains
 from trouped.storage.archive.errors import ArchiveError
 from trouped.storage.archive.rebuild import Rebuild, Target, choose_chain, scratch_database
+from trouped.storage.archive.urls import open_bucket
 from trouped.storage.archive.verify import problems_of
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.restore import restore

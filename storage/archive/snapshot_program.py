@@ -18,12 +18,13 @@ from io import BufferedRandom
 from pathlib import Path
 from tempfile import TemporaryFile
 
-from trouped.storage.archive.bucket import CHUNK_BYTES, Bucket, open_bucket
+from trouped.storage.archive.bucket import CHUNK_BYTES, Bucket
 from trouped.storage.archive.changes import now_ms
 from trouped.storage.archive.errors import ArchiveError
 from trouped.storage.archive.retention import expire
 from trouped.storage.archive.segment import Position
 from trouped.storage.archive.snapshots import Snapshot, compress
+from trouped.storage.archive.urls import open_bucket
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.save import WatchedFile, lower_priority
 from trouped.storage.fs.gradual_removal import free_gradually

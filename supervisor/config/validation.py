@@ -94,8 +94,8 @@ def _check_backup(config: Config) -> None:
             bound, shown = (format_duration(round(one * SECOND)) for one in (least, seconds))
             raise ConfigError(f"--{flag} must be >={bound} (set to {shown})")
     if config.backup_url:
-        from trouped.storage.archive.bucket import check_url  # imported late: it is optional
         from trouped.storage.archive.errors import ArchiveError
+        from trouped.storage.archive.urls import check_url  # imported late: it is optional
 
         try:
             check_url(config.backup_url)

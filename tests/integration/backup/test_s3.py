@@ -26,9 +26,9 @@ from tests.support.backup.s3 import (
 )
 from tests.support.space import troupectl
 from trouped.pytest_trouped.cluster import Cluster
-from trouped.storage.archive.bucket import open_bucket
 from trouped.storage.archive.errors import NameTakenError
 from trouped.storage.archive.segment import list_sequences, segment_name
+from trouped.storage.archive.urls import open_bucket
 
 s3 = pytest.importorskip("trouped.storage.archive.s3", reason="needs the extra trouped[s3]")
 pytestmark = pytest.mark.e2e
