@@ -81,12 +81,16 @@ WATCHED_REQUESTS_MAX: Final = 2
 
 NEIGHBOURS: Final[dict[str, tuple[str, ...]]] = {
     "gateway": ("raft-node", "applier", "lessor"),
-    "raft-node": ("gateway", "applier", "lessor", "compactor", "snapshotter", "transport"),
+    "raft-node": (
+        *("gateway", "applier", "lessor", "compactor"),
+        *("snapshotter", "transport", "mirror"),
+    ),
     "applier": ("gateway", "raft-node", "lessor", "compactor", "snapshotter"),
     "lessor": ("gateway", "raft-node", "applier", "transport"),
     "compactor": ("raft-node", "applier", "transport"),
     "snapshotter": ("raft-node", "applier", "transport"),
     "archiver": (),
+    "mirror": ("raft-node",),
     "transport": ("raft-node", "snapshotter", "lessor", "compactor"),
 }
 

@@ -94,6 +94,12 @@ class ActorConfig:
     backup_interval_seconds: float = 2.0
     backup_snapshot_interval_seconds: float = 3600.0
     backup_retention_seconds: float = 259_200.0
+    follow: tuple[str, ...] = ()
+    follow_cacert: str = ""
+    follow_cert: str = ""
+    follow_key: str = ""
+    follow_user: str = ""
+    follow_password_file: str = ""
     manage_members: bool = False
     unsafe_rejoin: bool = False
     experimental_direct_peer_links: bool = True

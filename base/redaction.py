@@ -15,9 +15,9 @@ HIDDEN: Final = "***"
 SECRET_FLAGS: Final = frozenset(
     {"auth-jwt-token", "discovery-password", "discovery-token", "fault-key", "password"}
 )
-USER_FLAGS: Final = frozenset({"discovery-user", "user"})
+USER_FLAGS: Final = frozenset({"discovery-user", "follow-user", "user"})
 """Flags whose value is `name` or `name:password`."""
-URL_FLAGS: Final = frozenset({"backup-url"})
+URL_FLAGS: Final = frozenset({"backup-url", "follow"})
 """Flags whose URL is refused if it has credentials. Those may be in its query, or contain "/"."""
 # Patterns are compiled at first use: most processes never need them.
 _URL_CREDENTIALS: Final = r"(?<=://)[^/\s]+@"

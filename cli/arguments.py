@@ -38,6 +38,7 @@ TOOL_COMMANDS = {
     "isolate": "run one actor in isolation, with scripted neighbours",
     "snapshot": "save, restore or inspect a trouped or etcd backup",
     "backup": "list, verify, restore or export a continuous backup",
+    "follow": "show the state of a live migration, or promote the new cluster",
     "defrag": "defragment the database of a stopped member",
     "leave": "remove a member from its cluster",
     "usage": "show the space that keys take by prefix, like du",

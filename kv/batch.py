@@ -72,6 +72,8 @@ class Op(IntEnum):
     """A change by the v2 API: kv.v2.request.V2Request."""
     DOWNGRADE = 15
     """The downgrade's target version as UTF-8, such as 3.6.0; empty to cancel the downgrade."""
+    FOLLOW = 16
+    """A step of a live migration: kv.follow.state.Step."""
 
 
 class BatchDecodeError(ValueError):

@@ -71,6 +71,12 @@ def by_number(number: int) -> Status:
     return _TABLE[number]
 
 
+def by_text(code: int, text: str) -> Status:
+    """Return the status for an error that another server has sent."""
+    known = (status for status in _TABLE.values() if status.text == text and status.code == code)
+    return next(known, None) or Status(0, Code(code) if code in list(Code) else Code.UNKNOWN, text)
+
+
 EMPTY_KEY: Final = _error(1, Code.INVALID_ARGUMENT, "etcdserver: key is not provided")
 KEY_NOT_FOUND: Final = _error(2, Code.INVALID_ARGUMENT, "etcdserver: key not found")
 VALUE_PROVIDED: Final = _error(3, Code.INVALID_ARGUMENT, "etcdserver: value is provided")
@@ -293,6 +299,35 @@ PASSWORD_CHECKED_EARLY: Final = _error(
     71,
     Code.UNAVAILABLE,
     "etcdserver: users have changed since the password was checked",
+)
+
+# A cluster that follows a source (kv/follow/).
+FOLLOWING: Final = _error(
+    72,
+    Code.FAILED_PRECONDITION,
+    "trouped: this request is not possible until the cluster is promoted; it follows a source",
+)
+FOLLOW_COPYING: Final = _error(73, Code.UNAVAILABLE, "trouped: the source is still being copied")
+FOLLOW_HAS_DATA: Final = _error(
+    74,
+    Code.FAILED_PRECONDITION,
+    "trouped: --follow needs a new cluster, but this one has keys or users of its own",
+)
+FOLLOW_OLD_MEMBERS: Final = _error(
+    75,
+    Code.FAILED_PRECONDITION,
+    "trouped: a member of an older release cannot follow a source; upgrade it",
+)
+FOLLOW_NO_FLAG: Final = _error(
+    76,
+    Code.UNAVAILABLE,
+    "trouped: this member's cluster follows a source; restart the member with --follow",
+)
+FOLLOW_NEEDS_TOKEN: Final = _error(
+    77,
+    Code.FAILED_PRECONDITION,
+    "trouped: a certificate cannot be forwarded to the source; log in with a password, "
+    "or write to the source until this cluster is promoted",
 )
 
 TIMEOUTS: Final = frozenset(

@@ -10,7 +10,8 @@ Invariants:
 - Entries arrive in order and exactly once: each entry's index is the applied index plus one.
 - Some changes are buffered in memory until `flush` writes them into the store's transaction. After
   a rollback, the caller must call `reload` to discard the buffered changes too.
-- The revision grows by one for each request that changes a key, and not otherwise.
+- The revision grows by one for each request that changes a key, and not otherwise. While the
+  cluster follows a source, only the source's revisions are applied (follow/).
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from trouped.etcdpb.rpc_pb2 import (
     TxnRequest,
 )
 from trouped.kv.apply import apply_alarm, apply_compact, apply_delete_range, apply_put, takes_space
-from trouped.kv.auth.management import AuthManager
+from trouped.kv.auth.management import AuthManager, AuthOp
 from trouped.kv.auth.permissions import check_delete, check_lease, check_put, check_txn
 from trouped.kv.auth.ranges import NOTHING
 from trouped.kv.auth.state import UNASKED, USERS_AND_ROLES, AuthState
@@ -42,12 +43,14 @@ from trouped.kv.cluster import MemberChange, change_members, remember
 from trouped.kv.counts import Counts
 from trouped.kv.errors import (
     CORRUPT,
+    FOLLOWING,
     MEMBER_NOT_FOUND,
     NO_SPACE,
     RESPONSE_TOO_LARGE,
     EtcdError,
     RevisionOverflowError,
 )
+from trouped.kv.follow.apply import Migration
 from trouped.kv.lease_ops import LEASE_OPS, Leases
 from trouped.kv.response_size import RESPONSE_BYTES_MAX, SizeBudget
 from trouped.kv.result_replay import BODY_BYTES_MAX, is_recalled, recall
@@ -68,6 +71,8 @@ if TYPE_CHECKING:
     from trouped.raft.state import ConfState
 
 _KEY_OPS = frozenset((Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.COMPACT))
+_CHANGES_GUARDS = frozenset((Op.AUTH, Op.FOLLOW))
+_TOKEN_OPS = (AuthOp.TOKEN_ADD, AuthOp.TOKENS_USED)
 V2_LARGE_BYTES = 64 << 20
 """Limits the total size of the large results in one Raft entry.
 
@@ -102,6 +107,7 @@ class Machine:
         "_begins",
         "_big",
         "_leases",
+        "_migration",
         "_progress",
         "_report_progress",
         "_sessions",
@@ -143,11 +149,18 @@ class Machine:
         )
         self._leases = Leases(self._store, self._writer)
         self._sessions = Sessions(self._store, self._state.sessions)
-        self._alarmed = bool(self._state.alarms)
         auth = AuthState(self._state.auth, self._store.auth_rows(USERS_AND_ROLES))
         self._auth = AuthManager(self._store, auth)
+        self._migration = Migration(
+            self._store, self._state, self._writer, self._leases, self._auth
+        )
+        self._update_alarmed()
         self._v2: Tree | None = None
         self._open_v2(self._store.v2_rows())
+
+    def _update_alarmed(self) -> None:
+        """Note whether writes may have to be refused, so that a request tests only one flag."""
+        self._alarmed = bool(self._state.alarms) or self._migration.is_following
 
     @property
     def applied_index(self) -> int:
@@ -358,7 +371,7 @@ class Machine:
         if self._v2 is not None and ops.count(Op.V2) > 1:
             changes = [data for op, data in zip(ops, requests, strict=True) if op == Op.V2]
             self._v2.prefetch(changes)
-            set_value = self._v2.set_value if guards is None else None
+            set_value = self._v2.set_value if guards is None and not self._alarmed else None
         for op, data in zip(ops, requests, strict=True):
             if op == put and not self._alarmed:
                 request = parse(data)
@@ -385,7 +398,7 @@ class Machine:
             if self._writer.changes is not pending:  # the writer has flushed and started a new list
                 pending = self._writer.changes
                 add_change = pending.append
-            if op == Op.AUTH:
+            if op in _CHANGES_GUARDS:
                 guards, set_value = self._writable_ranges(callers, len(ops)), None
         progress.revision = revision
         return results
@@ -414,6 +427,8 @@ class Machine:
                 if self._auth.state.enabled:
                     self._check_lease_op(op, data, caller)
                 return self._leases.execute(op, data, self._progress)
+            if self._alarmed and (op == Op.V2 or (op == Op.AUTH and data[0] not in _TOKEN_OPS)):
+                self._refuse_following()
             if op == Op.AUTH:
                 self._writer.sync()  # see _lease_key
                 return self._auth.execute(data, caller, self._progress)
@@ -490,8 +505,13 @@ class Machine:
         progress.revision = writer.revision
         return result
 
+    def _refuse_following(self) -> None:
+        if self._migration.is_following:
+            raise EtcdError(FOLLOWING)
+
     def _refuse_alarmed(self, op: int, data: bytes) -> None:
         """Refuse all changes under the CORRUPT alarm, and those that add data under NOSPACE."""
+        self._refuse_following()
         kinds = {kind for _, kind in self._state.alarms}
         if AlarmType.CORRUPT in kinds:
             raise EtcdError(CORRUPT)
@@ -506,8 +526,12 @@ class Machine:
         if op == Op.ALARM:
             result = apply_alarm(state.alarms, revision, AlarmRequest.FromString(data))
             self._store.save_alarms(sorted(state.alarms))
-            self._alarmed = bool(state.alarms)
+            self._update_alarmed()
             return result
+        if op == Op.FOLLOW:
+            self._migration.execute(data)
+            self._update_alarmed()
+            return self._progress.revision
         if op == Op.CLUSTER_VERSION:
             state.cluster_version = data.decode()
             self._store.save_cluster_version(state.cluster_version)

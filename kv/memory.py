@@ -135,6 +135,17 @@ class MemoryStore:
         """Implement `Store.save_release`."""
         self._data.state.release = release
 
+    def save_follow(self, state: bytes) -> None:
+        """Implement `Store.save_follow`."""
+        self._data.state.follow = state
+
+    def clear_keys(self) -> None:
+        """Implement `Store.clear_keys`."""
+        self._data.history, self._data.latest = {}, {}
+
+    def add_blanks(self, revisions: Sequence[int]) -> None:
+        """Implement `Store.add_blanks`. This store computes no HashKV, and so needs none."""
+
     def save_member(self, member: Member) -> None:
         """Implement `Store.save_member`."""
         self._data.state.members[member.id] = member

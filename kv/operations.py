@@ -57,6 +57,7 @@ _OF_OP: Final = {
     Op.LEASE_CHECKPOINT: Operation.LEASE_EXPIRY,
     Op.AUTH: Operation.AUTH,
     Op.V2: Operation.V2,
+    Op.FOLLOW: Operation.TXN,  # a source's revisions; the mask has no bit left
 }
 _BITS: Final = [int(Operation.OTHER)] * 256
 for _op, _operation in _OF_OP.items():

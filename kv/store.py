@@ -132,6 +132,8 @@ class State:
     """The auth revision and enabled flag, as AuthState.packed."""
     downgrade: str = ""
     """The target version of a cluster downgrade; "" if there is none."""
+    follow: bytes = b""
+    """The state of a live migration (kv.follow.state); empty if there never was one."""
 
 
 class Reads(Protocol):
@@ -220,6 +222,18 @@ class Store(Reads, AuthRows, Protocol):
 
     def save_release(self, release: int) -> None:
         """Save the highest trouped feature level (version.RELEASE) that all members support."""
+        ...
+
+    def save_follow(self, state: bytes) -> None:
+        """Save the state of a live migration (State.follow)."""
+        ...
+
+    def clear_keys(self) -> None:
+        """Delete all keys and their history, to discard the partial copy of a source."""
+        ...
+
+    def add_blanks(self, revisions: Sequence[int]) -> None:
+        """Record revisions that change no key. They matter only to HashKV and to backups."""
         ...
 
     def save_member(self, member: Member) -> None:

@@ -19,7 +19,7 @@ RELEASE: Final = 3
 """The feature level of this release of trouped, independent of the etcd version it reports.
 
 Level 0 is the base. Level 1 adds users, permissions and etcd's HashKV. Level 2 adds v2 writes and
-downgrades. Level 3 adds --manage-members.
+downgrades. Level 3 adds --manage-members and --follow.
 """
 
 MIN_CLUSTER_VERSION: Final = "3.0.0"

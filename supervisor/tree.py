@@ -116,6 +116,14 @@ ARCHIVER: Final = ChildSpec(
     oom_score_adj=400,
     nice=5,  # yields to clients, but still gets enough of a busy CPU to keep up
 )
+MIRROR: Final = ChildSpec(
+    name="mirror",
+    module="trouped.actors.mirror.actor",
+    exit_code=90,
+    reason="only with --follow; writes and linearizable reads wait for it",
+    backoff_max=SHORT_BACKOFF_SECONDS,
+    oom_score_adj=400,
+)
 
 GATEWAY_REASON: Final = "holds client buffers, so the OOM killer takes it first"
 STANDBY_REASON: Final = "standby: serves HTTP endpoints, and clients during failover or high load"
@@ -137,12 +145,14 @@ def gateway(slot: int, reason: str = GATEWAY_REASON) -> ChildSpec:
     )
 
 
-def children(gateways: int, standbys: int = 0, *, archives: bool = False) -> tuple[ChildSpec, ...]:
+def children(
+    gateways: int, standbys: int = 0, *, archives: bool = False, follows: bool = False
+) -> tuple[ChildSpec, ...]:
     """Return the supervision policy of each of a member's actors, in start order.
 
     Standby gateways, the spares that serve clients while the active gateway is stuck, come last.
     """
     slots = range(gateways, gateways + standbys)
     waiting = (gateway(slot, STANDBY_REASON) for slot in slots)
-    optional = (ARCHIVER,) if archives else ()
+    optional = [spec for spec, runs in ((ARCHIVER, archives), (MIRROR, follows)) if runs]
     return (*CORE_ACTORS, *optional, *map(gateway, range(gateways)), *waiting)

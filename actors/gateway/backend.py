@@ -48,6 +48,7 @@ from trouped.kv.errors import (
     EtcdError,
     Status,
 )
+from trouped.kv.follow.state import is_following
 from trouped.kv.quota import TAKES_SPACE
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
@@ -135,7 +136,7 @@ class GatewayBackend:
         config = self._actor.context.config
         return MemberChanges(
             self.reader,
-            partial(self.read, serializable=False),
+            partial(GatewayBackend.read, self, serializable=False),  # never waits for a source
             partial(self._actor.send, "raft-node"),
             self._status,
             self._timeouts.of_proposal,
@@ -169,6 +170,11 @@ class GatewayBackend:
         During a stall, `read` uses ReadIndex even if this member is the only voter.
         """
         self._log_stalled = self._status.is_log_stalled(time.monotonic_ns())
+
+    def misses_migration(self) -> bool:
+        """Whether the cluster has begun to follow a source, which this backend cannot serve."""
+        with self.reader.view() as view:
+            return is_following(view.follow())
 
     def finish_physical_compactions(self) -> None:
         """Answer the physical Compact calls whose compacted history is now deleted from disk."""
@@ -278,6 +284,10 @@ class GatewayBackend:
         """Queue a health-check read. A linearizable one uses ReadIndex even on a sole voter."""
         self.reads.add(call, serve, serializable=serializable)
         self._actor.schedule_flush()
+
+    def probe_health(self, call: Any, serve: Serve, *, serializable: bool) -> None:
+        """Queue the read of /health, /readyz or /livez."""
+        self.probe(call, serve, serializable=serializable)
 
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:
         """Queue a large range read, which then runs in short steps between other requests."""

@@ -27,6 +27,7 @@ class Startup:
         actor, status = resources.actor, resources.status
         config = actor.context.config
         self._resources = resources
+        self._backend = backend
         self.health = HealthService(self._is_healthy)
         self.defrag_health: DefragHealth | None = None
         if config.has_feature("StopGRPCServiceOnDefrag"):
@@ -70,6 +71,8 @@ class Startup:
         return self._resources.readiness.is_ready() and not (defrag is not None and defrag.active)
 
     def _become_ready(self) -> None:
+        if self._backend.misses_migration():
+            return  # the gateway is about to restart (timers.py)
         resources = self._resources
         log, status = resources.actor.log, resources.status
         resources.shared.ready = 1

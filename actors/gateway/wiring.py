@@ -37,6 +37,7 @@ from trouped.api.v3.lease import LeaseService, min_ttl_seconds
 from trouped.api.v3.maintenance import MaintenanceService
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
+from trouped.kv.follow.state import is_following
 from trouped.net.grpc.connection import Method
 from trouped.net.grpc.interceptors import Interceptor
 from trouped.net.http.routes import HttpRoutes
@@ -89,12 +90,13 @@ def wire(resources: Resources, reader: Reader) -> Components:
     config = actor.context.config
     reader.keep_scan_connection()
     status.refresh(reader)
-    backend = GatewayBackend(resources, reader)
+    backend = _backend(resources, reader)
     passwords = Passwords(config.bcrypt_cost, actor.loop, actor.log)
     watches = WatchServices(resources, backend)
     startup = Startup(resources, backend)
     is_published = startup.publisher.is_known()
     router = _grpc_router(config, backend, startup.health, passwords, watches)
+    own_methods = _add_following(backend, router)
     times = RequestTimes(
         actor.shm,
         actor.name,
@@ -128,10 +130,10 @@ def wire(resources: Resources, reader: Reader) -> Components:
     if config.audit_log:
         from trouped.actors.gateway.audit.wiring import attach_audit_log
 
-        attach_audit_log(resources, reader, router, watches.watch, endpoints)
+        attach_audit_log(resources, reader, router | own_methods, watches.watch, endpoints)
     resources.listeners.begin(
         actor.loop,
-        router,
+        router | own_methods,
         Interceptor(status),
         endpoints,
         resources.guard,
@@ -139,6 +141,29 @@ def wire(resources: Resources, reader: Reader) -> Components:
         holds=not is_published,
     )
     return components
+
+
+def _backend(resources: Resources, reader: Reader) -> GatewayBackend:
+    with reader.view() as view:
+        follows = is_following(view.follow())
+    if not (follows or resources.actor.context.config.follow):
+        return GatewayBackend(resources, reader)
+    from trouped.actors.gateway.follow.backend import FollowingBackend
+
+    return FollowingBackend(resources, reader)
+
+
+def _add_following(backend: GatewayBackend, router: dict[bytes, Method]) -> dict[bytes, Method]:
+    """Adapt `router` to a following backend. Return the extra methods, which have no metrics."""
+    if type(backend) is GatewayBackend:
+        return {}
+    from trouped.actors.gateway.follow.backend import FollowingBackend
+    from trouped.actors.gateway.follow.control import FollowControl
+    from trouped.actors.gateway.follow.services import FollowingServices
+
+    assert isinstance(backend, FollowingBackend)
+    FollowingServices(backend).wrap(router)
+    return FollowControl(backend).methods()
 
 
 def _grpc_router(
@@ -216,7 +241,7 @@ def _http_endpoints(
         return DebugRoutes(actor.context.run_dir, actor.loop)
 
     return MemberEndpoints(
-        resources.readiness.gated(backend.probe),
+        resources.readiness.gated(backend.probe_health),
         backend.reader,
         resources.status,
         collector,

@@ -64,8 +64,14 @@ POINTS: Final = (
     "raftBeforeSaveSnap",
     "walAfterSync",
     "walBeforeSync",
+    "followBeforeHold",
+    "followBeforeFence",
+    "followAfterFence",
+    "followAfterDrain",
+    "followBeforeTakeOver",
+    "followAfterRollBack",
 )
-"""The failpoints, named after etcd's at the equivalent places. Add new ones at the end."""
+"""The failpoints, with etcd's names where it has the same places. Add new ones at the end."""
 TERMS_MAX: Final = 14
 SLOT_WORDS: Final = 16
 """The number of counters per failpoint: its total count, followed by one for each term."""

@@ -32,6 +32,8 @@ EVICTED_SECONDS: Final = 1.0
 
 A connection may keep using such an Identity after the cache has been cleared and refilled.
 """
+SOURCE_TOKEN_MARK: Final = "~"
+"""Separates a token from the source's token, if it was issued while following a source."""
 _UNKNOWN: Final = -1
 
 
@@ -44,10 +46,10 @@ class Identity:
     clock `Authenticator.now` reaches `ends` (in seconds).
     """
 
-    __slots__ = ("caller", "ends", "header", "packed", "reads", "token", "used")
+    __slots__ = ("caller", "ends", "header", "packed", "reads", "source_token", "token", "used")
 
     def __init__(self, token: str, header: bytes = b"") -> None:
-        self.token = token
+        self.token, _, self.source_token = token.partition(SOURCE_TOKEN_MARK)
         self.header = header
         self.caller: Caller = NOBODY
         self.packed = _UNKNOWN

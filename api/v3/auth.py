@@ -375,6 +375,8 @@ class _Authentication:
             self._call.fail(status)
 
     def _reply(self, revision: int, token: str) -> None:
+        if isinstance(self._call.context, str):  # from actors/gateway/follow/services.py
+            token += self._call.context
         body = pb.AuthenticateResponse(token=token).SerializeToString()
         self._call.reply(self._backend.header(revision) + body)
 

@@ -263,6 +263,7 @@ class _PhysicalCompaction:
         self._backend = backend
         self._call = call
         self._revision = request.revision
+        self.identity = call.identity
 
     @property
     def closed(self) -> bool:

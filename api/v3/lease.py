@@ -287,7 +287,7 @@ class KeepAlives:
 
     def __init__(self, backend: Backend, call: Call) -> None:
         self._backend = backend
-        self._call = call
+        self.call = call
         self._in_flight: deque[_Renewal] = deque()
         self._queued: deque[int] = deque()
         self._half_closed = False
@@ -295,21 +295,21 @@ class KeepAlives:
     @property
     def closed(self) -> bool:
         """Whether the stream has ended, so that responses are no longer wanted."""
-        return self._call.closed
+        return self.call.closed
 
     def on_message(self, message: bytes) -> None:
         """Handle one keep-alive request."""
         try:
             lease = LeaseKeepAliveRequest.FromString(message).ID
         except DecodeError:
-            self._call.finish(Code.INTERNAL, MALFORMED_MESSAGE)
+            self.call.finish(Code.INTERNAL, MALFORMED_MESSAGE)
             return
         if len(self._in_flight) < IN_FLIGHT_MAX and not self._queued:
             self._renew(lease)
         elif len(self._queued) < QUEUED_MAX:
             self._queued.append(lease)
         else:
-            self._call.fail(REQUEST_TOO_MANY_REQUESTS)
+            self.call.fail(REQUEST_TOO_MANY_REQUESTS)
 
     def _renew(self, lease: int) -> None:
         backend = self._backend
@@ -326,9 +326,9 @@ class KeepAlives:
     def _check(self, view: Any, pending: Any) -> None:
         """Renew the lease if the caller may write all of its keys. Raises EtcdError otherwise."""
         guard, lease = self._backend.guard, pending.renewal.lease
-        guard.check_known(self._call, view)
+        guard.check_known(self.call, view)
         if guard.on:
-            check_lease(guard.state, guard.caller(self._call, view), lease, view.lease_key)
+            check_lease(guard.state, guard.caller(self.call, view), lease, view.lease_key)
         self._backend.ask_lessor(RENEW, lease, self, pending.renewal)
 
     def responded(self, token: _Renewal, seconds: int) -> None:
@@ -338,14 +338,14 @@ class KeepAlives:
     def refused(self, token: _Renewal, status: Status) -> None:
         """Send the responses that are ready, then fail the stream, because a keep-alive failed."""
         self._send_ready()
-        self._call.fail(status)
+        self.call.fail(status)
 
     def settle(self) -> None:
         """Send the responses that are ready, and pass queued keep-alives to the lessor."""
-        if self._call.closed:
+        if self.call.closed:
             return
         self._send_ready()
-        if not self._call.writable:
+        if not self.call.writable:
             return
         while self._queued and len(self._in_flight) < IN_FLIGHT_MAX:
             self._renew(self._queued.popleft())
@@ -360,11 +360,11 @@ class KeepAlives:
             message = renewal.header + body.SerializeToString()
             pieces += (PREFIX.pack(0, len(message)), message)
         if pieces:
-            self._call.send_framed(b"".join(pieces), len(pieces) // 2)
+            self.call.send_framed(b"".join(pieces), len(pieces) // 2)
 
     def _end_if_done(self) -> None:
         if self._half_closed and not self._in_flight and not self._queued:
-            self._call.finish()
+            self.call.finish()
 
     def on_half_close(self) -> None:
         """End the stream after the last response, because the client has finished sending."""

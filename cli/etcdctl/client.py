@@ -180,7 +180,8 @@ class Client:
         if self._token:
             headers = (*headers, (b"token", self._token.encode()))
         inbox = _Inbox()
-        call = self._connection.call(f"/etcdserverpb.{method}".encode(), inbox, headers)
+        path = method if method.startswith("/") else f"/etcdserverpb.{method}"
+        call = self._connection.call(path.encode(), inbox, headers)
         call.send(data, last=half_close)
         while isinstance(received := await inbox.queue.get(), bytes):
             try:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-TOOLS: Final = ("isolate", "scenario", "snapshot", "backup", "defrag", "leave")
+TOOLS: Final = ("isolate", "scenario", "snapshot", "backup", "follow", "defrag", "leave")
 KEY_COMMANDS: Final = ("put", "get", "del", "watch")
 SPACE_COMMANDS: Final = ("usage", "hot")
 SPACE_TOOL: Final = "space"
@@ -71,6 +71,10 @@ def run_tool(tool: str, argv: Sequence[str]) -> int:
         from trouped.cli.tools import space
 
         return space.run(argv)
+    if tool == "follow":
+        from trouped.cli.tools import follow
+
+        return follow.run(argv)
     if tool == "backup":
         from trouped.cli.tools import backup
 

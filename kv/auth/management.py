@@ -32,6 +32,7 @@ from trouped.kv.auth.state import (
     ROOT,
     TOKEN_ROW,
     USER_ROW,
+    USERS_AND_ROLES,
     AuthState,
 )
 from trouped.kv.batch import Caller
@@ -157,6 +158,20 @@ class AuthManager:
             request, method = self._methods[kind]
             method(request.FromString(body))
         return progress.revision
+
+    def load(self, packed: int) -> None:
+        """Adopt the stored users and roles, after a migration has replaced them.
+
+        A token ends as it would have in the source: with its user, its password, or authentication.
+        """
+        before = self.state.users
+        state = self.state = AuthState(packed, self._store.auth_rows(USERS_AND_ROLES))
+        kept = {
+            name
+            for name, user in state.users.items()
+            if state.enabled and name in before and before[name].password == user.password
+        }
+        self._forget_tokens(lambda user, used: user not in kept)
 
     # --- on and off -------------------------------------------------------------------------------
 

@@ -42,9 +42,9 @@ from trouped.storage.bolt.writer import write
 from trouped.storage.db.database import open_current
 from trouped.storage.db.leases import load_leases
 from trouped.storage.db.queries import Queries
+from trouped.storage.db.schema import BLANKS
 from trouped.storage.db.store import AUTH as STATE
 from trouped.storage.db.store import load_alarms, load_auth_rows, meta
-from trouped.storage.read.history_hash import BLANKS
 
 _CACHE_KIB: Final = 2048  # nearly every page is read once
 _POSITION: Final = "SELECT revision, applied_index FROM progress"

@@ -38,8 +38,8 @@ from trouped.storage.bolt.records import (
     decode_revision,
 )
 from trouped.storage.db.page_size import Lengths
+from trouped.storage.db.schema import BLANKS
 from trouped.storage.db.store import SqliteStore
-from trouped.storage.read.history_hash import BLANKS
 
 Replay: TypeAlias = Callable[[SqliteStore, Progress], None]
 
@@ -112,15 +112,24 @@ def load(
 
 
 def _load_auth(file: BoltFile, store: SqliteStore) -> None:
+    packed, rows = read_auth(file)
+    for name, row in rows.items():
+        store.save_auth(name, row)
+    store.save_auth_state(packed)
+
+
+def read_auth(file: BoltFile) -> tuple[int, dict[str, bytes]]:
+    """Return a backup's `AuthState.packed`, and its rows of users and roles. Raises BoltError."""
+    rows = {}
     for bucket, prefix, kind in ((AUTH_ROLES, ROLE_ROW, Role), (AUTH_USERS, USER_ROW, User)):
         for entry in file.entries(bucket):
             name, row = decode_auth(kind, entry)
-            store.save_auth(prefix + name, row)
+            rows[prefix + name] = row
     state = dict(file.entries(AUTH))
     revision = int.from_bytes(state.get(AUTH_REVISION, b"\1"))
     if revision > COUNTER_MAX:
         raise BoltError("snapshot file corrupted: the auth revision is out of range")
-    store.save_auth_state(2 * revision + (state.get(AUTH_ENABLED) == b"\1"))
+    return 2 * revision + (state.get(AUTH_ENABLED) == b"\1"), rows
 
 
 def _batches(file: BoltFile) -> Iterator[list[Entry]]:

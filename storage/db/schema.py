@@ -87,6 +87,9 @@ CREATE TABLE session_results (
 INSERT INTO progress VALUES (1, 0, 0, 1, -1, 0);
 """
 
+BLANKS: Final = "etcd_blanks"
+"""The `meta` key for revisions that change no key (msgpack); a restored backup may have some."""
+
 V2_EXISTS: Final = "SELECT 1 FROM sqlite_schema WHERE name = 'v2_state'"
 """A query that returns a row if the v2 API's tables exist. They are created on first use."""
 

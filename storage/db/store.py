@@ -8,7 +8,7 @@ opening it reads only a few rows of metadata.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,8 +21,9 @@ from trouped.kv.store import HistoryRow, Latest, Progress, State
 from trouped.raft.state import ConfState
 from trouped.storage.db.bulk_insert import BulkInsert
 from trouped.storage.db.database import BUSY_MILLISECONDS, sqlite_wal_bytes
+from trouped.storage.db.leases import load_follow
 from trouped.storage.db.queries import Queries
-from trouped.storage.db.schema import V2_EXISTS, signed, unsigned
+from trouped.storage.db.schema import BLANKS, V2_EXISTS, signed, unsigned
 from trouped.storage.db.sessions import SessionTable
 from trouped.storage.fs.failures import DISK_ERRORS, is_disk_full
 from trouped.storage.fs.read_ahead import ReadAhead, begin_reading_at
@@ -194,6 +195,7 @@ class SqliteStore(SessionTable):
             meta(self, RELEASE, 0),
             meta(self, AUTH, FRESH),
             load_downgrade(self),
+            load_follow(self),
         )
 
     def save_progress(self, progress: Progress) -> None:
@@ -248,6 +250,21 @@ class SqliteStore(SessionTable):
     def save_release(self, release: int) -> None:
         """Implement `Store.save_release`."""
         self.set_meta(RELEASE, release)
+
+    def save_follow(self, state: bytes) -> None:
+        """Implement `Store.save_follow`."""
+        self.set_meta("follow", state)
+
+    def clear_keys(self) -> None:
+        """Implement `Store.clear_keys`."""
+        self.execute("DELETE FROM key; DELETE FROM history")
+
+    def add_blanks(self, revisions: Sequence[int]) -> None:
+        """Implement `Store.add_blanks`."""
+        if revisions:
+            known = self.execute("SELECT value FROM meta WHERE name = ?", (BLANKS,)).get
+            blanks = msgpack.unpackb(known) if known else []
+            self.set_meta(BLANKS, msgpack.packb([*blanks, *revisions]))
 
     def save_member(self, member: Member) -> None:
         """Implement `Store.save_member`."""

@@ -18,10 +18,9 @@ import msgpack
 from trouped.kv.store import SUB_BITS, row_id
 from trouped.storage.bolt.records import KEY, Change, encode_change, revision_key
 from trouped.storage.db.row_search import RowSearch
+from trouped.storage.db.schema import BLANKS
 from trouped.storage.read.scan import SlicedHash
 
-BLANKS: Final = "etcd_blanks"
-"""The `meta` key for revisions that change no key (msgpack); a restored backup may have some."""
 ROWS_MAX: Final = 500
 BYTES_MAX: Final = 256 << 10
 """One read stops at ROWS_MAX rows or at this many bytes, whichever comes first."""

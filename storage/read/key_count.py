@@ -53,7 +53,9 @@ class KeyCount:
         execute("BEGIN")
         ((revision, compact),) = execute(_PROGRESS).fetchall()
         changes = revision - self._revision
-        if generation == self._generation and compact <= self._revision and changes <= self.keys:
+        # While a source is copied (kv/follow/), keys come and go at revision 1.
+        is_continued = generation == self._generation and max(2, compact) <= self._revision
+        if is_continued and changes <= self.keys:
             self.keys += execute(_CHANGE, (row_id(self._revision + 1),)).get
         else:
             self.keys = execute(_ALL).get

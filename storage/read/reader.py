@@ -22,12 +22,14 @@ import apsw
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.cluster import Member, Past
+from trouped.kv.follow.state import FollowState, decode_state
 from trouped.kv.range import is_small, range_response
 from trouped.kv.store import Lease, Result
 from trouped.kv.txn import check_in_order, read_txn
 from trouped.raft.state import ConfState
 from trouped.storage.db.database import generation, open_current
 from trouped.storage.db.leases import (
+    load_follow,
     load_lease,
     load_lease_ids,
     load_lease_key,
@@ -215,6 +217,10 @@ class View:
     def downgrade(self) -> str:
         """Return the target version of a cluster downgrade; "" if there is none."""
         return load_downgrade(self._queries)
+
+    def follow(self) -> FollowState | None:
+        """Return the state of a live migration; None if there never was one."""
+        return decode_state(load_follow(self._queries))
 
     def alarms(self) -> list[tuple[int, int]]:
         """Return (member id, alarm type) of every raised alarm."""

@@ -153,6 +153,12 @@ class Config:
     backup_interval_seconds: float
     backup_snapshot_interval_seconds: float
     backup_retention_seconds: float
+    follow: tuple[str, ...]
+    follow_cacert: str
+    follow_cert: str
+    follow_key: str
+    follow_user: str
+    follow_password_file: str
     manage_members: bool
     unsafe_rejoin: bool
     experimental_direct_peer_links: bool

@@ -659,6 +659,17 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
         Flag("backup-snapshot-interval", _D, "1h", "Time between full snapshots of the backup."),
         Flag("backup-retention", _D, "72h", "How far back the backup reaches; 0 keeps everything."),
         Flag(
+            "follow",
+            Kind.UNIQUE_STRINGS,
+            "",
+            "Follow the cluster at these endpoints until promoted. Set it on every member.",
+        ),
+        Flag("follow-cacert", _S, "", "CA file that verifies the source's certificates."),
+        Flag("follow-cert", _S, "", "Client certificate for the source."),
+        Flag("follow-key", _S, "", "Key of --follow-cert."),
+        Flag("follow-user", _S, "", "A user of the source that has the root role."),
+        Flag("follow-password-file", _S, "", "File with the password of --follow-user."),
+        Flag(
             "manage-members",
             _B,
             "false",

@@ -8,6 +8,7 @@ bootstraps or joins.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -75,6 +76,7 @@ def validate(config: Config) -> None:
     _check_peer_keys(config)
     _check_token(config.auth_token)
     _check_backup(config)
+    _check_follow(config)
     if (keep := config.manage_space_keep_seconds) < 0:
         shown = format_duration(round(keep * SECOND))
         raise ConfigError(f"--manage-space-keep must be >=0 (set to {shown})")
@@ -82,6 +84,23 @@ def validate(config: Config) -> None:
         raise ConfigError(f"--gateways must be <={GATEWAYS_MAX} (set to {config.gateways})")
     if (code := config.stopped_exit_code) > EXIT_CODE_MAX:
         raise ConfigError(f"--stopped-exit-code must be <={EXIT_CODE_MAX} (set to {code})")
+
+
+def _check_follow(config: Config) -> None:
+    """Check the flags of a live migration. No message repeats a value that may be a secret."""
+    if any("@" in text or "?" in text for text in config.follow) or ":" in config.follow_user:
+        raise ConfigError("give the source's password with --follow-password-file only")
+    for text in config.follow:
+        if not re.fullmatch(r"(https?://)?[^/\s]+:\d{1,5}/?|unixs?:.+", text):
+            raise ConfigError(f"--follow: invalid endpoint {text!r}: expected HOST:PORT or a URL")
+    if bool(config.follow_user) != bool(config.follow_password_file):
+        raise ConfigError("--follow-user and --follow-password-file must be set together")
+    if bool(config.follow_cert) != bool(config.follow_key):
+        raise ConfigError("--follow-cert and --follow-key must be set together")
+    if not config.follow and (config.follow_user or config.follow_cert or config.follow_cacert):
+        raise ConfigError("the source's credentials are set, but --follow is not")
+    if config.follow and config.backup_url:
+        raise ConfigError("--backup-url cannot be combined with --follow; set it once promoted")
 
 
 def _check_backup(config: Config) -> None:

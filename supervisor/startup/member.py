@@ -61,7 +61,12 @@ def serve(
     audit: AuditWriter | None = None,
 ) -> int:
     """Run the supervisor until the member has stopped, and return the exit code."""
-    specs = children(config.gateways, config.standby_gateways, archives=bool(config.backup_url))
+    specs = children(
+        config.gateways,
+        config.standby_gateways,
+        archives=bool(config.backup_url),
+        follows=bool(config.follow),
+    )
     shm = SharedTable(run_dir / SHM_FILE, create=["root", *(spec.name for spec in specs)])
     become_subreaper()
     log_read_fd, log_write_fd = os.pipe()

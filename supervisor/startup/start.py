@@ -110,6 +110,10 @@ def start(config: Config, sink: LogSink) -> int:
     config = _with_certificates(config, sink, initialized=initialized)
     for msg, found in data_dir_warnings(config.data_dir):
         sink.log("warn", msg, **found)
+    if config.follow:
+        from trouped.supervisor.startup.follow import check_follow
+
+        check_follow(config)
     if initialized:
         _prepare_data(config, sink, bound.get("peer", ()))
     else:

@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Any, Final
 
 from google.protobuf.message import Message
+from google.protobuf.wrappers_pb2 import BytesValue
 
 from trouped.actors.gateway.audit.lines import SPANS_MAX, TEXT_CHARACTERS_MAX, Entry, Span
 from trouped.api.v3.concurrency import prefix_end
@@ -201,6 +202,7 @@ OPERATIONS: Final = {
     "LeaseGrant": Operation(pb.LeaseGrantRequest, _lease_grant),
     "LeaseRevoke": Operation(pb.LeaseRevokeRequest, _lease),
     "LeaseTimeToLive": Operation(pb.LeaseTimeToLiveRequest, _lease, only_reads=True),
+    "Promote": Operation(BytesValue),
     "Lock": Operation(lock_pb2.LockRequest, _lock),
     "Unlock": Operation(lock_pb2.UnlockRequest, _key),
     "Campaign": Operation(election_pb2.CampaignRequest, _campaign),

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from trouped.kv.follow.state import FORCE_BUMP
 from trouped.kv.store import SUB_BITS, HistoryRow, row_id
 from trouped.kv.watch import Event, Group, Sink, Watcher, WatcherIndex, encode_all
 from trouped.storage.read.events import EventReader, Slice
@@ -78,9 +79,10 @@ class HistoryScan:
         with reader.slice() as part:
             self.newest = part.revision
             compact = part.compact_revision
-            if self.cursors[0].next < compact and not (
-                self._live and self._next_row >= part.intact_from
-            ):
+            # After a forced promotion the rows are intact, but lack the source's last revisions.
+            is_bumped = compact - self.cursors[0].next > FORCE_BUMP // 2
+            is_intact = self._next_row >= part.intact_from and not is_bumped
+            if self.cursors[0].next < compact and not (self._live and is_intact):
                 self.compact_revision = compact
                 return True
             newest = part.revision if to is None else min(to, part.revision)

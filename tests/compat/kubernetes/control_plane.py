@@ -12,19 +12,30 @@ import re
 import shutil
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, TypeVar
 
+import pytest
 import yaml
 
 from benchmarks import procfs, results
 from benchmarks.children import tied_to_parent
 from benchmarks.members import Server
-from tests.support.netns import Network
+from tests.support.netns import Network, unavailable
 
 PROGRAMS: Final = ("kubeadm", "kubectl", "kube-apiserver", "kube-controller-manager")
 TIMEOUT_SECONDS: Final = 180
+MARKS: Final = [
+    pytest.mark.e2e,
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        not all(map(shutil.which, PROGRAMS)),
+        reason=f"{', '.join(PROGRAMS)} must be on PATH; conda-forge has them in the packages "
+        "kubernetes-server and kubernetes-client",
+    ),
+]
 T = TypeVar("T")
 
 
@@ -51,7 +62,7 @@ class ControlPlane:
         self.folder = folder
         self._server = server
         self._network = network
-        self._commands: dict[str, list[str]] = {}
+        self.commands: dict[str, list[str]] = {}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._pki = folder / "m0" / "pki"
 
@@ -109,7 +120,7 @@ class ControlPlane:
 
     def spawn(self, name: str) -> None:
         with (self.folder / f"{name}.log").open("ab") as log:
-            command = tied_to_parent(self._commands[name])
+            command = tied_to_parent(self.commands[name])
             self._processes[name] = subprocess.Popen(command, stdout=log, stderr=log)
 
     def kill(self, name: str) -> None:
@@ -161,10 +172,10 @@ class ControlPlane:
             phase("control-plane", "all", "--dry-run")
             for pod in ("kube-apiserver", "kube-controller-manager"):
                 flags = [each.replace("/etc/kubernetes", str(self.folder)) for each in command(pod)]
-                self._commands[pod] = [*self._network.inside(0), *flags]
+                self.commands[pod] = [*self._network.inside(0), *flags]
         phase("etcd", "local", "--dry-run")
         program = [*self._network.inside(number), str(self._server.program)]
-        self._commands[f"m{number}"] = [*program, *command("etcd")[1:]]
+        self.commands[f"m{number}"] = [*program, *command("etcd")[1:]]
 
     def _kubeadm_config(self, number: int, home: Path) -> list[dict[str, object]]:
         def flags(values: dict[str, str]) -> dict[str, object]:
@@ -196,3 +207,16 @@ class ControlPlane:
             ),
         }
         return [machine | version, cluster | version]
+
+
+@contextmanager
+def control_plane(server: Server, folder: Path) -> Iterator[ControlPlane]:
+    if reason := unavailable():
+        pytest.skip(reason)
+    with Network(3) as network:
+        plane = ControlPlane(server, network, folder)
+        try:
+            plane.start()
+            yield plane
+        finally:
+            plane.stop()

@@ -7,45 +7,17 @@ The etcd is the one at $ETCD_3_7, or else the installed one. The test saves its 
 from __future__ import annotations
 
 import os
-import shutil
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
-
-import pytest
 
 from benchmarks import procfs, report, results
 from benchmarks.members import Server
 from tests.compat.kubernetes import workload
-from tests.compat.kubernetes.control_plane import PROGRAMS, ControlPlane, retry
-from tests.support import netns
+from tests.compat.kubernetes.control_plane import MARKS, control_plane, retry
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.slow,
-    pytest.mark.skipif(
-        not all(map(shutil.which, PROGRAMS)),
-        reason=f"{', '.join(PROGRAMS)} must be on PATH; conda-forge has them in the packages "
-        "kubernetes-server and kubernetes-client",
-    ),
-]
-
+pytestmark = MARKS
 REST_SECONDS = 30  # one compaction interval
 TITLES = ("CPU for the load, s", "CPU at rest, % of a core", "memory at rest, MB")
-
-
-@contextmanager
-def control_plane(server: Server, folder: Path) -> Iterator[ControlPlane]:
-    if reason := netns.unavailable():
-        pytest.skip(reason)
-    with netns.Network(3) as network:
-        plane = ControlPlane(server, network, folder)
-        try:
-            plane.start()
-            yield plane
-        finally:
-            plane.stop()
 
 
 def measure(server: Server, folder: Path) -> list[float]:

@@ -65,4 +65,5 @@ def test_op_numbers_never_change() -> None:
         ("AUTH", 13),
         ("V2", 14),
         ("DOWNGRADE", 15),
+        ("FOLLOW", 16),
     ]

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from google.protobuf.wrappers_pb2 import BytesValue
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -40,7 +41,7 @@ def test_every_method_is_described_or_known_to_be_a_read() -> None:
         for module in (pb, lock_pb2, election_pb2)
         for service in module.DESCRIPTOR.services_by_name.values()
         for method in service.methods
-    }
+    } | {"Promote": BytesValue.DESCRIPTOR}  # of `troupectl follow`
 
     assert methods.keys() - OPERATIONS.keys() == READS_WITHOUT_DETAILS
     for name, operation in OPERATIONS.items():

@@ -1,0 +1,103 @@
+"""The gRPC service behind `troupectl follow`. Its methods need the root role.
+
+Requests and responses are JSON objects in a `google.protobuf.BytesValue`. `Compare` and `Promote`
+only record a request for the mirror actor. Each method answers with the migration's status, which
+the caller polls for the outcome. A request has a `number`, so repeating it is harmless.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError
+from google.protobuf.wrappers_pb2 import BytesValue
+
+from trouped.actors.gateway.follow.backend import FollowingBackend
+from trouped.actors.source.client import SourceError
+from trouped.api.auth.admin_only import as_root
+from trouped.kv.errors import FOLLOW_COPYING, FOLLOW_OLD_MEMBERS, Code, EtcdError
+from trouped.kv.follow.state import Phase, Verb
+from trouped.net.grpc.call import Call, Method
+
+LAG_SECONDS: Final = 1.0
+REQUEST_BYTES_MAX: Final = 256
+NUMBER_END: Final = 1 << 24
+
+
+class FollowControl:
+    """The methods of trouped.Follow."""
+
+    def __init__(self, backend: FollowingBackend) -> None:
+        self._backend = backend
+
+    def methods(self) -> dict[bytes, Method]:
+        """Return the service's handlers, keyed by gRPC method path."""
+        verbs = {b"Status": None, b"Compare": Verb.COMPARE, b"Promote": Verb.PROMOTE}
+        return {
+            b"/trouped.Follow/" + name: Method.unary(partial(self._handle, verb))
+            for name, verb in verbs.items()
+        }
+
+    def _handle(self, verb: Verb | None, call: Call, data: bytes) -> None:
+        backend, request = self._backend, _parse(data)
+        if request is None:
+            call.finish(Code.INVALID_ARGUMENT, "trouped: malformed request of troupectl follow")
+            return
+        work = partial(self._serve, verb, call, *request)
+        as_root(backend, call, partial(backend.start, call, work))
+
+    async def _serve(self, verb: Verb | None, call: Call, number: int, force: bool) -> None:
+        backend, relay = self._backend, self._backend.relay
+        if verb is not None:
+            relay.check_serving()
+            if relay.has_old_member:
+                raise EtcdError(FOLLOW_OLD_MEMBERS)
+            await backend.take_step(verb, *((number, force) if verb == Verb.PROMOTE else (number,)))
+        call.reply(BytesValue(value=json.dumps(await self._status()).encode()).SerializeToString())
+
+    async def _status(self) -> dict[str, Any]:
+        relay, replica = self._backend.relay, self._backend.replica
+        source_revision = None
+        if not replica.is_promoted:
+            with suppress(SourceError):  # the mirror reports the reason
+                source_revision = (await relay.source.position(LAG_SECONDS)).revision
+        state = await self._backend.current_state()
+        refusal, compared = relay.refusal(), state.comparison
+        if relay.has_old_member and not replica.is_promoted:
+            refusal = FOLLOW_OLD_MEMBERS
+        return {
+            "phase": Phase(state.phase).name.lower(),
+            "source_cluster_id": f"{state.source_id:x}",
+            "source_revision": source_revision,
+            "revision": replica.revision,
+            "lag": None if source_revision is None else max(0, source_revision - replica.revision),
+            "problem": refusal.text if refusal and refusal != FOLLOW_COPYING else state.problem,
+            "attempt": state.attempt,
+            "forced": state.is_forced,
+            "failure": state.failure,
+            "final_revision": state.final_revision,
+            "comparisons_wanted": state.comparisons_wanted,
+            "comparison": {
+                "number": compared.number,
+                "revision": compared.revision,
+                "source_hash": compared.source_hash,
+                "hash": compared.local_hash,
+                "problem": compared.problem,
+            },
+        }
+
+
+def _parse(data: bytes) -> tuple[int, bool] | None:
+    """Return a request's `number` and `force`, or None if it is malformed."""
+    if len(data) > REQUEST_BYTES_MAX:
+        return None
+    try:
+        request = json.loads(BytesValue.FromString(data).value)
+        number, force = request.get("number", 0), request.get("force", False)
+    except (DecodeError, ValueError, AttributeError):
+        return None
+    is_valid = type(number) is int and 0 <= number < NUMBER_END and type(force) is bool
+    return (number, force) if is_valid else None

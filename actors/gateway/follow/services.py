@@ -1,0 +1,134 @@
+"""Adapts the gRPC methods for which a following backend alone is not enough.
+
+Changes to users and questions about leases are forwarded as they are. A login takes place in both
+clusters. The client's token then has two parts, of which the second is the source's token. Writes
+are forwarded with that part, so the source checks them against the client's own permissions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+from trouped.actors.gateway.follow.backend import FollowingBackend
+from trouped.actors.source.client import SourceError, parse
+from trouped.api.auth.authenticator import SOURCE_TOKEN_MARK
+from trouped.api.v3.auth import CHANGES
+from trouped.etcdpb.rpc_pb2 import AuthenticateResponse
+from trouped.kv.errors import TIMEOUT, Code, EtcdError, by_text
+from trouped.kv.follow.state import Phase
+from trouped.net.grpc.call import Call, Method, StreamHandler
+
+Handler = Callable[[Call, bytes], None]
+
+LOGIN_SECONDS: Final = 2.0
+USER_CHANGES: Final = (
+    *(f"Auth/{name.decode()}" for name in CHANGES),
+    *("Auth/AuthDisable", "Auth/UserAdd", "Auth/UserChangePassword"),
+)
+SOURCE_READS: Final = (
+    *("Lease/LeaseTimeToLive", "Lease/LeaseLeases"),
+    *("Auth/AuthStatus", "Auth/UserGet", "Auth/UserList", "Auth/RoleGet", "Auth/RoleList"),
+)
+
+
+class FollowingServices:
+    """The handlers that take the place of the usual ones until the cluster is promoted."""
+
+    def __init__(self, backend: FollowingBackend) -> None:
+        self._backend = backend
+        self._replica = backend.replica
+        self._relay = backend.relay
+
+    def wrap(self, router: Mapping[bytes, Method]) -> None:
+        """Replace handlers in `router`."""
+        wrappers: dict[str, Callable[[Handler, Call, bytes], None]] = {
+            name: partial(self._forward, name) for name in (*USER_CHANGES, *SOURCE_READS)
+        }
+        wrappers["Auth/Authenticate"] = self._authenticate
+        wrappers["Maintenance/Snapshot"] = self._snapshot
+        for name, wrapper in wrappers.items():
+            method = router[f"/etcdserverpb.{name}".encode()]
+            assert method.message is not None
+            method.message = partial(wrapper, method.message)
+        watch = router[b"/etcdserverpb.Watch/Watch"]
+        assert watch.opened is not None
+        watch.opened = partial(self._watch, watch.opened)
+
+    def _forward(self, name: str, usual: Handler, call: Call, data: bytes) -> None:
+        backend, is_write = self._backend, name in USER_CHANGES
+
+        async def work() -> None:
+            backend.note_caller(call)
+            response = await self._relay.forward(name, data, call, is_write=is_write)
+            if response is None or (not is_write and await backend.has_taken_over()):
+                usual(call, data)
+                return
+            if is_write:
+                await self._confirm_user_change()
+            call.reply(backend.header(response[0]) + response[1])
+
+        if self._replica.is_promoted:
+            usual(call, data)
+        else:
+            backend.start(call, work, len(data))
+
+    async def _confirm_user_change(self) -> None:
+        """Raise EtcdError if a promotion may miss a change that the source has just made.
+
+        A fence does not stop changes to users. A promotion copies them after it has begun to hold
+        writes, so a change is safe if that had not begun when the source answered.
+        """
+        if (await self._backend.current_state()).phase in (Phase.FENCING, Phase.PROMOTED):
+            raise EtcdError(TIMEOUT)
+
+    def _authenticate(self, usual: Handler, call: Call, data: bytes) -> None:
+        async def work() -> None:
+            token = await self._source_token(data)
+            if token and self._relay.refusal() is None:
+                await self._relay.catch_up()  # the user may be new
+            call.context = SOURCE_TOKEN_MARK + token if token else None
+            usual(call, data)
+
+        if self._replica.is_promoted:
+            usual(call, data)
+        else:
+            self._backend.start(call, work, len(data))
+
+    async def _source_token(self, login: bytes) -> str:
+        """Log in at the source. Return "" if it is gone, so that an operator can still log in."""
+        try:
+            async with asyncio.timeout(LOGIN_SECONDS):
+                data = await self._relay.source.forward("Auth/Authenticate", login)
+            return parse(AuthenticateResponse, data).token
+        except TimeoutError:
+            return ""
+        except SourceError as error:
+            if error.code == Code.UNAVAILABLE or await self._backend.has_taken_over():
+                return ""
+            raise EtcdError(by_text(error.code, error.text)) from None
+
+    def _snapshot(self, usual: Handler, call: Call, data: bytes) -> None:
+        self._relay.check_serving()
+        usual(call, data)
+
+    def _watch(self, usual: Callable[[Call], StreamHandler], call: Call) -> StreamHandler:
+        status = self._relay.refusal()
+        if status is None:
+            return usual(call)
+        call.fail(status)
+        return _Refused()
+
+
+class _Refused:
+    """The handler of a stream that has already failed."""
+
+    def on_message(self, message: bytes) -> None:
+        """Ignore the request."""
+
+    def on_half_close(self) -> None:
+        """Do nothing."""
+
+    on_cancel = on_drain = on_half_close

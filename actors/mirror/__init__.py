@@ -1,0 +1,1 @@
+"""The mirror actor, which copies a source cluster into this one (--follow)."""

@@ -1,0 +1,195 @@
+"""The mirror actor: on the leader, copies the source cluster and carries out its promotion.
+
+It runs only with --follow, and has nothing to do once the cluster is promoted.
+
+Owns      a connection to the source, and a downloaded snapshot while it reads one. Its position and
+          the progress of a promotion are replicated state (kv/follow/state.py).
+Receives  nothing. It reads requests and outcomes from the database. Leadership comes from shared
+          memory and is only a hint, because the state machine ignores a former leader's steps.
+Sends     Propose to the raft node.
+Crashes   on any message. A failure of the source is reported and retried instead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from trouped.actors.messages import Propose
+from trouped.actors.mirror.copier import Copier
+from trouped.actors.mirror.promotion import Promotion
+from trouped.actors.mirror.steps import Steps, SupersededError
+from trouped.actors.runtime.base import handles, run
+from trouped.actors.runtime.loop_actor import LoopActor
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
+from trouped.actors.shared.transport_state import TransportState
+from trouped.actors.source.client import Source, SourceError
+from trouped.actors.source.replica import Replica
+from trouped.kv.batch import Op, encode_batch
+from trouped.kv.errors import FOLLOW_HAS_DATA, FOLLOW_OLD_MEMBERS
+from trouped.kv.follow.state import FOLLOW_RELEASE, Phase, Verb
+from trouped.storage.db.database import exists
+from trouped.storage.read.reader import Reader
+from trouped.transport.local.context import ActorContext
+from trouped.transport.local.streams import Welcome
+
+TICK_SECONDS: Final = 0.05
+POLL_SECONDS: Final = 0.5
+RETRY_SECONDS: Final = 0.2
+SETTLE_SECONDS: Final = 2.0
+"""A job that has run for this long without an error no longer counts as failing."""
+PROBLEM_CHARACTERS_MAX: Final = 500
+
+
+class Mirror(LoopActor):
+    """The actor that runs the migration's jobs while its member is the leader."""
+
+    def __init__(self, context: ActorContext) -> None:
+        super().__init__(context)
+        self._raft = RaftState(self.shm)
+        self._applier = ApplierState(self.shm)
+        self._transport = TransportState(self.shm)
+        self._directory = context.data_dir / "member" / "db"
+        self._download = context.data_dir / "member" / "source-snapshot"
+        self._source = Source(context.config)
+        self._replica: Replica | None = None
+        self._generation = 0
+        self._task: asyncio.Task[None] | None = None
+        self._problems: dict[str, str] = {}
+        self._refusal = ""
+        self._phase = 0
+
+    def begin(self) -> None:
+        """Remove a download that a crash has left."""
+        self._download.unlink(missing_ok=True)
+
+    def flush_iteration(self) -> float:
+        """Do nothing: steps are sent at once."""
+        return 0.0
+
+    @handles(Welcome)
+    def welcomed(self, _: Welcome) -> None:
+        """Do nothing: a step that was lost is repeated."""
+
+    def _ask_stop(self) -> dict[str, Any]:
+        self.loop.call_soon_threadsafe(self.loop.stop)
+        return {}
+
+    def run_timers(self, now: float) -> float:
+        """Start or stop the jobs, as leadership requires."""
+        replica = self._database()
+        if replica is None:
+            return TICK_SECONDS
+        state = replica.refresh()
+        if state.phase != self._phase and not replica.has_own_data:
+            self._phase = state.phase
+            self.log.info("migration phase", phase=Phase(state.phase).name.lower())
+        if self._task is not None and self._task.done():
+            task, self._task = self._task, None
+            if not task.cancelled():
+                task.result()  # an unexpected error crashes the actor
+        may_run = self._raft.is_leader and not replica.is_promoted and self._may_follow(replica)
+        if self._task is None:
+            if may_run:
+                self._task = self.loop.create_task(self._run(replica))
+        elif not may_run and not self._task.cancelling():
+            self._task.cancel()
+        return 1.0 if replica.is_promoted else TICK_SECONDS
+
+    def _database(self) -> Replica | None:
+        generation = self._applier.generation
+        if self._replica is None and exists(self._directory):
+            reader = Reader(self._directory, long_reads_rest(self.shm))
+            self._replica = Replica(reader, self._applier)
+        elif self._replica is not None and generation != self._generation:
+            self._replica.reader.reopen()
+        self._generation = generation
+        return self._replica
+
+    def _may_follow(self, replica: Replica) -> bool:
+        """Whether the cluster has no data of its own, and all members can apply the steps."""
+        has_old_member = 0 < self._transport.lowest_release <= FOLLOW_RELEASE
+        refusal = FOLLOW_OLD_MEMBERS.text if has_old_member else ""
+        refusal = FOLLOW_HAS_DATA.text if replica.has_own_data else refusal
+        if refusal and refusal != self._refusal:
+            self.log.error("cannot follow the source", error=refusal)
+        self._refusal = refusal
+        if refusal or self._task is not None:
+            return not refusal
+        with replica.reader.view() as view:
+            return view.release() >= FOLLOW_RELEASE
+
+    def _propose(self, step: bytes) -> None:
+        batch = encode_batch(0, 0, 0, bytes((Op.FOLLOW,)), [step])
+        self.send("raft-node", Propose(session=0, first_id=0, count=1, batch=batch), 1)
+
+    async def _run(self, replica: Replica) -> None:
+        steps = Steps(replica, self._propose)
+        copier = Copier(self._source, replica, steps, self._download)
+        promotion = Promotion(
+            self._source,
+            replica,
+            steps,
+            copier,
+            self.log,
+            cluster_id=self._raft.cluster_id,
+            quota_bytes=self.context.config.quota_backend_bytes,
+        )
+        self._problems = {}
+        try:
+            await steps.claim()
+            async with asyncio.TaskGroup() as jobs:
+                jobs.create_task(self._repeat(copier.follow_keys, RETRY_SECONDS))
+                jobs.create_task(self._report(replica, steps))
+                await replica.until(lambda: replica.state.phase != Phase.COPYING)
+                jobs.create_task(self._repeat(promotion.serve, TICK_SECONDS))
+                jobs.create_task(self._repeat(copier.sync_users, RETRY_SECONDS))
+                for poll in (copier.sync_leases, copier.sync_compaction, promotion.unfence):
+                    jobs.create_task(self._repeat(poll, POLL_SECONDS))
+        except* SupersededError:
+            self.log.debug("the claim on the migration has ended")
+
+    async def _repeat(self, job: Callable[[], Awaitable[None]], pause: float) -> None:
+        """Run a job again and again, and keep track of whether it is failing."""
+        name = job.__name__
+        while True:
+            settled = self.loop.call_later(SETTLE_SECONDS, self._note, name, "")
+            try:
+                await job()
+                self._note(name, "")
+            except (SourceError, TimeoutError) as error:
+                self._note(name, str(error) or "the source did not answer in time")
+            finally:
+                settled.cancel()
+            await asyncio.sleep(pause)
+
+    def _note(self, job: str, problem: str) -> None:
+        self._problems[job] = problem[:PROBLEM_CHARACTERS_MAX]
+
+    async def _report(self, replica: Replica, steps: Steps) -> None:
+        """Log the first problem and put it into the state, where every member can show it."""
+        while True:
+            await asyncio.sleep(POLL_SECONDS)
+            steps.check()
+            problems = (self._problems[job] for job in sorted(self._problems))
+            problem = next(filter(None, problems), "")
+            if problem != replica.state.problem:
+                if problem:
+                    self.log.warning("cannot follow the source", error=problem)
+                await steps.take(Verb.REPORT, problem)
+
+    def stats(self) -> dict[str, Any]:
+        """Return the migration's phase, and the jobs that are failing."""
+        return {
+            "phase": Phase(self._phase).name.lower() if self._phase else "",
+            "running": self._task is not None,
+            "problems": {job: text for job, text in dict(self._problems).items() if text},
+        }
+
+
+def main(context: ActorContext) -> None:
+    """Run the mirror of one member."""
+    run(Mirror, context)

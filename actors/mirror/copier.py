@@ -1,0 +1,220 @@
+"""Brings the source's keys, leases, users and compactions into this cluster.
+
+Keys come from a snapshot and then from a watch. The rest sends no events, and is polled.
+Every method raises SourceError if the source fails, and can then be called again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from trouped.actors.mirror.snapshot import History, downloaded
+from trouped.actors.mirror.steps import Steps
+from trouped.actors.source.client import (
+    BUFFER_BYTES,
+    CALL_SECONDS,
+    PROBE_KEY,
+    Position,
+    Responses,
+    Source,
+    SourceError,
+    parse,
+)
+from trouped.actors.source.replica import Replica
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.auth.state import USERS_AND_ROLES
+from trouped.kv.errors import COMPACTED, Code
+from trouped.kv.follow.changes import BATCH_BYTES, auth_events, batches, rows_of
+from trouped.kv.follow.state import Phase, Verb
+from trouped.kv.replay import Event, EventKind, Revisions, Row, encode_revisions
+from trouped.storage.bolt.load import read_auth
+from trouped.storage.bolt.reader import BoltFile
+from trouped.storage.bolt.records import decode_leases
+
+SPOOL_BYTES: Final = 128 << 20
+"""How much of the watch is buffered during the copy, so that no compaction can overtake it."""
+LEASES_AT_ONCE: Final = 256
+EVENTS_AT_ONCE: Final = 8192
+GONE_TTL: Final = 5
+"""The TTL recorded for a lease that the source has already revoked, while its keys remain here."""
+START_AGAIN: Final = "start this cluster again with empty data directories"
+
+
+class Copier:
+    """The mirror's operations on the source's data."""
+
+    def __init__(self, source: Source, replica: Replica, steps: Steps, file: Path) -> None:
+        """Snapshots of the source are stored in `file` while they are read."""
+        self._source = source
+        self._replica = replica
+        self._steps = steps
+        self._file = file
+        self._leases_lock = asyncio.Lock()
+        self._users_lock = asyncio.Lock()
+
+    async def position(self) -> Position:
+        """Return the source's position, and check that it is still the same source."""
+        before = self._replica.revision
+        position = await self._source.position()
+        self._replica.check_source(position.cluster_id)
+        if position.revision < before:
+            raise SourceError(
+                f"the source went back from revision {before} to {position.revision}; {START_AGAIN}"
+            )
+        return position
+
+    # --- keys -------------------------------------------------------------------------------------
+
+    async def follow_keys(self) -> None:
+        """Copy the source if that is not done yet, and then replay its revisions forever."""
+        replica = self._replica
+        position = await self.position()
+        is_copied = replica.refresh().phase != Phase.COPYING
+        after = replica.revision if is_copied else position.revision
+        limit = BUFFER_BYTES if is_copied else SPOOL_BYTES
+        with closing(await self._watch(after + 1, b"\0", limit)) as watch:
+            if not is_copied:
+                await self._copy(position)
+            while True:
+                for rows in batches(await self._next_rows(watch), whole_revisions=True):
+                    await self._replay(rows)
+
+    async def _watch(self, start: int, range_end: bytes, limit: int) -> Responses:
+        create = pb.WatchCreateRequest(key=PROBE_KEY, range_end=range_end, start_revision=start)
+        return await self._source.open("Watch/Watch", pb.WatchRequest(create_request=create), limit)
+
+    async def _copy(self, position: Position) -> None:
+        async with downloaded(self._source, self._file) as file:
+            await self._steps.take(Verb.BEGIN_COPY, position.cluster_id)
+            await self._copy_users(file)  # first, so that the keys are never unprotected
+            leases = decode_leases(file)
+            await self._update([(0, EventKind.LEASE_GRANTED, one.id, one.ttl) for one in leases])
+            history = History(file)
+            for rows in batches(history.rows(), whole_revisions=False):
+                await self._steps.take(Verb.COPY, rows)
+        if history.revision < position.revision:
+            raise SourceError("the source's snapshot came from a member that lags")
+        await self._steps.take(
+            Verb.END_COPY, history.revision, history.compact_revision, history.blanks
+        )
+
+    async def _next_rows(self, watch: Responses) -> list[Row]:
+        """Wait for a watch response, and return its rows and those of the responses behind it."""
+        rows: list[Row] = []
+        size = 0
+        while not size or (len(watch) and size < BATCH_BYTES):
+            data = await watch.next()
+            response = parse(pb.WatchResponse, data)
+            self._replica.check_source(response.header.cluster_id or self._replica.state.source_id)
+            if rows and (response.compact_revision or response.canceled):
+                watch.on_end(Code.UNAVAILABLE, "the source cancelled the watch")
+                break
+            if response.compact_revision:
+                raise SourceError(
+                    f"the source has compacted up to revision {response.compact_revision}, but "
+                    f"this copy ends at revision {self._replica.revision}; {START_AGAIN}"
+                )
+            if response.canceled:
+                raise SourceError(f"the source cancelled the watch: {response.cancel_reason}")
+            rows += rows_of(response.events, self._replica.revision)
+            size += len(data or b"") + 1
+        return rows
+
+    async def _replay(self, rows: list[Row]) -> None:
+        replica = self._replica
+        with replica.reader.view() as view:
+            unknown = [one for one in {row[4] for row in rows} if one and not view.lease(one)]
+        ttls = await self._granted_ttls(unknown)
+        after = replica.revision
+        events = [(after, EventKind.LEASE_GRANTED, one, ttls[one] or GONE_TTL) for one in unknown]
+        await self._steps.take(Verb.REPLAY, encode_revisions(Revisions(after, rows, events)))
+
+    async def reach(self, revision: int) -> None:
+        """Wait until `follow_keys` has replayed a revision."""
+        await self._replica.until(lambda: self._replica.revision >= revision)
+
+    async def sync_compaction(self) -> None:
+        """Compact as far as the source has. A watch from a compacted revision tells how far."""
+        oldest = max(1, self._replica.compact_revision)
+        try:
+            await self._source.revision(at=oldest)
+            return
+        except SourceError as error:
+            if error.text != COMPACTED.text:
+                raise
+        with closing(await self._watch(oldest, b"", BUFFER_BYTES)) as watch:
+            revision = 0
+            while not revision:
+                data = await asyncio.wait_for(watch.next(), CALL_SECONDS)
+                response = parse(pb.WatchResponse, data)
+                revision = response.compact_revision
+        self._replica.check_source(response.header.cluster_id)
+        if revision <= self._replica.revision:
+            await self._steps.take(Verb.COMPACT, revision)
+
+    # --- leases -----------------------------------------------------------------------------------
+
+    async def sync_leases(self, *, checks_ttls: bool = False) -> None:
+        """Grant and revoke leases as the source has.
+
+        With `checks_ttls`, also notice a lease id that was granted again with another TTL.
+        """
+        async with self._leases_lock:
+            with self._replica.reader.view() as view:
+                known = {lease.id: lease.ttl for lease in view.leases()}
+            # LeaseLeases is a local read, so its member must first have served a linearizable one.
+            fresh = await self._source.revision()
+            self._replica.check_source(fresh.cluster_id)
+            listed = await self._source.request(
+                "Lease/LeaseLeases", pb.LeaseLeasesRequest(), pb.LeaseLeasesResponse
+            )
+            if listed.header.member_id != fresh.member_id:
+                raise SourceError("the source failed over while it listed its leases")
+            ids = {lease.ID for lease in listed.leases}
+            ttls = await self._granted_ttls(ids if checks_ttls else ids - known.keys())
+            events: list[Event] = [
+                (0, EventKind.LEASE_REVOKED, one, 0) for one in known.keys() - ids
+            ]
+            for lease_id, ttl in ttls.items():
+                if ttl and ttl != known.get(lease_id):
+                    events.append((0, EventKind.LEASE_GRANTED, lease_id, ttl))
+            await self._update(events)
+
+    async def _granted_ttls(self, lease_ids: Iterable[int]) -> dict[int, int]:
+        """Return the TTL with which each lease was granted; 0 for one that has been revoked."""
+        method, kind = "Lease/LeaseTimeToLive", pb.LeaseTimeToLiveResponse
+        ids = list(lease_ids)
+        ttls: dict[int, int] = {}
+        for first in range(0, len(ids), LEASES_AT_ONCE):
+            some = ids[first : first + LEASES_AT_ONCE]
+            requests = (pb.LeaseTimeToLiveRequest(ID=one) for one in some)
+            found = await asyncio.gather(*(self._source.request(method, r, kind) for r in requests))
+            ttls |= {one: answer.grantedTTL for one, answer in zip(some, found, strict=True)}
+        return ttls
+
+    async def _update(self, events: list[Event]) -> None:
+        for first in range(0, len(events), EVENTS_AT_ONCE):
+            await self._steps.take(Verb.UPDATE, events[first : first + EVENTS_AT_ONCE])
+
+    # --- users ------------------------------------------------------------------------------------
+
+    async def sync_users(self) -> None:
+        """Copy users and roles if they have changed. Only a snapshot has the password hashes."""
+        async with self._users_lock:
+            wanted = (await self.position()).auth
+            if wanted > self._replica.auth:
+                async with downloaded(self._source, self._file) as file:
+                    await self._copy_users(file)
+                if wanted > self._replica.auth:
+                    raise SourceError("the source's snapshot came from a member that lags")
+
+    async def _copy_users(self, file: BoltFile) -> None:
+        packed, rows = read_auth(file)
+        if packed > self._replica.auth:
+            with self._replica.reader.view() as view:
+                events = auth_events(view.auth_rows(USERS_AND_ROLES), rows, packed)
+            await self._steps.take(Verb.UPDATE, events)

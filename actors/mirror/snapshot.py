@@ -1,0 +1,71 @@
+"""Downloads a snapshot of the source, and reads the parts that a copy needs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import Final
+
+from trouped.actors.source.client import Source, SourceError, parse
+from trouped.etcdpb.rpc_pb2 import SnapshotRequest, SnapshotResponse
+from trouped.kv.replay import Row
+from trouped.kv.store import SUB_BITS
+from trouped.storage.bolt.load import RESTORED_REVISION_MAX, check
+from trouped.storage.bolt.pages import BoltError
+from trouped.storage.bolt.reader import BoltFile
+from trouped.storage.bolt.records import KEY, compact_revision, decode_change, decode_revision
+
+SILENCE_SECONDS: Final = 120.0
+"""The longest wait for a part of the snapshot. trouped writes it in full before it sends any."""
+
+
+@asynccontextmanager
+async def downloaded(source: Source, path: Path) -> AsyncIterator[BoltFile]:
+    """Provide a verified snapshot, stored at `path` in the meantime. Raises SourceError."""
+    try:
+        parts = await source.open("Maintenance/Snapshot", SnapshotRequest())
+        with closing(parts), path.open("wb") as out:
+            while part := await asyncio.wait_for(parts.next(), SILENCE_SECONDS):
+                out.write(parse(SnapshotResponse, part).blob)
+        with BoltFile(path) as file:
+            await asyncio.to_thread(_check_sha, path)
+            check(file)
+            yield file
+    except (BoltError, OSError) as error:
+        reason = str(error) or "the download has stalled"
+        raise SourceError(f"cannot use the source's snapshot: {reason}") from None
+    finally:
+        path.unlink(missing_ok=True)
+
+
+def _check_sha(path: Path) -> None:
+    with BoltFile(path) as file:  # its own descriptor, because the thread may outlive its caller
+        file.check_sha()
+
+
+class History:
+    """The key history in a snapshot. `revision` and `blanks` are complete once it has been read."""
+
+    def __init__(self, file: BoltFile) -> None:
+        self._file = file
+        self.compact_revision = compact_revision(file)
+        self.revision = max(1, self.compact_revision)
+        self.blanks: list[int] = []
+
+    def rows(self) -> Iterator[Row]:
+        """Yield the rows in order. Raises BoltError."""
+        last = -1
+        for entry in self._file.entries(KEY):
+            row = decode_change(entry)
+            if row is None:
+                self.blanks.append(decode_revision(entry[0])[0])
+            elif row[0] <= last:
+                raise BoltError(f"revision {row[0] >> SUB_BITS} is there twice")
+            else:
+                last = row[0]
+                yield row
+        self.revision = max(self.revision, last >> SUB_BITS, *self.blanks)
+        if self.revision > RESTORED_REVISION_MAX:
+            raise BoltError(f"revision {self.revision} is beyond what trouped can count to")

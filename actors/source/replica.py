@@ -1,0 +1,95 @@
+"""Tracks how far this member's database has followed the source, and lets tasks wait for it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.source.client import SourceError
+from trouped.kv.auth.state import FRESH
+from trouped.kv.follow.state import FollowState, Phase
+from trouped.storage.read.reader import Reader
+
+POLL_SECONDS: Final = 0.001
+SLOW_POLL_SECONDS: Final = 0.02
+QUICK_POLLS: Final = 200
+"""After this many polls without a commit, the next ones are slow."""
+
+
+class Replica:
+    """A cache of the database's position. It may be out of date, but is never ahead.
+
+    `refresh` opens a read view, so no method may be called inside another view.
+    """
+
+    def __init__(self, reader: Reader, applier: ApplierState) -> None:
+        self.reader = reader
+        self._applier = applier
+        self._index = -1
+        self._waiters: dict[asyncio.Future[None], Callable[[], bool]] = {}
+        self._is_polling = False
+        self.state = FollowState()
+        self.has_own_data = False
+        """Whether the cluster was used without a source, and so can never follow one."""
+        self.revision = 1
+        self.compact_revision = -1
+        self.auth = FRESH
+        self.refresh()
+
+    def refresh(self, at_least: int = 0) -> FollowState:
+        """Read the database if it has changed, and return the state.
+
+        `at_least` is an index that the database is known to have applied.
+        """
+        if self._index < max(at_least, self._applier.applied_index):
+            with self.reader.view() as view:
+                state = view.follow()
+                self._index, self.auth = view.applied_index, view.auth or FRESH
+                self.revision, self.compact_revision = view.revision, view.compact_revision
+            self.state = state or FollowState()
+            self.has_own_data = state is None and (self.revision, self.auth) != (1, FRESH)
+        return self.state
+
+    @property
+    def is_promoted(self) -> bool:
+        """Whether the migration is over, as of the last `refresh`."""
+        return self.state.phase == Phase.PROMOTED
+
+    def check_source(self, cluster_id: int) -> None:
+        """Raise SourceError if a response came from another cluster than the one copied."""
+        if self.state.phase != Phase.COPYING and cluster_id != self.state.source_id:
+            raise SourceError(
+                f"--follow leads to cluster {cluster_id:x}, "
+                f"but this is a copy of cluster {self.state.source_id:x}"
+            )
+
+    async def until(self, condition: Callable[[], bool]) -> None:
+        """Wait until `condition()`, which may depend only on this object, is true."""
+        self.refresh()
+        if condition():
+            return
+        loop = asyncio.get_running_loop()
+        waiter = loop.create_future()
+        self._waiters[waiter] = condition
+        if not self._is_polling:
+            self._is_polling = True
+            loop.call_later(POLL_SECONDS, self._poll, self._index, 0)
+        try:
+            await waiter
+        finally:
+            del self._waiters[waiter]
+
+    def _poll(self, checked_index: int, idle_polls: int) -> None:
+        self.refresh()
+        idle_polls += 1
+        if self._index != checked_index:
+            idle_polls = 0
+            for waiter, condition in self._waiters.items():
+                if not waiter.done() and condition():
+                    waiter.set_result(None)
+        self._is_polling = bool(self._waiters)
+        if self._is_polling:
+            pause = POLL_SECONDS if idle_polls < QUICK_POLLS else SLOW_POLL_SECONDS
+            asyncio.get_running_loop().call_later(pause, self._poll, self._index, idle_polls)

@@ -1,0 +1,154 @@
+"""`troupectl follow`: shows the state of a live migration, and promotes the new cluster.
+
+The cluster does the work (actors/mirror/). These commands only ask for it and poll, so an
+interrupted command leaves nothing half done.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from google.protobuf.wrappers_pb2 import BytesValue
+
+from trouped.cli.etcdctl.client import Client, RpcError, with_client
+from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
+from trouped.cli.etcdctl.config import client_config
+from trouped.cli.etcdctl.errors import CommandError, UsageError
+from trouped.cli.etcdctl.terminal import warn
+from trouped.kv.errors import Code
+from trouped.net.go_syntax import SECOND, quote
+from trouped.proxy.options import Option
+
+Report = dict[str, Any]
+
+POLL_SECONDS: Final = 0.1
+WAIT: Final = Option("wait", "duration", 600 * SECOND, "how long to wait for the outcome")
+FORCE: Final = Option("force", "bool", False, "promote although the source is gone")
+COMPARE: Final = Option("compare", "bool", True, "compare HashKV, which reads all keys")
+
+
+def run(argv: Sequence[str]) -> int:
+    """Run the command; return the exit code."""
+    commands = (
+        Command("status", "", "show the lag and compare HashKV", _status, (COMPARE, WAIT), True),
+        Command("promote", "", "fence the source and take over", _promote, (FORCE, WAIT), True),
+    )
+    return run_command("troupectl follow", commands, argv)
+
+
+def _status(arguments: Arguments) -> None:
+    flags = _flags(arguments)
+
+    async def work(client: Client) -> tuple[Report, bool]:
+        report = await _call(client, "Status")
+        if not flags["compare"] or report["phase"] != "following" or report["problem"]:
+            return report, False
+        number = report["comparisons_wanted"] + 1
+        await _call(client, "Compare", number=number)
+
+        def is_done(report: Report) -> bool:
+            is_answered = report["comparison"]["number"] >= number
+            return bool(is_answered or report["problem"] or report["phase"] == "promoted")
+
+        return await _poll(client, is_done, flags["wait"] / SECOND), True
+
+    report, has_compared = with_client(client_config(arguments), work)
+    print(json.dumps(report) if flags["write-out"] == "json" else "\n".join(_lines(report)))
+    problem = report["problem"] or (has_compared and report["comparison"]["problem"])
+    if problem:
+        raise CommandError(problem)
+
+
+def _lines(report: Report) -> list[str]:
+    lines = [f"Phase:     {report['phase']}", f"Source:    cluster {report['source_cluster_id']}"]
+    if report["phase"] == "promoted":
+        lines.append(
+            f"Revision:  {report['revision']}, the source's up to {report['final_revision']}"
+        )
+    elif report["lag"] is None:
+        lines.append(f"Revision:  {report['revision']}; the source does not answer")
+    else:
+        lines.append(f"Revision:  {report['revision']}, {report['lag']} behind the source")
+    compared = report["comparison"]
+    if compared["revision"]:
+        verdict = "DIFFERENT" if compared["problem"] else f"equal ({compared['hash']})"
+        lines.append(f"HashKV:    {verdict} at revision {compared['revision']}")
+    if report["failure"]:
+        lines.append(f"Promotion: rolled back: {quote(report['failure'])}")
+    return lines
+
+
+def _promote(arguments: Arguments) -> None:
+    flags = _flags(arguments)
+    work = partial(_run_promotion, force=flags["force"], seconds=flags["wait"] / SECOND)
+    report = with_client(client_config(arguments), work)
+    if report["phase"] != "promoted":
+        raise CommandError(f"the promotion was rolled back: {report['failure']}")
+    if flags["write-out"] == "json":
+        print(json.dumps(report))
+    elif report["forced"]:
+        print(f"Promoted by force at revision {report['final_revision']}, which has been bumped.")
+        print("The source is not fenced: make sure that it never serves clients again.")
+    else:
+        print(f"Promoted at revision {report['final_revision']}.")
+        print("The source is fenced, but still answers reads with old data: stop it.")
+
+
+async def _run_promotion(client: Client, *, force: bool, seconds: float) -> Report:
+    """Start an attempt, or join the one in progress, and return the status after it."""
+    report = await _call(client, "Status")
+    attempt = report["attempt"]
+    if report["phase"] in ("copying", "following"):
+        attempt += 1
+        if report["phase"] == "copying":
+            raise CommandError(report["problem"] or "the source is still being copied")
+        await _call(client, "Promote", number=attempt, force=force)
+
+    def is_done(report: Report) -> bool:
+        return report["attempt"] >= attempt and report["phase"] in ("following", "promoted")
+
+    return await _poll(client, is_done, seconds)
+
+
+def _flags(arguments: Arguments) -> dict[str, Any]:
+    if arguments.positional:
+        raise UsageError(f"unexpected argument {quote(arguments.positional[0])}")
+    if arguments.flags["write-out"] not in ("simple", "json"):
+        raise UsageError("unsupported output format; choose from simple, json")
+    return arguments.flags
+
+
+async def _poll(client: Client, is_done: Callable[[Report], bool], seconds: float) -> Report:
+    """Return the first status that `is_done`. Members may fail in the meantime."""
+    try:
+        async with asyncio.timeout(seconds):
+            while True:
+                try:
+                    if is_done(report := await _call(client, "Status")):
+                        return report
+                except RpcError:
+                    raise
+                except CommandError as error:
+                    warn(f"Warning: {error}")
+                    client.disconnect()
+                await asyncio.sleep(POLL_SECONDS)
+    except TimeoutError:
+        raise CommandError("the outcome is not known yet; see troupectl follow status") from None
+
+
+async def _call(client: Client, method: str, **fields: Any) -> Report:
+    request = BytesValue(value=json.dumps(fields).encode())
+    try:
+        response = await client.request(
+            f"/trouped.Follow/{method}", request, BytesValue, is_read=True
+        )
+    except RpcError as error:
+        if error.code != Code.UNIMPLEMENTED:
+            raise
+        raise CommandError("this is not a member of trouped that runs with --follow") from None
+    report: Report = json.loads(response.value)
+    return report

@@ -1,0 +1,56 @@
+"""Turns what a source reports through etcd's API into the rows and events of kv/replay.py."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+from trouped.etcdpb.kv_pb2 import Event as WatchEvent
+from trouped.kv.replay import Event, EventKind, Row
+from trouped.kv.store import SUB_BITS, row_id
+
+BATCH_BYTES: Final = 256 << 10
+"""The size at which a batch of rows is full. One Raft entry holds one batch."""
+_ROW_BYTES: Final = 32
+
+
+def rows_of(events: Iterable[WatchEvent], after: int) -> Iterator[Row]:
+    """Yield the history rows for the events of whole revisions, skipping those up to `after`."""
+    row = 0
+    for event in events:
+        kv = event.kv
+        revision = kv.mod_revision
+        if revision <= after:
+            continue
+        row = row + 1 if row >> SUB_BITS == revision else row_id(revision)
+        if event.type == WatchEvent.DELETE:
+            yield row, kv.key, 0, 0, 0, b""
+        else:
+            yield row, kv.key, kv.create_revision, kv.version, kv.lease, kv.value
+
+
+def batches(rows: Iterable[Row], *, whole_revisions: bool) -> Iterator[list[Row]]:
+    """Split rows into batches. With `whole_revisions`, a large revision makes a large batch."""
+    batch: list[Row] = []
+    size = 0
+    for row in rows:
+        if size >= BATCH_BYTES and not (whole_revisions and row[0] == batch[-1][0] + 1):
+            yield batch
+            batch, size = [], 0
+        batch.append(row)
+        size += len(row[1]) + len(row[5]) + _ROW_BYTES
+    if batch:
+        yield batch
+
+
+def auth_events(
+    local: Mapping[str, bytes], source: Mapping[str, bytes], packed: int
+) -> list[Event]:
+    """Return the events that turn the `local` rows of users and roles into the source's."""
+    events: list[Event] = [
+        (0, EventKind.AUTH_DELETED, one, 0) for one in local if one not in source
+    ]
+    for name, row in source.items():
+        if local.get(name) != row:
+            events.append((0, EventKind.AUTH_SAVED, name, row))
+    return [*events, (0, EventKind.AUTH_STATE, 0, packed)]

@@ -1,0 +1,244 @@
+"""The phases of a live migration, and the steps between them.
+
+    COPYING ─▶ FOLLOWING ─▶ CHECKING ─▶ FENCING ─▶ PROMOTED
+                   ▲            │          │
+                   └────────────┴──────────┘  roll back
+
+The cluster accepts writes of its own only when it is PROMOTED. Two rules keep the source from
+accepting writes at the same time, whatever crashes or is delayed:
+
+1. Only the *owner*, the mirror actor that has claimed the migration last, advances it. Its steps
+   are numbered, so a step of a former leader, or a late duplicate, has no effect.
+2. Each attempt to promote has its own *fence*, a CORRUPT alarm in the source. A fence is removed
+   only after its attempt has been rolled back, and that attempt can then never succeed. A late
+   removal therefore cannot unfence the source for a later attempt.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import IntEnum
+from typing import Any, Final
+
+import msgpack
+
+from trouped.base.records import field_names, frozen, replaced
+
+FOLLOW_RELEASE: Final = 3
+"""The first `kv.version.RELEASE` whose members can apply the steps."""
+FORCE_BUMP: Final = 1_000_000_000
+"""How far a forced promotion raises the revision, to pass all that clients may have seen."""
+_ATTEMPT_BITS: Final = 24
+
+
+class Phase(IntEnum):
+    """How far the migration is. The numbers are stored, so never change them."""
+
+    COPYING = 1
+    """The source's snapshot is being loaded. Clients are refused."""
+    FOLLOWING = 2
+    CHECKING = 3
+    """A promotion was requested, and the copy is being verified. Writes are still forwarded."""
+    FENCING = 4
+    """Writes are held, and the source may be fenced."""
+    PROMOTED = 5
+
+
+class Verb(IntEnum):
+    """The kind of a step. The numbers are stored, so never change them."""
+
+    CLAIM = 1
+    """A mirror becomes the owner. Argument: the previous owner."""
+    PROMOTE = 2
+    """An operator asks for a promotion. Arguments: the new attempt's number, whether by force."""
+    COMPARE = 3
+    """An operator asks for a comparison of hashes. Argument: its number."""
+    COMPACT = 4
+    """The source was compacted. Argument: the revision."""
+    # Only the owner may take the remaining steps.
+    BEGIN_COPY = 10
+    """Discards a partial copy. Argument: the source's cluster id."""
+    COPY = 11
+    """Argument: history rows of the snapshot."""
+    END_COPY = 12
+    """Arguments: the snapshot's revision, its compact revision, its revisions without changes."""
+    REPLAY = 13
+    """Argument: encoded `kv.replay.Revisions`."""
+    UPDATE = 14
+    """Argument: `kv.replay.Event`s for leases, users and roles."""
+    REPORT = 15
+    """Argument: what keeps the owner from following, or ""."""
+    COMPARED = 16
+    """Arguments: the fields of a Comparison."""
+    HOLD = 17
+    """Argument: whether the hashes are compared again while writes are held."""
+    ROLL_BACK = 18
+    """Argument: the reason."""
+    TAKE_OVER = 19
+
+
+_FROM: Final = {
+    Verb.BEGIN_COPY: (Phase.COPYING,),
+    Verb.COPY: (Phase.COPYING,),
+    Verb.END_COPY: (Phase.COPYING,),
+    Verb.REPLAY: (Phase.FOLLOWING, Phase.CHECKING, Phase.FENCING),
+    Verb.COMPACT: (Phase.FOLLOWING, Phase.CHECKING, Phase.FENCING),
+    Verb.PROMOTE: (Phase.FOLLOWING,),
+    Verb.HOLD: (Phase.CHECKING,),
+    Verb.ROLL_BACK: (Phase.CHECKING, Phase.FENCING),
+}
+"""The phases in which a step is allowed, unless that is all of them before PROMOTED."""
+
+
+@frozen
+class Step:
+    """The body of a FOLLOW request. `owner` and `number` are 0 in a gateway's steps."""
+
+    verb: int
+    arguments: tuple[Any, ...] = ()
+    owner: int = 0
+    number: int = 0
+
+
+@frozen
+class Comparison:
+    """HashKV of both clusters at one revision, or the `error` that prevented the comparison.
+
+    It answers the operators' requests up to `number`.
+    """
+
+    number: int = 0
+    revision: int = 0
+    source_hash: int = 0
+    local_hash: int = 0
+    error: str = ""
+
+    @property
+    def problem(self) -> str:
+        """Why the comparison does not show that the copy is exact; "" if it does."""
+        if self.error or self.source_hash == self.local_hash:
+            return self.error
+        return (
+            f"HashKV differs at revision {self.revision}: "
+            f"{self.source_hash} in the source, {self.local_hash} here"
+        )
+
+
+@frozen
+class FollowState:
+    """The replicated state of a migration. Later releases may append fields."""
+
+    phase: int = Phase.COPYING
+    source_id: int = 0
+    owner: int = 0
+    number: int = 0
+    """The number of the owner's last step."""
+    rejected: str = ""
+    """Why that step had no effect, or ""."""
+    problem: str = ""
+    attempt: int = 0
+    """The number of the latest attempt to promote."""
+    is_forced: bool = False
+    compares_again: bool = False
+    failure: str = ""
+    """Why the latest attempt was rolled back, or ""."""
+    final_revision: int = 0
+    """Once promoted, the last revision that came from the source."""
+    comparisons_wanted: int = 0
+    comparison: Comparison = Comparison()
+
+
+def encode_step(step: Step) -> bytes:
+    """Encode the body of a FOLLOW request."""
+    data: bytes = msgpack.packb(_values(step))
+    return data
+
+
+def decode_step(data: bytes) -> Step:
+    """Decode the body of a FOLLOW request."""
+    return Step(*msgpack.unpackb(data, use_list=False)[:4])
+
+
+def encode_state(state: FollowState) -> bytes:
+    """Encode the state for the store."""
+    data: bytes = msgpack.packb(_values(state), default=_values)
+    return data
+
+
+def decode_state(data: bytes) -> FollowState | None:
+    """Decode the stored state. It is empty, and the result None, if the cluster never followed."""
+    if not data:
+        return None
+    *values, comparison = msgpack.unpackb(data)[: len(field_names(FollowState))]
+    return replaced(FollowState(*values), comparison=Comparison(*comparison))
+
+
+def _values(record: Any) -> list[Any]:
+    return [getattr(record, name) for name in field_names(type(record))]
+
+
+def is_following(state: FollowState | None) -> bool:
+    """Whether the cluster must not change keys, leases or users by itself."""
+    return state is not None and state.phase != Phase.PROMOTED
+
+
+def is_current(state: FollowState, step: Step) -> bool:
+    """Whether a step is neither from a former owner nor a duplicate, and the migration goes on."""
+    if state.phase == Phase.PROMOTED:
+        return False
+    if step.verb == Verb.CLAIM:
+        return bool(step.arguments[0] == state.owner)
+    return step.verb < Verb.BEGIN_COPY or (step.owner == state.owner and step.number > state.number)
+
+
+def is_allowed(state: FollowState, step: Step) -> bool:
+    """Whether the migration is in a phase that allows the step."""
+    if step.verb == Verb.TAKE_OVER:
+        return state.phase == (Phase.CHECKING if state.is_forced else Phase.FENCING)
+    if step.verb == Verb.PROMOTE and step.arguments[0] != state.attempt + 1:
+        return False
+    return state.phase in _FROM.get(Verb(step.verb), (state.phase,))
+
+
+def advance(state: FollowState, step: Step, revision: int) -> FollowState:
+    """Return the state after a step that is current and allowed. `revision` is the store's."""
+    changes: dict[str, Any] = {}
+    match step.verb, step.arguments:
+        case Verb.CLAIM, _:
+            changes = {"owner": step.owner, "number": 0}
+        case Verb.PROMOTE, (attempt, is_forced):
+            changes = {"phase": Phase.CHECKING, "attempt": attempt, "is_forced": is_forced}
+            changes["failure"] = ""
+        case Verb.COMPARE, (number,):
+            changes = {"comparisons_wanted": max(number, state.comparisons_wanted)}
+        case Verb.BEGIN_COPY, (source_id,):
+            changes = {"source_id": source_id}
+        case Verb.END_COPY, _:
+            changes = {"phase": Phase.FOLLOWING}
+        case Verb.REPORT, (problem,):
+            changes = {"problem": problem}
+        case Verb.COMPARED, values:
+            changes = {"comparison": Comparison(*values)}
+        case Verb.HOLD, (compares_again,):
+            changes = {"phase": Phase.FENCING, "compares_again": compares_again}
+        case Verb.ROLL_BACK, (reason,):
+            changes = {"phase": Phase.FOLLOWING, "failure": reason}
+        case Verb.TAKE_OVER, _:
+            changes = {"phase": Phase.PROMOTED, "final_revision": revision, "problem": ""}
+    return replaced(state, **changes)
+
+
+def fence_id(cluster_id: int, attempt: int) -> int:
+    """Return the member id under which an attempt raises its alarm in the source."""
+    return cluster_id >> _ATTEMPT_BITS << _ATTEMPT_BITS | attempt
+
+
+def abandoned_fences(state: FollowState, cluster_id: int, alarmed: Iterable[int]) -> list[int]:
+    """Return those `alarmed` member ids that are the fences of attempts that were rolled back.
+
+    The answer is safe even if `state` is out of date.
+    """
+    last = state.attempt if state.phase == Phase.FOLLOWING else state.attempt - 1
+    return [
+        one for one in alarmed if fence_id(cluster_id, 0) < one <= fence_id(cluster_id, 0) + last
+    ]

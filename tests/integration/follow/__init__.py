@@ -1,0 +1,1 @@
+"""Tests of --follow and `troupectl follow` with real members."""

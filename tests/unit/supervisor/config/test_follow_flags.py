@@ -1,0 +1,30 @@
+"""Bad settings of a live migration are refused, without repeating a secret."""
+
+from __future__ import annotations
+
+import pytest
+
+from trouped.base.redaction import redact_arguments
+from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.load import parse
+
+SOURCE = "--follow=127.0.0.1:1"
+
+
+@pytest.mark.parametrize(
+    ("flags", "error"),
+    [
+        (["--follow=https://root:secret@127.0.0.1:1"], "--follow-password-file only"),
+        (["--follow", "root:secret@127.0.0.1:1"], "--follow-password-file only"),
+        ([SOURCE, "--follow-user=root:secret"], "--follow-password-file only"),
+        (["--follow=localhost"], "expected HOST:PORT"),
+        ([SOURCE, "--follow-user=root"], "must be set together"),
+        ([SOURCE, "--follow-cert=a.crt"], "must be set together"),
+        (["--follow-cacert=ca.crt"], "--follow is not"),
+        ([SOURCE, "--backup-url=file:///backup"], "set it once promoted"),
+    ],
+)
+def test_bad_flags_are_refused(flags: list[str], error: str) -> None:
+    with pytest.raises(ConfigError, match=error) as refusal:
+        parse(flags, {})
+    assert "secret" not in f"{refusal.value} {redact_arguments(flags)}"
