@@ -147,7 +147,7 @@ class Gateway(LoopActor):
             reads.fail_linearizable(STOPPED)
             backend.lease_calls.fail_all(STOPPED)
         # Messages to other processes go first, so that those can work in parallel with the rest.
-        pause = max(reads.flush(now), proposals.flush(now))
+        pauses = reads.flush(now), proposals.flush(now)
         backend.check_member()
         serving.subscription.subscribe_if_needed()
         backend.lease_calls.flush(now)
@@ -156,7 +156,7 @@ class Gateway(LoopActor):
         if reads.can_speculate:
             os.sched_yield()  # to the raft node, in case it is waiting for this CPU
             reads.speculate()
-        return pause
+        return min(pauses) or max(pauses)
 
     def _reopen_if_replaced(self, serving: Components) -> None:
         """Switch to the new database file if a snapshot or a rewrite has replaced the open one.
