@@ -354,7 +354,6 @@ class Proposals:
             return
         del self._batches[first_id]
         assert len(results) == batch.count, f"{len(results)} results for {batch.count} requests"
-        self._window.answered(batch.count)
         self._outstanding -= batch.count
         self._outstanding_bytes -= len(batch.payload)
         auth_changed = False

@@ -191,7 +191,6 @@ class Reads:
             first = self._rounds.popleft()
             if first.found is not None:
                 if reply_if_fresh(first.reads[0][0], first.found, index):
-                    self._window.answered(1)
                     continue
                 was_behind = True
             reads += first.reads
@@ -209,7 +208,6 @@ class Reads:
             while self._parked and self._parked[0].index <= view.applied_index:
                 due = self._parked.popleft().reads
                 fail_all(self.serve_all(view, due), INVALID_AUTH_TOKEN)
-                self._window.answered(len(due))
 
     def serve_all(self, view: View, reads: list[Read]) -> list[Read]:
         """Serve reads from one read transaction. An exception in one read fails only that read.

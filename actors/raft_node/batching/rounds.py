@@ -14,7 +14,7 @@ from trouped.actors.raft_node.batching.dedup import ProposalDeduplicator
 from trouped.actors.raft_node.batching.proposals import Proposals
 from trouped.actors.raft_node.batching.reads import PendingReads
 from trouped.actors.raft_node.batching.replication import Replicator
-from trouped.actors.runtime.batching import BatchWindow
+from trouped.actors.runtime.batching import LEADER_PATIENCE, BatchWindow
 from trouped.raft.messages import Message, MsgProp, MsgReadIndex
 from trouped.raft.node import TYPE_NORMAL
 from trouped.raft.raw_node import RawNode
@@ -49,8 +49,8 @@ class RequestBatcher:
         self._step = step
         self._remind = remind
         self._may_append = may_append
-        self._entry_window = BatchWindow()
-        self._read_window = BatchWindow()
+        self._entry_window = BatchWindow(LEADER_PATIENCE)
+        self._read_window = BatchWindow(patience=0.0)  # the gateways have waited for their clients
         self.copies = ProposalDeduplicator()
         self._props: list[MsgProp] = []
         self._forwarded_reads: list[MsgReadIndex] = []
@@ -58,9 +58,10 @@ class RequestBatcher:
 
     @property
     def has_work(self) -> bool:
-        """Whether any request is waiting for `submit_pending`."""
+        """Whether `submit_pending` has a request to submit, or the end of a round to note."""
         forwarded = self._props or self._forwarded_reads or self._reads_without_round
-        return bool(forwarded or self.reads.new or self.proposals.batches)
+        own = self.reads.new or self.proposals.batches
+        return bool(forwarded or own or self._entry_window.unanswered)
 
     def forwarded_proposal(self, proposal: MsgProp) -> None:
         """Queue a proposal that a peer has forwarded."""
@@ -87,12 +88,16 @@ class RequestBatcher:
         """
         leads, raft = self._node.is_leader, self._node.raft
         dropped, again = 0, inf
-        if self._props or self.proposals.batches:
-            in_flight = leads and raft.log.committed < raft.log.last_index()
-            if pause := self._entry_window.pause(1, now, in_flight=in_flight):
-                again = now + pause
-            else:
-                dropped = self._submit_entries(leads=leads)
+        waiting, pause = len(self._props) + len(self.proposals.batches), 0.0
+        if not leads or raft.tracker.singleton:  # there are no rounds to share
+            self._entry_window.unanswered = 0
+        elif waiting or self._entry_window.unanswered:
+            in_flight = raft.log.committed < raft.log.last_index()
+            pause = self._entry_window.pause(waiting, now, in_flight=in_flight)
+        if pause:
+            again = now + pause
+        elif waiting:
+            dropped = self._submit_entries(leads=leads)
         if self.reads.new or self._forwarded_reads:
             in_flight = raft.read_only.has_pending() if leads else len(self.reads) > 0
             if pause := self._read_window.pause(1, now, in_flight=in_flight):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.actors.runtime.batching import HOLD_SECONDS, BatchWindow
+from trouped.actors.runtime.batching import GATEWAY_PATIENCE, HOLD_SECONDS, BatchWindow
 
 NOW = 100.0
 RESPONSE = 0.004
@@ -14,7 +14,6 @@ def after_answering(count: int) -> BatchWindow:
     """Return a window whose last batch of `count` requests was answered at NOW."""
     window = BatchWindow()
     assert window.pause(count, NOW - RESPONSE, in_flight=False) == 0.0
-    window.answered(count)
     assert window.pause(0, NOW, in_flight=False) == 0.0
     return window
 
@@ -23,7 +22,7 @@ def test_a_single_client_never_waits() -> None:
     window = BatchWindow()
     for step in range(5):
         assert window.pause(1, NOW + step * RESPONSE, in_flight=False) == 0.0
-        window.answered(1)
+        assert window.pause(0, NOW + (step + 0.9) * RESPONSE, in_flight=False) == 0.0
 
 
 def test_requests_wait_for_the_batch_in_flight_but_not_beyond_the_limit() -> None:
@@ -34,23 +33,27 @@ def test_requests_wait_for_the_batch_in_flight_but_not_beyond_the_limit() -> Non
     assert window.pause(5, NOW + HOLD_SECONDS, in_flight=True) == 0.0
 
 
-def test_a_batch_leaves_as_soon_as_the_answered_clients_are_back() -> None:
-    window = after_answering(3)
+def test_a_batch_leaves_as_soon_as_most_answered_clients_are_back() -> None:
+    window = after_answering(4)
 
-    assert window.pause(2, NOW, in_flight=False) == pytest.approx(RESPONSE / 2)
+    assert window.pause(2, NOW, in_flight=False) == pytest.approx(RESPONSE * GATEWAY_PATIENCE)
     assert window.pause(3, NOW, in_flight=False) == 0.0
 
 
-def test_absent_clients_cost_half_a_response_time_once() -> None:
+def test_one_of_two_clients_does_not_wait_for_the_other() -> None:
+    assert after_answering(2).pause(1, NOW, in_flight=False) == 0.0
+
+
+def test_absent_clients_cost_one_short_wait() -> None:
     window = after_answering(3)
 
     assert window.pause(1, NOW + RESPONSE, in_flight=False) == 0.0
-    assert window.pause(1, NOW + RESPONSE, in_flight=False) == 0.0
+    assert window.pause(0, NOW + 2 * RESPONSE, in_flight=False) == 0.0
+    assert window.pause(1, NOW + 2 * RESPONSE, in_flight=False) == 0.0
 
 
 def test_a_slow_response_does_not_lengthen_the_wait_beyond_the_limit() -> None:
     window = BatchWindow()
-    window.pause(2, NOW, in_flight=False)
-    window.answered(2)
+    window.pause(3, NOW, in_flight=False)
 
     assert window.pause(1, NOW + 60, in_flight=False) == pytest.approx(HOLD_SECONDS)

@@ -66,9 +66,9 @@ def test_a_batch_waits_for_the_clients_that_were_just_answered(
     proposals.flush(0.001)
 
     put_all(proposals, 1)
-    assert proposals.flush(0.001) == 0.0005
+    assert proposals.flush(0.001) == 0.00025
     put_all(proposals, 3)
-    assert proposals.flush(0.00125) == 0.0
+    assert proposals.flush(0.001125) == 0.0
 
     assert [message.count for message in wire.sent] == [4, 4]
 

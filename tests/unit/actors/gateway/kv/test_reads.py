@@ -96,18 +96,19 @@ def test_reads_of_one_iteration_share_a_read_index(harness: Harness) -> None:
 
 
 def test_a_round_waits_for_the_clients_that_were_just_answered(harness: Harness) -> None:
-    for _ in range(2):
+    for _ in range(3):
         harness.ask()
     harness.reads.flush(0.0)
     harness.reads.confirmed(harness.asked[0], 0)
     harness.reads.flush(0.001)
 
     harness.ask()
+    harness.ask()
     now = harness.ask(serializable=True)
-    assert harness.reads.flush(0.001) == 0.0005
+    assert harness.reads.flush(0.001) == 0.00025
     assert (len(harness.asked), now.outcomes) == (1, [0])
     harness.ask()
-    assert harness.reads.flush(0.00125) == 0.0
+    assert harness.reads.flush(0.001125) == 0.0
 
     assert len(harness.asked) == 2
 
@@ -116,6 +117,7 @@ def test_a_single_read_is_executed_while_its_read_index_is_in_flight(harness: Ha
     before = harness.ask()
     harness.reads.flush(0.0)
     harness.reads.confirmed(harness.asked[-1], 0)
+    harness.reads.flush(0.5)
 
     single = harness.ask_speculatively()
     harness.reads.flush(1.0)
@@ -133,6 +135,7 @@ def test_a_speculative_result_older_than_the_confirmed_index_is_discarded(harnes
     harness.ask()
     harness.reads.flush(0.0)
     harness.reads.confirmed(harness.asked[-1], 0)
+    harness.reads.flush(0.5)
     single = harness.ask_speculatively()
     harness.reads.flush(1.0)
     harness.reads.speculate()

@@ -24,7 +24,8 @@ class Core:
     def __init__(self, *, leads: bool = True, refuses: bool = False) -> None:
         self.is_leader = leads
         self.refuses = refuses
-        self.raft = self.log = self.read_only = self
+        self.raft = self.log = self.read_only = self.tracker = self
+        self.singleton = 0
         self.id = 1
         self.committed = self.last = 5
         self.applied = 0
@@ -112,12 +113,23 @@ def test_proposals_wait_for_the_commit_of_those_before_and_leave_together() -> N
     assert harness.core.proposed == [b"a"]
 
     harness.core.committed = 6
+    assert harness.batcher.submit_pending(SOON)[1] < inf, "the answered client may come back"
+    harness.batcher.forwarded_proposal(prop(3, b"e"))
     assert harness.batcher.submit_pending(SOON) == (0, inf)
 
-    assert harness.core.stepped == [prop(2, b"c", b"d")]
+    assert harness.core.stepped == [prop(2, b"c", b"d"), prop(3, b"e")]
     assert harness.core.proposed == [b"a", b"b"]
-    assert harness.awaited == [(2, 9)]
-    assert not harness.batcher.has_work
+    assert harness.awaited == [(2, 9), (3, 10)]
+
+
+def test_the_only_voter_submits_proposals_at_once() -> None:
+    harness = Harness(Core())
+    harness.core.singleton = 1
+    for data in (b"a", b"b", b"c"):
+        harness.proposals.add(data)
+        assert harness.batcher.submit_pending(NOW) == (0, inf)
+
+    assert harness.core.proposed == [b"a", b"b", b"c"]
 
 
 def test_a_stalled_commit_delays_proposals_only_briefly() -> None:
@@ -147,7 +159,6 @@ def test_reads_wait_for_the_read_round_in_flight_and_entries_do_not() -> None:
     assert harness.batcher.submit_pending(SOON) == (0, inf)
 
     assert harness.core.asked == 3
-    assert not harness.batcher.has_work
 
 
 def test_a_read_that_needs_no_round_is_answered_at_once_and_after_our_own() -> None:
@@ -284,12 +295,14 @@ def test_an_applied_or_replaced_entry_is_not_a_duplicate() -> None:
 
     harness.proposals.add(batch(1))
     harness.proposals.add(batch(2))
-    harness.batcher.submit_pending(LATE)
+    _, due = harness.batcher.submit_pending(LATE)
+    harness.batcher.submit_pending(min(due, LATE + HOLD_SECONDS))
 
     assert core.proposed == [batch(1), batch(2)] * 2
     core.applied = core.committed = core.last
     harness.proposals.add(batch(3))
-    harness.batcher.submit_pending(2 * LATE)
+    _, due = harness.batcher.submit_pending(2 * LATE)
+    harness.batcher.submit_pending(min(due, 2 * LATE + HOLD_SECONDS))
     harness.batcher.copies.refresh(harness.core.raft)  # type: ignore[arg-type]
     assert len(harness.batcher.copies) == 1
     assert harness.batcher.copies.dropped == 0
