@@ -129,15 +129,8 @@ class Mirror(LoopActor):
     async def _run(self, replica: Replica) -> None:
         steps = Steps(replica, self._propose)
         copier = Copier(self._source, replica, steps, self._download)
-        promotion = Promotion(
-            self._source,
-            replica,
-            steps,
-            copier,
-            self.log,
-            cluster_id=self._raft.cluster_id,
-            quota_bytes=self.context.config.quota_backend_bytes,
-        )
+        quota = self.context.config.quota_backend_bytes
+        promotion = Promotion(self._source, replica, steps, copier, self.log, quota_bytes=quota)
         self._problems = {}
         try:
             await steps.claim()

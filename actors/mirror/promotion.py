@@ -49,7 +49,6 @@ class Promotion:
         copier: Copier,
         log: Logger,
         *,
-        cluster_id: int,
         quota_bytes: int,
     ) -> None:
         self._source = source
@@ -57,7 +56,6 @@ class Promotion:
         self._steps = steps
         self._copier = copier
         self._log = log
-        self._cluster_id = cluster_id
         self._quota_bytes = quota_bytes
 
     async def serve(self) -> None:
@@ -133,7 +131,7 @@ class Promotion:
 
     async def _fence_and_drain(self) -> None:
         copier, state = self._copier, self._replica.state
-        fence = fence_id(self._cluster_id, state.attempt)
+        fence = fence_id(state)
         await copier.position()  # never fence another cluster
         failpoints.hit("followBeforeFence")
         await self._alarm(ACTIVATE, fence)
@@ -147,7 +145,7 @@ class Promotion:
         if state.compares_again and (problem := (await self._compare()).problem):
             raise SourceError(problem)
         alarmed = await self._alarm(LIST)
-        if set(alarmed) - {fence, *abandoned_fences(state, self._cluster_id, alarmed)}:
+        if set(alarmed) - {fence, *abandoned_fences(state, alarmed)}:
             raise SourceError("the source is corrupt, or another cluster has fenced it")
         now = await copier.position()
         if fence not in alarmed or (now.revision, now.auth) != (final.revision, self._replica.auth):
@@ -157,7 +155,7 @@ class Promotion:
         """Remove the fences of attempts that were rolled back. One may arrive at any later time."""
         state = self._replica.refresh()
         if state.attempt:
-            for fence in abandoned_fences(state, self._cluster_id, await self._alarm(LIST)):
+            for fence in abandoned_fences(state, await self._alarm(LIST)):
                 await self._alarm(DEACTIVATE, fence)
                 self._log.info("unfenced the source")
 

@@ -129,6 +129,8 @@ class FollowState:
     """The replicated state of a migration. Later releases may append fields."""
 
     phase: int = Phase.COPYING
+    migration_id: int = 0
+    """The first owner, a random number. Unlike the cluster id, no other cluster can have it too."""
     source_id: int = 0
     owner: int = 0
     number: int = 0
@@ -206,6 +208,7 @@ def advance(state: FollowState, step: Step, revision: int) -> FollowState:
     match step.verb, step.arguments:
         case Verb.CLAIM, _:
             changes = {"owner": step.owner, "number": 0}
+            changes["migration_id"] = state.migration_id or step.owner
         case Verb.PROMOTE, (attempt, is_forced):
             changes = {"phase": Phase.CHECKING, "attempt": attempt, "is_forced": is_forced}
             changes["failure"] = ""
@@ -228,17 +231,16 @@ def advance(state: FollowState, step: Step, revision: int) -> FollowState:
     return replaced(state, **changes)
 
 
-def fence_id(cluster_id: int, attempt: int) -> int:
-    """Return the member id under which an attempt raises its alarm in the source."""
-    return cluster_id >> _ATTEMPT_BITS << _ATTEMPT_BITS | attempt
+def fence_id(state: FollowState) -> int:
+    """Return the member id under which the latest attempt raises its alarm in the source."""
+    return state.migration_id >> _ATTEMPT_BITS << _ATTEMPT_BITS | state.attempt
 
 
-def abandoned_fences(state: FollowState, cluster_id: int, alarmed: Iterable[int]) -> list[int]:
+def abandoned_fences(state: FollowState, alarmed: Iterable[int]) -> list[int]:
     """Return those `alarmed` member ids that are the fences of attempts that were rolled back.
 
     The answer is safe even if `state` is out of date.
     """
-    last = state.attempt if state.phase == Phase.FOLLOWING else state.attempt - 1
-    return [
-        one for one in alarmed if fence_id(cluster_id, 0) < one <= fence_id(cluster_id, 0) + last
-    ]
+    latest = fence_id(state)
+    last = latest if state.phase == Phase.FOLLOWING else latest - 1
+    return [one for one in alarmed if latest - state.attempt < one <= last]

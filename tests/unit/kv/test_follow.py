@@ -28,7 +28,6 @@ from trouped.kv.lease_ops import encode_expiry
 from trouped.kv.replay import EventKind, Revisions, encode_revisions
 from trouped.kv.store import row_id
 
-CLUSTER = 0xABCDEF0123456789
 LEASE = 7
 
 
@@ -37,7 +36,7 @@ class Following(MemoryDriver):
 
     def __init__(self):
         super().__init__()
-        self.send(Step(Verb.CLAIM, (0,), owner=1))
+        self.send(Step(Verb.CLAIM, (0,), owner=0x1BCDEF0123456789))
         self.take(Verb.BEGIN_COPY, 9)
         self.take(Verb.UPDATE, [(0, EventKind.LEASE_GRANTED, LEASE, 10)])
         self.take(Verb.COPY, [(row_id(5), b"key", 3, 2, LEASE, b"value")])
@@ -130,10 +129,10 @@ def test_late_and_repeated_messages_never_unfence_the_source_of_a_promoted_clust
     seen, sent, alarms = [driver.state], [], set()
     for owner in range(2, 1000):
         state = chance.choice(seen[-3:] if chance.random() < 0.9 else seen)
-        fence, own = fence_id(CLUSTER, state.attempt), (state.owner, state.number + 1)
+        fence, own = fence_id(state), (state.owner, state.number + 1)
         choices = [Step(Verb.PROMOTE, (state.attempt + 1, False)), Step(Verb.HOLD, (False,), *own)]
         choices += [Step(Verb.CLAIM, (state.owner,), owner), Step(Verb.ROLL_BACK, ("",), *own)]
-        choices += [(alarms.discard, one) for one in abandoned_fences(state, CLUSTER, alarms)]
+        choices += [(alarms.discard, one) for one in abandoned_fences(state, alarms)]
         if state.phase == Phase.FENCING:
             choices += [Step(Verb.TAKE_OVER, (), *own) if fence in alarms else (alarms.add, fence)]
         sent.append(chance.choice(choices))
@@ -150,7 +149,7 @@ def test_late_and_repeated_messages_never_unfence_the_source_of_a_promoted_clust
         if not isinstance(message, Step) and message[0] == alarms.discard:
             alarms.discard(message[1])
     assert seen[-1].phase == Phase.PROMOTED
-    assert fence_id(CLUSTER, seen[-1].attempt) in alarms
+    assert fence_id(seen[-1]) in alarms
 
 
 def test_batches_never_split_a_revision():
