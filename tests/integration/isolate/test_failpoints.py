@@ -220,7 +220,7 @@ def test_listed_failpoints_match_those_in_the_source() -> None:
         for call in re.findall(r"failpoints\.hit\((.*)\)", path.read_text()):
             hit |= set(re.findall(r'"(\w+)"', call))
 
-    assert hit == {point for point in POINTS if not point.startswith("follow")}  # see ../follow/
+    assert hit == set(POINTS)
 
 
 def test_disabled_failpoint_is_nearly_free(tmp_path: Path) -> None:
