@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from trouped.base.records import frozen
+from trouped.base.records import frozen, replaced
 from trouped.kv.replay import ReplayError, replay
 from trouped.kv.store import Progress
 from trouped.kv.writer import HistoryWriter
@@ -26,6 +26,7 @@ from trouped.storage.archive.segment import Batch, Segment, read_segment, segmen
 from trouped.storage.archive.snapshots import Snapshot, downloaded
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.restore import NewCluster, restore
+from trouped.storage.db.leases import load_leases
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.maintenance.compaction import prune_slice
 
@@ -110,7 +111,7 @@ class Rebuild:
     def replay(self, store: SqliteStore, progress: Progress) -> None:
         """Advance a store that holds `base` to the target, in its open transaction.
 
-        Raises ArchiveError. The old cluster's alarms are cleared.
+        Raises ArchiveError. The old cluster's alarms and lease checkpoints are cleared.
         """
         snapshot = self._snapshot
         if progress.revision != snapshot.position.revision:
@@ -118,6 +119,9 @@ class Rebuild:
         self.revision, self.time_ms = progress.revision, snapshot.time_ms
         self.sequence = snapshot.sequence
         store.save_alarms(())
+        # A lease may have been renewed since its checkpoint, and segments do not record that.
+        for lease in [lease for lease in load_leases(store) if lease.remaining_ttl]:
+            store.save_lease(replaced(lease, remaining_ttl=0))
         writer = HistoryWriter(store, progress.hash)
         try:
             for batch in self._batches():

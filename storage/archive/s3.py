@@ -15,8 +15,7 @@ from typing import Final
 
 import boto3
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError
-from urllib3.exceptions import HTTPError
+from botocore.exceptions import ClientError
 
 from trouped.storage.archive.bucket import CHUNK_BYTES
 from trouped.storage.archive.errors import ArchiveError, DamagedError, NameTakenError
@@ -108,7 +107,7 @@ class S3Bucket:
                 raise DamagedError(f"{name} is missing") from None
             shown = code if re.fullmatch(r"\w{1,40}", code) else "an unknown error"
             raise ArchiveError(f"{failed}: the server answered {shown}") from None
-        except (BotoCoreError, HTTPError, ValueError) as error:
+        except Exception as error:  # noqa: BLE001  # boto3's errors have no common base class
             raise ArchiveError(f"{failed}: {type(error).__name__}") from None
 
 

@@ -15,7 +15,7 @@ from trouped.base.records import frozen
 from trouped.kv.replay import Revisions
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.catalog import last_sequence
-from trouped.storage.archive.changes import GapError, Mark, View, view_of
+from trouped.storage.archive.changes import GapError, Mark, View, now_ms, view_of
 from trouped.storage.archive.errors import ArchiveError, DamagedError, NameTakenError
 from trouped.storage.archive.segment import (
     Batch,
@@ -27,6 +27,7 @@ from trouped.storage.archive.segment import (
 from trouped.storage.archive.snapshots import list_snapshots
 
 PROBE: Final = "probe/conditional-write"
+CHECK_SNAPSHOT_MS: Final = 60_000
 
 
 @frozen
@@ -60,6 +61,7 @@ class ArchiveWriter:
         chain = self.head.chain if self.head else 0
         self.snapshot_ms = max((one.time_ms for one in snapshots if one.chain == chain), default=0)
         """The time of the current chain's newest snapshot; 0 if it has none."""
+        self._checked_ms = now_ms()
 
     def _read_head(self) -> Header | None:
         """Return the header of the last intact segment; None if the archive is new."""
@@ -95,11 +97,19 @@ class ArchiveWriter:
             self._bucket.create(PROBE, [b"1\n"])
             raise ArchiveError("the destination overwrites objects: it must honour If-None-Match")
 
+    def _check_snapshot(self) -> None:
+        """Raise ArchiveError if the chain has lost its snapshots, as in an emptied destination."""
+        if self.head and self.snapshot_ms and abs(now_ms() - self._checked_ms) >= CHECK_SNAPSHOT_MS:
+            self._checked_ms = now_ms()
+            if all(one.chain != self.head.chain for one in list_snapshots(self._bucket)):
+                raise ArchiveError("the backup's snapshots have disappeared from the destination")
+
     def append(self, marks: Sequence[Mark]) -> Appended:
         """Write the next segment, unless nothing has changed. Raises ArchiveError.
 
         NameTakenError means that another member, or a retry of this request, wrote it first.
         """
+        self._check_snapshot()
         with view_of(self._directory) as view:
             header, batches, gap = self._next_segment(view, marks)
         previous = self.head

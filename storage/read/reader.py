@@ -292,7 +292,7 @@ class Reader:
         return self._generation
 
     def reopen(self) -> bool:
-        """Reconnect if a snapshot has replaced the database file; return whether it has.
+        """Reconnect if a snapshot or a rewrite has replaced the database file; return True if so.
 
         Running scans continue in the new file, at the same revision.
         """

@@ -26,7 +26,7 @@ from tests.support.backup.s3 import (
 )
 from tests.support.space import troupectl
 from trouped.pytest_trouped.cluster import Cluster
-from trouped.storage.archive.errors import NameTakenError
+from trouped.storage.archive.errors import ArchiveError, NameTakenError
 from trouped.storage.archive.segment import list_sequences, segment_name
 from trouped.storage.archive.urls import open_bucket
 
@@ -56,6 +56,17 @@ def proxy(tmp_path_factory, confine):
         create_bucket()
         confine(proxy.server_port)
         yield proxy
+
+
+def test_missing_credential_helper_is_a_failure_of_the_destination(tmp_path, confine, monkeypatch):
+    (tmp_path / "config").write_text(f"[default]\ncredential_process = {tmp_path}/absent\n")
+    with proxy_to(0) as proxy:
+        confine(proxy.server_port)
+        monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+        monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+        monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+        with pytest.raises(ArchiveError, match=r"^cannot open .*: FileNotFoundError$"):
+            open_bucket(URL)
 
 
 @pytest.mark.long

@@ -2,20 +2,24 @@
 
 import random
 import shutil
+from contextlib import closing
 
 import pytest
 
 from tests.support.backup.source import Source, restored
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op
-from trouped.storage.archive import changes, journal
+from trouped.kv.store import Lease
+from trouped.storage.archive import changes, journal, writer
 from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.changes import Mark, now_ms
 from trouped.storage.archive.directory import DirectoryBucket
 from trouped.storage.archive.errors import ArchiveError, NameTakenError
+from trouped.storage.archive.rebuild import Rebuild, Target, scratch_database
 from trouped.storage.archive.retention import expire
 from trouped.storage.archive.segment import Position, list_sequences
 from trouped.storage.archive.snapshots import list_snapshots
+from trouped.storage.db.database import open_current
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.maintenance.compaction import prune_slice
@@ -75,6 +79,28 @@ def test_snapshot_ahead_of_the_segments_adds_only_its_own_revision(source, bucke
     assert restored(bucket, tmp_path) == restored(bucket, tmp_path, revision=3) == source.state()
     with pytest.raises(ArchiveError, match=r"no segment holds revision 2; .* is 1"):
         restored(bucket, tmp_path, revision=2)
+
+
+def test_restored_lease_does_not_keep_the_snapshots_checkpoint(source, bucket, tmp_path):
+    source.apply(Op.LEASE_GRANT, pb.LeaseGrantRequest(ID=1, TTL=600))
+    source.store.save_lease(Lease(1, 600, 2, source.machine.applied_index))
+    source.snapshot()
+    rebuild = Rebuild(bucket, list_chains(bucket)[0], Target(), lambda _: None)
+    with scratch_database(rebuild, tmp_path) as folder, closing(open_current(folder)[1]) as copy:
+        assert copy.execute("SELECT ttl, remaining_ttl FROM leases").get == (600, 0)
+
+
+def test_emptied_destination_is_noticed(source, bucket, tmp_path, monkeypatch):
+    monkeypatch.setattr(writer, "CHECK_SNAPSHOT_MS", 0)
+    running = source.writer()
+    running.append(())
+    shutil.rmtree(tmp_path / "archive")
+    source.put()
+    with pytest.raises(ArchiveError, match="snapshots have disappeared"):
+        running.append(())
+    assert not source.writer().snapshot_ms
+    source.snapshot()
+    assert restored(bucket, tmp_path) == source.state()
 
 
 def test_idle_cluster_writes_nothing(source):
