@@ -111,6 +111,8 @@ class Mirror(LoopActor):
 
     def _may_follow(self, replica: Replica) -> bool:
         """Whether the cluster has no data of its own, and all members can apply the steps."""
+        if replica.state.owner:
+            return True  # the migration has begun, so the transport excludes older members
         has_old_member = 0 < self._transport.lowest_release <= FOLLOW_RELEASE
         refusal = FOLLOW_OLD_MEMBERS.text if has_old_member else ""
         refusal = FOLLOW_HAS_DATA.text if replica.has_own_data else refusal

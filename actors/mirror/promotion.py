@@ -97,11 +97,19 @@ class Promotion:
             raise SourceError("the copy exceeds --quota-backend-bytes, and could not accept writes")
 
     async def _check_source_is_gone(self) -> None:
-        try:
-            self._replica.check_source((await self._source.position(GONE_SECONDS)).cluster_id)
-        except SourceError as error:
-            if error.code == Code.UNAVAILABLE:
+        """Ask repeatedly: one call also fails in an election, or if only its member is down."""
+        deadline = time.monotonic() + GONE_SECONDS
+        while True:
+            is_last = time.monotonic() >= deadline
+            try:
+                await self._source.position(GONE_SECONDS)
+                break
+            except SourceError as error:
+                if error.code != Code.UNAVAILABLE:
+                    break
+            if is_last:
                 return
+            await asyncio.sleep(RETRY_SECONDS)
         raise SourceError("the source still answers: stop it first, or promote without --force")
 
     async def _verify_and_hold(self) -> None:

@@ -53,6 +53,7 @@ from trouped.actors.shared.transport_state import PeerStatus, TransportStateWrit
 from trouped.actors.transport.debug_service import DebugService
 from trouped.actors.transport.joins import Joins
 from trouped.base.records import replaced
+from trouped.kv.follow.state import older_releases_from
 from trouped.storage.db.database import exists
 from trouped.storage.fs.failures import LostDataError
 from trouped.storage.read.reader import Reader
@@ -317,7 +318,7 @@ class Transport(Actor):
         self.actor_inbox.wake_at(self._peers.next_round)
 
     def _log_unhealthy(self) -> None:
-        """Log the peers that do not answer pings, with the message of etcd's prober."""
+        """Log the excluded peers, and those that do not answer pings (as etcd's prober does)."""
         assert self._peers is not None
         for link in self._peers.links.values():
             if link.active_since is None:
@@ -325,6 +326,11 @@ class Transport(Actor):
                     "prober detected unhealthy status",
                     **{"remote-peer-id": f"{link.member.id:x}"},
                     error=link.last_error,
+                )
+            elif self._peers.is_excluded(link):
+                self.log.warning(
+                    "peer's release is too old for a cluster started with --follow; upgrade it",
+                    **{"remote-peer-id": f"{link.member.id:x}"},
                 )
 
     def _read_members(self, now: float) -> None:
@@ -341,6 +347,7 @@ class Transport(Actor):
             with self._reader.view() as view:
                 index, past = view.applied_index, view.past()
                 version, release = view.cluster_version(), view.release()
+                migration = view.follow()
                 members = [
                     PeerMember(
                         member.id,
@@ -357,6 +364,7 @@ class Transport(Actor):
             if self._peers is not None:
                 unknown_peers = self._accepted_unknown_peers(members, past.removed, now)
                 self._peers.cluster_version = pack_version(version) if version else 0
+                self._peers.older_releases_from = older_releases_from(migration)
                 self._peers.set_members(
                     members, past.removed, index=index, unknown_peers=unknown_peers
                 )

@@ -65,7 +65,7 @@ class Migration:
             revision = self._progress.revision
             try:
                 self._change_data(state, step)
-                state = advance(state, step, revision)
+                state = advance(state, step, revision, self._progress.applied_index)
             except ReplayError as error:
                 rejected = str(error)
         else:

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum
+from math import inf
 from typing import Any, Final
 
 import msgpack
@@ -146,6 +147,8 @@ class FollowState:
     """Why the latest attempt was rolled back, or ""."""
     final_revision: int = 0
     """Once promoted, the last revision that came from the source."""
+    final_index: int = 0
+    """Once promoted, the Raft index of the step that took over."""
     comparisons_wanted: int = 0
     comparison: Comparison = Comparison()
 
@@ -184,6 +187,17 @@ def is_following(state: FollowState | None) -> bool:
     return state is not None and state.phase != Phase.PROMOTED
 
 
+def older_releases_from(state: FollowState | None) -> float:
+    """Return the index that a member older than FOLLOW_RELEASE must have applied to take part.
+
+    Such a member crashes on a step. Given a snapshot instead, it would ignore the phase, and apply
+    writes that the other members refuse.
+    """
+    if state is None:
+        return 0
+    return inf if is_following(state) else state.final_index
+
+
 def is_current(state: FollowState, step: Step) -> bool:
     """Whether a step is neither from a former owner nor a duplicate, and the migration goes on."""
     if state.phase == Phase.PROMOTED:
@@ -202,8 +216,11 @@ def is_allowed(state: FollowState, step: Step) -> bool:
     return state.phase in _FROM.get(Verb(step.verb), (state.phase,))
 
 
-def advance(state: FollowState, step: Step, revision: int) -> FollowState:
-    """Return the state after a step that is current and allowed. `revision` is the store's."""
+def advance(state: FollowState, step: Step, revision: int, index: int) -> FollowState:
+    """Return the state after a step that is current and allowed.
+
+    `revision` is the store's before the step, and `index` is the step's.
+    """
     changes: dict[str, Any] = {}
     match step.verb, step.arguments:
         case Verb.CLAIM, _:
@@ -228,6 +245,7 @@ def advance(state: FollowState, step: Step, revision: int) -> FollowState:
             changes = {"phase": Phase.FOLLOWING, "failure": reason}
         case Verb.TAKE_OVER, _:
             changes = {"phase": Phase.PROMOTED, "final_revision": revision, "problem": ""}
+            changes["final_index"] = index
     return replaced(state, **changes)
 
 

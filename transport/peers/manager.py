@@ -41,6 +41,7 @@ from typing import Any, Final
 import zmq
 
 from trouped.base.records import slotted
+from trouped.kv.follow.state import FOLLOW_RELEASE
 from trouped.kv.version import RELEASE, VERSION
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.address import Resolver, split_urls
@@ -120,6 +121,8 @@ class Peers:
         self.cluster_version = 0
         self.applied_index = 0
         """This member's applied index, which pings report to its peers."""
+        self.older_releases_from: float = 0
+        """The applied index below which a peer of release 0.1 or 0.2 `is_excluded`."""
         self.membership_status = MembershipStatus.UNKNOWN
         """Whether this member is NEW or has run before (BOOTSTRAPPED), according to its peers.
 
@@ -317,7 +320,7 @@ class Peers:
     def send(self, to: Sequence[int], lanes: Sequence[int], payloads: Sequence[bytes]) -> None:
         """Send `payloads[i]` to member `to[i]` on lane `lanes[i]`, without blocking.
 
-        A payload for an unknown member is counted as dropped.
+        A payload for an unknown or excluded member is counted as dropped.
         """
         now = time.monotonic()
         table = self.faults.table
@@ -327,7 +330,12 @@ class Peers:
             too_long = len(payload) + HEADER.size + 4 > self.settings.frame_bytes_max
             if too_long:
                 self._log_too_long(now, member_id, len(payload))
-            if link is None or too_long or (lane == Lane.HASH and not link.release):
+            if (
+                link is None
+                or too_long
+                or (lane == Lane.HASH and not link.release)
+                or self.is_excluded(link)
+            ):
                 self._note_dropped(link, [lane])
                 continue
             fault = self.faults.of(member_id, now) if table else None
@@ -336,6 +344,13 @@ class Peers:
                 touched[connection] = None
         for connection in touched:
             connection.flush(now)
+
+    def is_excluded(self, link: Link) -> bool:
+        """Whether a peer gets only pings, because it may be too old for the cluster's migration.
+
+        A peer's release counts as 0 until the peer has reported it.
+        """
+        return link.release < FOLLOW_RELEASE and link.applied_index < self.older_releases_from
 
     def _put(
         self, link: Link, now: float, lane: int, payload: bytes, fault: Fault | None
@@ -701,7 +716,8 @@ class Peers:
         """
         if self.settings.run_dir is None:
             return []
-        return [link.peer_address for link in self.active() if link.peer_address is not None]
+        links = [link for link in self.active() if not self.is_excluded(link)]
+        return [link.peer_address for link in links if link.peer_address is not None]
 
     # ---- statistics ----
 

@@ -51,7 +51,7 @@ class FollowControl:
 
     async def _serve(self, verb: Verb | None, call: Call, number: int, force: bool) -> None:
         backend, relay = self._backend, self._backend.relay
-        if verb is not None:
+        if verb is not None and not backend.replica.is_promoted:
             relay.check_serving()
             if relay.has_old_member:
                 raise EtcdError(FOLLOW_OLD_MEMBERS)

@@ -23,6 +23,7 @@ from trouped.kv.follow.state import (
     decode_state,
     encode_step,
     fence_id,
+    older_releases_from,
 )
 from trouped.kv.lease_ops import encode_expiry
 from trouped.kv.replay import EventKind, Revisions, encode_revisions
@@ -82,6 +83,15 @@ def test_nothing_local_changes_keys_leases_or_users_until_the_promotion(restarts
     assert driver.propose(put) == [-FOLLOWING.number]
     driver.take(Verb.TAKE_OVER)
     assert driver.propose(put) == [6]
+
+
+def test_older_release_may_take_part_only_once_it_has_applied_the_promotion():
+    assert older_releases_from(None) == 0
+    driver = Following()
+    driver.send(Step(Verb.PROMOTE, (1, True)))
+    assert older_releases_from(driver.state) > 1 << 64
+    driver.take(Verb.TAKE_OVER)
+    assert older_releases_from(driver.state) == driver.store.load().progress.applied_index
 
 
 def test_cluster_with_keys_cannot_be_claimed():
