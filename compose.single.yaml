@@ -18,6 +18,7 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --manage-members
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation

@@ -30,6 +30,7 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --manage-members
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
@@ -55,6 +56,7 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --manage-members
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
@@ -80,6 +82,7 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --manage-members
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation

@@ -44,6 +44,7 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --manage-members
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
@@ -69,6 +70,7 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --manage-members
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
@@ -92,6 +94,7 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --manage-members
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation

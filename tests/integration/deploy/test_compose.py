@@ -33,6 +33,12 @@ def test_the_files_differ_in_tls_alone() -> None:
         assert [word.replace("https:", "http:") for word in own] == plain[name]["command"]
 
 
+@pytest.mark.parametrize("name", ["compose.yaml", "compose.single.yaml", "compose.tls.yaml"])
+def test_members_manage_their_membership_and_space(name: str) -> None:
+    for service in members(name).values():
+        assert {"--manage-members", "--manage-space"} <= set(service["command"])
+
+
 @pytest.mark.e2e
 @pytest.mark.long
 @pytest.mark.parametrize("name", ["compose.yaml", "compose.tls.yaml"])
