@@ -332,11 +332,15 @@ class ClientProtocol(asyncio.BufferedProtocol):
             self._lingers = connection.refused
         else:  # a client that is reading sends WINDOW_UPDATEs
             self._lingers = self._server.draining and self._has_answer_in_transit()
-        if self._lingers:
-            transport.write_eof()
-            self._update_read_pause()
-        else:
+        if not self._lingers:
             transport.close()
+            return
+        try:
+            transport.write_eof()
+        except OSError:  # the client has already reset the connection
+            transport.abort()
+        else:
+            self._update_read_pause()
 
     def _has_answer_in_transit(self) -> bool:
         """Whether part of a finished gRPC response may still be in a local send buffer."""

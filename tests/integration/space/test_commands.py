@@ -62,6 +62,11 @@ def request(url: str, body: Any = None) -> tuple[int, str]:
             return error.code, error.read().decode()
 
 
+@pytest.fixture(autouse=True)
+def unwrapped_tables(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("COLUMNS", raising=False)  # pytest's workers set it
+
+
 def printed(capsys: pytest.CaptureFixture[str], *arguments: object, code: int = 0) -> str:
     """Run troupectl in this process; return its output, or its errors if it is to fail."""
     result = run(list(map(str, arguments)))

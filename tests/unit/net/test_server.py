@@ -355,6 +355,20 @@ def test_more_connections_than_the_limit_are_refused(start: Callable[..., Runnin
     running.until(lambda: running.server.connections == 0)
 
 
+def test_a_refused_client_that_has_already_left_is_harmless(running: Running) -> None:
+    client = running.connect()
+    running.until(lambda: running.server.connections == 1)
+
+    def send_and_leave() -> None:  # on the server's thread, so that it reads only afterwards
+        client.sendall(b"GET / HTTP/1.1\r\nbad header\r\n\r\n")
+        client.close()
+
+    running.do(send_and_leave)
+
+    running.until(lambda: running.server.connections == 0)
+    assert running.failures == []
+
+
 def test_a_paused_server_leaves_clients_in_the_queue_until_it_resumes(running: Running) -> None:
     running.do(running.server.pause_accept)
     with running.connect() as client:
