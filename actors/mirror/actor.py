@@ -57,6 +57,7 @@ class Mirror(LoopActor):
         self._source = Source(context.config)
         self._replica: Replica | None = None
         self._generation = 0
+        self._term = 0
         self._task: asyncio.Task[None] | None = None
         self._problems: dict[str, str] = {}
         self._refusal = ""
@@ -94,8 +95,9 @@ class Mirror(LoopActor):
         may_run = self._raft.is_leader and not replica.is_promoted and self._may_follow(replica)
         if self._task is None:
             if may_run:
+                self._term = self._raft.term
                 self._task = self.loop.create_task(self._run(replica))
-        elif not may_run and not self._task.cancelling():
+        elif not (may_run and self._term == self._raft.term) and not self._task.cancelling():
             self._task.cancel()
         return 1.0 if replica.is_promoted else TICK_SECONDS
 
@@ -135,7 +137,7 @@ class Mirror(LoopActor):
         promotion = Promotion(self._source, replica, steps, copier, self.log, quota_bytes=quota)
         self._problems = {}
         try:
-            await steps.claim()
+            await steps.claim(self._term)
             async with asyncio.TaskGroup() as jobs:
                 jobs.create_task(self._repeat(copier.follow_keys, RETRY_SECONDS))
                 jobs.create_task(self._report(replica, steps))

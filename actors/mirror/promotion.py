@@ -112,9 +112,17 @@ class Promotion:
             await asyncio.sleep(RETRY_SECONDS)
         raise SourceError("the source still answers: stop it first, or promote without --force")
 
+    async def _check_source_has_space(self) -> None:
+        """In etcd 3.5, raising or clearing a NOSPACE alarm lifts the fence, which stays listed."""
+        request = pb.AlarmRequest(action=LIST, alarm=pb.AlarmType.NOSPACE)
+        response = await self._source.request("Maintenance/Alarm", request, pb.AlarmResponse)
+        if any(one.alarm == pb.AlarmType.NOSPACE for one in response.alarms):
+            raise SourceError("the source has a NOSPACE alarm: free space there and disarm it")
+
     async def _verify_and_hold(self) -> None:
         """Do the slow work while writes still flow, and then hold them."""
         await self.unfence()
+        await self._check_source_has_space()
         await self._copier.sync_users()
         await self._copier.sync_leases(checks_ttls=True)
         began = time.monotonic()
@@ -152,6 +160,7 @@ class Promotion:
         failpoints.hit("followAfterDrain")
         if state.compares_again and (problem := (await self._compare()).problem):
             raise SourceError(problem)
+        await self._check_source_has_space()
         alarmed = await self._alarm(LIST)
         if set(alarmed) - {fence, *abandoned_fences(state, alarmed)}:
             raise SourceError("the source is corrupt, or another cluster has fenced it")

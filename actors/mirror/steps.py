@@ -32,12 +32,12 @@ class Steps:
         self._number = 0
         self._lock = asyncio.Lock()
 
-    async def claim(self) -> None:
-        """Become the owner. Raises SupersededError."""
+    async def claim(self, term: int) -> None:
+        """Become the owner, as the leader of `term`. Raises SupersededError."""
         replica = self._replica
         previous = replica.refresh().owner
         await self._repeat(
-            Step(Verb.CLAIM, (previous,), self._owner),
+            Step(Verb.CLAIM, (previous, term), self._owner),
             lambda: replica.state.owner != previous or replica.is_promoted or replica.has_own_data,
         )
         self.check()

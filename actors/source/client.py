@@ -33,7 +33,7 @@ DIAL_SECONDS: Final = 2.0
 BUFFER_BYTES: Final = 8 << 20
 PROBE_KEY: Final = b"\0"
 PROXIED: Final = (b"grpcgateway-accept", b"*/*")
-"""The header with which etcd does not take the Common Name of our certificate for the caller."""
+"""The header with which a source does not take our certificate's Common Name for the caller."""
 NEEDS_LEADER: Final = (b"hasleader", b"true")
 _NEEDS_LOGIN: Final = frozenset(
     status.text

@@ -49,7 +49,7 @@ class Verb(IntEnum):
     """The kind of a step. The numbers are stored, so never change them."""
 
     CLAIM = 1
-    """A mirror becomes the owner. Argument: the previous owner."""
+    """A mirror becomes the owner. Arguments: the previous owner, its member's Raft term."""
     PROMOTE = 2
     """An operator asks for a promotion. Arguments: the new attempt's number, whether by force."""
     COMPARE = 3
@@ -149,6 +149,8 @@ class FollowState:
     """Once promoted, the last revision that came from the source."""
     final_index: int = 0
     """Once promoted, the Raft index of the step that took over."""
+    owner_term: int = 0
+    """The Raft term of the owner's claim. It is old while the present leader runs no mirror."""
     comparisons_wanted: int = 0
     comparison: Comparison = Comparison()
 
@@ -223,8 +225,8 @@ def advance(state: FollowState, step: Step, revision: int, index: int) -> Follow
     """
     changes: dict[str, Any] = {}
     match step.verb, step.arguments:
-        case Verb.CLAIM, _:
-            changes = {"owner": step.owner, "number": 0}
+        case Verb.CLAIM, (_, term):
+            changes = {"owner": step.owner, "number": 0, "owner_term": term}
             changes["migration_id"] = state.migration_id or step.owner
         case Verb.PROMOTE, (attempt, is_forced):
             changes = {"phase": Phase.CHECKING, "attempt": attempt, "is_forced": is_forced}

@@ -172,9 +172,9 @@ class Call:
     when a call that was found not to be writable becomes writable again.
 
     The request headers are not retained, because HPACK compression lets a client send 64 KiB of
-    headers in a few bytes and so exhaust the server's memory cheaply. Only two values are kept:
-    `encoding` (the raw grpc-encoding header) and, for streams, `needs_leader` (the hasleader
-    header).
+    headers in a few bytes and so exhaust the server's memory cheaply. Only these values are kept:
+    `encoding` (the raw grpc-encoding header), `is_proxied` (the grpcgateway-accept header) and, for
+    streams, `needs_leader` (the hasleader header).
     """
 
     __slots__ = (
@@ -188,6 +188,7 @@ class Call:
         "half_closed",
         "handler",
         "identity",
+        "is_proxied",
         "method",
         "needs_leader",
         "on_close",
@@ -212,6 +213,7 @@ class Call:
         self.path = path
         self.encoding = encoding
         self.needs_leader = False
+        self.is_proxied = False
         self.deadline: float | None = None
         self.closed = False
         self.cancelled = False
@@ -232,8 +234,11 @@ class Call:
 
     @property
     def certificate_name(self) -> str:
-        """The Common Name in the client's verified certificate, or "" without one."""
-        return self._connection.certificate_name
+        """The Common Name in the client's verified certificate, or "" without one.
+
+        As in etcd, it is also "" for a proxied call, whose certificate is the proxy's.
+        """
+        return "" if self.is_proxied else self._connection.certificate_name
 
     @property
     def connection(self) -> CallConnection:

@@ -228,6 +228,8 @@ class GrpcConnection:
         call = Call(self, stream_id, method, path, encoding and encoding[:_ENCODING_BYTES_MAX])
         self.calls[stream_id] = call
         method.started += 1
+        if self.certificate_name:
+            call.is_proxied = b"grpcgateway-accept" in fields
         token = fields.get(b"token")
         if token is not None and token == self._token:  # a connection mostly uses one token
             call.identity = self._identity

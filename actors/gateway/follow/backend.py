@@ -18,10 +18,11 @@ from trouped.actors.gateway.follow.relay import Relay
 from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS, CatchUp
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.source.replica import Replica
-from trouped.api.backend import Found, Serve
+from trouped.api.backend import Changed, Found, Serve
 from trouped.api.v3.lease import RENEW
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op
+from trouped.kv.cluster import Kind, Member
 from trouped.kv.errors import FOLLOWING, REQUEST_TOO_MANY_REQUESTS, TIMEOUT, EtcdError, Status
 from trouped.kv.follow.state import FollowState, Phase, Step, Verb, encode_step
 from trouped.net.containment import fail_request
@@ -102,6 +103,15 @@ class FollowingBackend(GatewayBackend):
             answer.fail(FOLLOWING)
         else:
             super().propose(op, request, answer)
+
+    def change_members(self, call: Call, kind: Kind, member: Member, done: Changed) -> None:
+        """Refuse until the copy is complete. This covers v2 requests, which bypass the router."""
+        try:
+            self.relay.check_copied()
+        except EtcdError as error:
+            call.fail(error.status)
+        else:
+            super().change_members(call, kind, member, done)
 
     def note_caller(self, call: Any) -> None:
         """Look up a call's token, so that it counts as used and the audit log knows its user."""

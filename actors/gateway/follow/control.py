@@ -7,6 +7,7 @@ the caller polls for the outcome. A request has a `number`, so repeating it is h
 
 from __future__ import annotations
 
+import asyncio
 import json
 from contextlib import suppress
 from functools import partial
@@ -23,6 +24,9 @@ from trouped.kv.follow.state import Phase, Verb
 from trouped.net.grpc.call import Call, Method
 
 LAG_SECONDS: Final = 1.0
+CLAIM_SECONDS: Final = 2.0
+"""How long a new leader's mirror may take to claim the migration before that is a problem."""
+NO_MIRROR: Final = "the leader is not copying the source; check that every member has --follow"
 REQUEST_BYTES_MAX: Final = 256
 NUMBER_END: Final = 1 << 24
 
@@ -58,13 +62,25 @@ class FollowControl:
             await backend.take_step(verb, *((number, force) if verb == Verb.PROMOTE else (number,)))
         call.reply(BytesValue(value=json.dumps(await self._status()).encode()).SerializeToString())
 
+    async def _has_mirror(self) -> bool:
+        """Return whether the present leader has claimed the migration, or need not."""
+        replica, term = self._backend.replica, self._backend.status().term
+        try:
+            async with asyncio.timeout(CLAIM_SECONDS):
+                await replica.until(lambda: replica.is_promoted or replica.state.owner_term >= term)
+        except TimeoutError:
+            return False
+        return True
+
     async def _status(self) -> dict[str, Any]:
         relay, replica = self._backend.relay, self._backend.replica
         source_revision = None
         if not replica.is_promoted:
             with suppress(SourceError):  # the mirror reports the reason
                 source_revision = (await relay.source.position(LAG_SECONDS)).revision
+        has_mirror = await self._has_mirror()
         state = await self._backend.current_state()
+        problem = state.problem if has_mirror or replica.is_promoted else NO_MIRROR
         refusal, compared = relay.refusal(), state.comparison
         if relay.has_old_member and not replica.is_promoted:
             refusal = FOLLOW_OLD_MEMBERS
@@ -74,7 +90,7 @@ class FollowControl:
             "source_revision": source_revision,
             "revision": replica.revision,
             "lag": None if source_revision is None else max(0, source_revision - replica.revision),
-            "problem": refusal.text if refusal and refusal != FOLLOW_COPYING else state.problem,
+            "problem": refusal.text if refusal and refusal != FOLLOW_COPYING else problem,
             "attempt": state.attempt,
             "forced": state.is_forced,
             "failure": state.failure,

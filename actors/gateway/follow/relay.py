@@ -18,6 +18,7 @@ from trouped.actors.source.client import (
     parse,
 )
 from trouped.actors.source.replica import Replica
+from trouped.api.v3.kv import SMALL_RESPONSE_BYTES
 from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv import errors
@@ -26,6 +27,12 @@ from trouped.kv.follow.state import FOLLOW_RELEASE, Phase
 
 RETRY_SECONDS: Final = 0.05
 PROBE_SECONDS: Final = 2.0
+HELD_BYTES_MAX: Final = 128 << 20
+"""While this many bytes of responses wait for the copy, further large ones are dropped."""
+DROPPED: Final = (
+    "trouped: request was applied, but its response was dropped "
+    "because too many responses are waiting for the copy to catch up with the source"
+)
 _PROBE: Final = pb.RangeRequest(key=PROBE_KEY, count_only=True).SerializeToString()
 
 
@@ -47,6 +54,7 @@ class Relay:
         self._subscribe = subscribe
         self._waiting: list[asyncio.Future[tuple[int, int]]] = []
         self._prober: asyncio.Task[None] | None = None
+        self._held_bytes = 0
 
     @property
     def has_old_member(self) -> bool:
@@ -66,6 +74,11 @@ class Relay:
         """Raise EtcdError if clients cannot be served."""
         if status := self.refusal():
             raise EtcdError(status)
+
+    def check_copied(self) -> None:
+        """Raise EtcdError until the copy is complete, and so has the source's users."""
+        if self._replica.refresh().phase == Phase.COPYING and not self._replica.has_own_data:
+            self.check_serving()
 
     # --- reads ------------------------------------------------------------------------------------
 
@@ -155,7 +168,7 @@ class Relay:
         if token or replica.is_promoted:
             return token
         if self._config.follow_cert:
-            await self.catch_up()  # a trouped source would take our certificate for the caller's
+            await self.catch_up()  # trouped before 0.3 takes our certificate for the caller's
         if not replica.auth & 1 or replica.is_promoted:
             return ""
         if identity is not None:
@@ -170,8 +183,19 @@ class Relay:
         replica.check_source(response.header.cluster_id)
         response.ClearField("header")
         if is_write:
-            self._subscribe()
-            await replica.until(lambda: replica.is_promoted or replica.revision >= revision)
+            await self._hold(len(data), revision)
             if replica.is_promoted and revision > replica.state.final_revision:
                 raise EtcdError(errors.TIMEOUT)  # a forced promotion has left it behind
         return revision, response.SerializeToString()
+
+    async def _hold(self, size: int, revision: int) -> None:
+        """Keep a response of `size` bytes until the copy has its revision. Raises EtcdError."""
+        replica = self._replica
+        if size > SMALL_RESPONSE_BYTES and self._held_bytes > HELD_BYTES_MAX:
+            raise EtcdError(errors.by_text(Code.RESOURCE_EXHAUSTED, DROPPED))
+        self._subscribe()
+        self._held_bytes += size
+        try:
+            await replica.until(lambda: replica.is_promoted or replica.revision >= revision)
+        finally:
+            self._held_bytes -= size

@@ -14,6 +14,7 @@ from typing import Final
 
 from trouped.actors.gateway.follow.backend import FollowingBackend
 from trouped.actors.source.client import SourceError, parse
+from trouped.api.auth.admin_only import ADMIN_METHODS
 from trouped.api.auth.authenticator import SOURCE_TOKEN_MARK
 from trouped.api.v3.auth import CHANGES
 from trouped.etcdpb.rpc_pb2 import AuthenticateResponse
@@ -53,6 +54,10 @@ class FollowingServices:
             method = router[f"/etcdserverpb.{name}".encode()]
             assert method.message is not None
             method.message = partial(wrapper, method.message)
+        for path in (*ADMIN_METHODS, b"/etcdserverpb.Maintenance/Alarm"):
+            method = router[path]
+            assert method.message is not None
+            method.message = partial(self._once_copied, method.message)
         watch = router[b"/etcdserverpb.Watch/Watch"]
         assert watch.opened is not None
         watch.opened = partial(self._watch, watch.opened)
@@ -109,6 +114,11 @@ class FollowingServices:
             if error.code == Code.UNAVAILABLE or await self._backend.has_taken_over():
                 return ""
             raise EtcdError(by_text(error.code, error.text)) from None
+
+    def _once_copied(self, usual: Handler, call: Call, data: bytes) -> None:
+        """Refuse a call that may need the root role: without users, every client would have it."""
+        self._relay.check_copied()
+        usual(call, data)
 
     def _snapshot(self, usual: Handler, call: Call, data: bytes) -> None:
         self._relay.check_serving()

@@ -9,6 +9,9 @@ A user is identified by a password (HTTP Basic), by a token, or by the certifica
 for gRPC. Passwords are checked against this member's own database, so that an administrator can
 still sign in when the cluster has no quorum. The page's files hold no data and ask for the
 password, so they need no credentials. `--unsafe-debug-on-metrics-urls` exempts metrics URLs.
+
+While a source is being copied (--follow), its users may not have arrived yet. Unless they have, and
+authentication is enabled, the routes are refused.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ import json
 from base64 import b64decode
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from trouped.actors.gateway.http.page_files import is_page_file
 from trouped.api.auth.authenticator import Authenticator
@@ -27,6 +30,7 @@ from trouped.api.v3.auth import Hasher
 from trouped.base.actor_config import ActorConfig
 from trouped.kv.errors import (
     AUTH_FAILED,
+    FOLLOW_COPYING,
     INVALID_AUTH_TOKEN,
     PERMISSION_DENIED,
     USER_EMPTY,
@@ -34,6 +38,7 @@ from trouped.kv.errors import (
     EtcdError,
     Status,
 )
+from trouped.kv.follow.state import Phase
 from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, Request, Response
 from trouped.observe.cluster.queries import Privilege
 from trouped.storage.read.reader import Reader
@@ -112,6 +117,7 @@ class DebugAccess:
         """`read(call, serve, serializable=...)` queues a read of the database."""
         self._needs_certificate = config.requires_client_certificates
         self._metrics_are_exempt = config.unsafe_debug_on_metrics_urls
+        self._follows = bool(config.follow)
         self._guard = guard
         self._passwords = passwords
         self._reader = reader
@@ -142,7 +148,7 @@ class DebugAccess:
         self._read(client, partial(self._check, handle), serializable=True)
 
     def _check(self, handle: Callable[[], None], view: Source, client: _Client) -> None:
-        refusal = self._listener_refusal(client)
+        refusal = self._listener_refusal(client) or self._copy_refusal(client, view)
         if refusal is not None:
             client.request.reply(refusal)
         elif not self._needs_user(client):
@@ -184,6 +190,15 @@ class DebugAccess:
         if self._needs_certificate and not (self._guard.on or client.request.is_secure):
             return NEEDS_CERTIFICATE
         return None
+
+    def _copy_refusal(self, client: _Client, view: Any) -> Response | None:
+        """Return an error response while it is not known whether the source has users."""
+        is_exempt = client.on_metrics_url and self._metrics_are_exempt
+        if not self._follows or self._guard.on or is_exempt or is_page_file(client.request.path):
+            return None
+        state = view.follow()
+        is_copying = state is None or state.phase == Phase.COPYING
+        return _refusal(503, FOLLOW_COPYING.text) if is_copying else None
 
     def _privilege(self, client: _Client) -> Privilege:
         """Return what an admitted client has proved, by which other members judge its requests."""

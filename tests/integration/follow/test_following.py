@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import time
+import urllib.error
 import urllib.request
 
 import pytest
@@ -14,6 +15,8 @@ from tests.support.follow.clusters import Target, etcd_cluster, fences, fill
 from tests.support.follow.load import keep_alive
 from tests.support.space import troupectl
 from tests.support.watch.streams import Watches
+from trouped.actors.gateway.follow.control import NO_MIRROR
+from trouped.actors.gateway.follow.relay import DROPPED
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.lock_pb2 import LockRequest
 from trouped.kv import errors
@@ -195,6 +198,94 @@ def test_copy_restarts_after_a_crash_and_a_compaction_that_overtakes_it_is_repor
             )
         finally:
             target.stop()
+
+
+def http_status(member, path, body=None):
+    request = urllib.request.Request(member.url + path, body, {"Content-Type": "application/json"})
+    try:
+        with urllib.request.urlopen(request, timeout=30) as response:
+            return response.status
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code
+
+
+@pytest.mark.long
+def test_administration_is_refused_until_the_copy_is_complete(tmp_path):
+    with etcd_cluster(tmp_path) as source:
+        target = Target(tmp_path, source, flags=["--enable-v2"])
+        (member,), peer = target.members, f"http://127.0.0.1:{free_port()}"
+        add = pb.MemberAddRequest(peerURLs=[peer], isLearner=True)
+        alarm = pb.AlarmRequest(action="ACTIVATE", alarm="NOSPACE")
+        try:
+            with source.frozen(source.members[0]):
+                target._assign_ports()
+                target.spawn()
+                (ours,) = clients(target)
+                target.wait_for(lambda: ours.answer(pb.StatusRequest()).ok, "the gateway")
+                for request in (add, alarm, pb.HashKVRequest(), pb.DefragmentRequest()):
+                    assert errors.FOLLOW_COPYING.text in str(ours.answer(request))
+                body = json.dumps({"peerURLs": [peer]}).encode()
+                assert http_status(member, "/v2/members", body) == 500
+                assert http_status(member, "/debug/vars") == 503
+                assert "copying" in target.follow("status").stdout
+
+            target.wait_for(lambda: ours.answer(pb.HashKVRequest()).ok, "the copy")
+            assert http_status(member, "/debug/vars") == 200
+            assert len(ours.call(pb.MemberListRequest(), pb.MemberListResponse).members) == 1
+        finally:
+            target.stop()
+
+
+@pytest.mark.long
+def test_status_reports_a_leader_without_the_flag(tmp_path):
+    with etcd_cluster(tmp_path) as source, Target(tmp_path, source, 3) as target:
+        plain, other = target.followers()
+        plain.kill()
+        plain.flags = []
+        plain.spawn()
+
+        def move_leader(to):
+            status = target.client(to).answer(pb.StatusRequest())
+            if not status.ok:
+                return False
+            request = pb.MoveLeaderRequest(targetID=status.message.header.member_id)
+            return any(target.client(one).answer(request).ok for one in target.members)
+
+        def status():
+            return troupectl("follow", "status", f"--endpoints={other.endpoint}")
+
+        target.wait_for(lambda: move_leader(plain), "the transfer")
+        target.wait_for(lambda: NO_MIRROR in status().stderr, "the report")
+        target.wait_for(lambda: move_leader(other), "the transfer back")
+        target.wait_for(lambda: "equal" in status().stdout, "the recovery")
+
+
+@pytest.mark.long
+def test_responses_that_wait_for_the_copy_are_limited_in_bytes(tmp_path):
+    with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
+        (ours,) = clients(target)
+        ours.put(b"large", bytes(1 << 20))
+        txn = pb.TxnRequest(success=[{"request_range": {"key": b"large"}}] * 3)
+        txn.success.add().request_put.key = b"small"
+        with target.frozen(target.members[0], "mirror"):
+            pending = [ours.begin(txn) for _ in range(60)]
+            failures = [str(answer) for wait in pending if not (answer := wait()).ok]
+        assert any(DROPPED in failure for failure in failures)
+        target.wait_for(lambda: ours.answer(txn).ok, "a large response")
+
+
+@pytest.mark.long
+def test_source_with_a_nospace_alarm_is_not_fenced(tmp_path):
+    with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
+        (theirs,) = clients(source)
+        alarm = pb.AlarmRequest(action="ACTIVATE", memberID=7, alarm="NOSPACE")
+        theirs.call(alarm, pb.AlarmResponse)
+        assert "NOSPACE" in target.follow("promote").stderr
+        assert fences(theirs) == [7]
+        alarm.action = pb.AlarmRequest.DEACTIVATE
+        theirs.call(alarm, pb.AlarmResponse)
+        assert target.report("promote")["phase"] == "promoted"
 
 
 @pytest.mark.long

@@ -35,10 +35,10 @@ def known_as(member: SecureMember, pair: Pair) -> Iterator[Any]:
     )
     with grpc.secure_channel(f"localhost:{member.tls_port}", credentials) as channel:
 
-        def ask(method: str, request: Any) -> str:
+        def ask(method: str, request: Any, *metadata: tuple[str, str]) -> str:
             call = channel.unary_unary(f"/etcdserverpb.{method}")
             try:
-                call(request.SerializeToString(), timeout=TIMEOUT_SECONDS)
+                call(request.SerializeToString(), timeout=TIMEOUT_SECONDS, metadata=metadata)
             except grpc.RpcError as error:
                 return str(error.details())  # type: ignore[attr-defined]
             return ""
@@ -74,6 +74,8 @@ def test_a_client_is_authenticated_by_its_certificates_common_name(tmp_path: Pat
         with known_as(member, alice) as ask:
             assert ask("KV/Put", pb.PutRequest(key=b"fruit")) == ""
             assert ask("KV/Put", pb.PutRequest(key=b"stone")) == "etcdserver: permission denied"
+            proxied = ask("KV/Put", pb.PutRequest(key=b"fruit"), ("grpcgateway-accept", "*/*"))
+            assert proxied == "etcdserver: user name is empty"
 
         # etcd's JSON gateway uses its own certificate internally, so the client's is not a user.
         answer = as_json(member, alice, "/v3/kv/put", '{"key": "ZnJ1aXQ="}')

@@ -37,7 +37,7 @@ class Following(MemoryDriver):
 
     def __init__(self):
         super().__init__()
-        self.send(Step(Verb.CLAIM, (0,), owner=0x1BCDEF0123456789))
+        self.send(Step(Verb.CLAIM, (0, 2), owner=0x1BCDEF0123456789))
         self.take(Verb.BEGIN_COPY, 9)
         self.take(Verb.UPDATE, [(0, EventKind.LEASE_GRANTED, LEASE, 10)])
         self.take(Verb.COPY, [(row_id(5), b"key", 3, 2, LEASE, b"value")])
@@ -97,7 +97,7 @@ def test_older_release_may_take_part_only_once_it_has_applied_the_promotion():
 def test_cluster_with_keys_cannot_be_claimed():
     driver = MemoryDriver()
     driver.propose(pb.PutRequest(key=b"own"))
-    claim = encode_step(Step(Verb.CLAIM, (0,), owner=1))
+    claim = encode_step(Step(Verb.CLAIM, (0, 2), owner=1))
     driver.entries(encode_batch(0, 0, 0, bytes((Op.FOLLOW,)), [claim]))
     assert driver.propose(pb.PutRequest(key=b"own")) == [3]
 
@@ -141,7 +141,7 @@ def test_late_and_repeated_messages_never_unfence_the_source_of_a_promoted_clust
         state = chance.choice(seen[-3:] if chance.random() < 0.9 else seen)
         fence, own = fence_id(state), (state.owner, state.number + 1)
         choices = [Step(Verb.PROMOTE, (state.attempt + 1, False)), Step(Verb.HOLD, (False,), *own)]
-        choices += [Step(Verb.CLAIM, (state.owner,), owner), Step(Verb.ROLL_BACK, ("",), *own)]
+        choices += [Step(Verb.CLAIM, (state.owner, 2), owner), Step(Verb.ROLL_BACK, ("",), *own)]
         choices += [(alarms.discard, one) for one in abandoned_fences(state, alarms)]
         if state.phase == Phase.FENCING:
             choices += [Step(Verb.TAKE_OVER, (), *own) if fence in alarms else (alarms.add, fence)]
