@@ -19,7 +19,7 @@ DIRECTORY = Path(__file__).parents[3] / "deploy" / "prometheus"
 TIMEOUT_SECONDS = 60.0
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A cluster in which each member has served a write and a read."""
     folder = tmp_path_factory.mktemp("deploy")
@@ -30,7 +30,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield running
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def prometheus(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
     """A Prometheus with our configuration and 1 s intervals. Skips if it is not installed."""
     binary = shutil.which("prometheus")
