@@ -147,7 +147,13 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
             leader = cluster.leader()
             term = cluster.term()
             fill(leader, PUTS)
-            cluster.wait_for(lambda: bool(lines(leader, COMPACTED)), "the log is cut")
+            missed = cluster.status(leader).raftIndex  # the victim's Raft log ends before this
+
+            def needs_snapshot() -> bool:
+                fill(leader, 100)
+                return any(line["compact_index"] >= missed for line in lines(leader, COMPACTED))
+
+            cluster.wait_for(needs_snapshot, "the log is cut")
             goal = cluster.status(leader).raftIndex
             history = History()
             history.begin(cluster.client(leader))

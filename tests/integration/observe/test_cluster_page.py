@@ -88,7 +88,11 @@ def test_all_members_appear_through_one_port_and_names_stay_text(
 def test_every_column_is_explained(cluster: Cluster, browser: Browser) -> None:
     open_page(browser, cluster.members[0])
 
-    heads = browser.evaluate("[...document.querySelectorAll('main th')].map(th => th.textContent)")
+    # The tables of space and hot keys appear later, and are explained by a paragraph below them.
+    heads = browser.evaluate(
+        "[...document.querySelectorAll('main section:not(#space, #hot) th')]"
+        ".map(th => th.textContent)"
+    )
     glossary = browser.evaluate(
         "[...document.querySelectorAll('.glossary dt')]"
         ".filter(dt => dt.nextSibling.textContent).map(dt => dt.textContent)"
