@@ -83,7 +83,7 @@ def test_fault_without_the_right_key_is_rejected(
 @pytest.mark.parametrize(
     ("order", "code", "words"),
     [
-        ({"verb": "boom"}, 400, "verb must be one of "),
+        ({"verb": "boom"}, 400, "verb must be one of lose-response"),
         ({"verb": "kill", "target": "nobody"}, 503, "no actor 'nobody'"),
         ({"verb": "slow", "target": "lessor", "p99_ms": 2000}, 503, "at most 1000"),
     ],

@@ -34,14 +34,36 @@ def test_there_are_the_113_flags_of_etcd_its_15_legacy_ones_and_our_own() -> Non
 
     assert len(FLAGS) - len(own) - len(IGNORED) == 113
     assert len(IGNORED) == 15
-    assert {flag.name for flag in own} >= {
-        *("run-dir", "gateways", "stopped-exit-code", "stuck-detection", "unsafe-rejoin"),
-        *("experimental-direct-peer-links", "enable-v2", "unsafe-v2-without-users"),
-        *("unsafe-debug-on-metrics-urls", "unsafe-peer-plaintext", "enable-faults"),
-        *("peer-curve-secret-file", "peer-curve-allow-dir"),
-        *("manage-space", "manage-space-keep", "manage-members", "audit-log", "audit-log-prefix"),
-        *("backup-url", "backup-interval", "backup-snapshot-interval", "backup-retention"),
-    }
+    assert [flag.name for flag in own] == [
+        "run-dir",
+        "gateways",
+        "stopped-exit-code",
+        "stuck-detection",
+        "manage-space",
+        "manage-space-keep",
+        "backup-url",
+        "backup-interval",
+        "backup-snapshot-interval",
+        "backup-retention",
+        "follow",
+        "follow-cacert",
+        "follow-cert",
+        "follow-key",
+        "follow-user",
+        "follow-password-file",
+        "manage-members",
+        "unsafe-rejoin",
+        "experimental-direct-peer-links",
+        "enable-v2",
+        "unsafe-v2-without-users",
+        "unsafe-debug-on-metrics-urls",
+        "audit-log",
+        "audit-log-prefix",
+        "enable-faults",
+        "peer-curve-secret-file",
+        "peer-curve-allow-dir",
+        "unsafe-peer-plaintext",
+    ]
 
 
 def test_every_flag_is_used_or_listed_as_without_effect() -> None:
