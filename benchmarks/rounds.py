@@ -25,12 +25,15 @@ import grpc
 from benchmarks import counted_member, report
 from benchmarks.cluster_members import Cluster, clusters
 from benchmarks.members import Server
+from trouped.actors.raft_node.batching.client_activity import FOLLOW_SECONDS
 from trouped.etcdpb import rpc_pb2
 from trouped.transport.local.control import ControlClient
 from trouped.transport.local.run_directory import find_run_directory
 
 SLOWDOWN: Final = 30.0
 """The factor by which the members' clocks slow down: more than counting slows their work."""
+WARM_UP_REQUESTS: Final = 45
+"""Enough for the leader to forget the response times that it measured before the clock slowed."""
 ACTORS: Final = ("raft-node", "applier", "gateway")
 Tally = Counter[tuple[str, str]]
 """Counts by kind of actor and by function."""
@@ -119,7 +122,7 @@ def _totals(cluster: Cluster) -> tuple[Tally, Tally]:
 
 
 def _count(cluster: Cluster, request: Callable[[], None], requests: int) -> Work:
-    for _ in range(2 * len(cluster.nodes)):
+    for _ in range(WARM_UP_REQUESTS):
         request()
     calls, bytecodes = _totals(cluster)
     for _ in range(requests):
@@ -143,7 +146,9 @@ def measure(loads: list[str], requests: int) -> dict[str, Work]:
         leader = cluster.find_leader()
         cluster.nodes.sort(key=lambda node: node is not leader)
         client = Client(cluster, stack)
-        time.sleep(1.0)  # the raft nodes connect to each other directly
+        # A member reads while it starts, and the leader then keeps it up to date for a while. On
+        # the slow clock, what is left of that time would last for the whole measurement.
+        time.sleep(3 * FOLLOW_SECONDS)
         with switch.open("r+b") as file:
             file.write(counted_member.SWITCH.pack(time.monotonic(), SLOWDOWN))
         works = {}

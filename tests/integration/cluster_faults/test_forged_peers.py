@@ -129,6 +129,18 @@ def test_removed_member_is_rejected_when_it_returns(tmp_path: Path) -> None:
             assert {cluster.status(member).raftTerm for member in kept} == {term}
 
 
+def fill_until_log_is_compacted(cluster: Cluster, leader: ClusterMember) -> None:
+    """Write until a member that is down now can catch up only from a snapshot."""
+    fill(leader, PUTS)
+    missed = cluster.status(leader).raftIndex
+
+    def needs_snapshot() -> bool:
+        fill(leader, 100)
+        return any(line["compact_index"] >= missed for line in lines(leader, COMPACTED))
+
+    cluster.wait_for(needs_snapshot, "the log is cut")
+
+
 @pytest.mark.alone  # a busy link is redialled, which makes more frames stale
 @pytest.mark.long
 @retry_if_starved
@@ -146,14 +158,7 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
             victim.kill()
             leader = cluster.leader()
             term = cluster.term()
-            fill(leader, PUTS)
-            missed = cluster.status(leader).raftIndex  # the victim's Raft log ends before this
-
-            def needs_snapshot() -> bool:
-                fill(leader, 100)
-                return any(line["compact_index"] >= missed for line in lines(leader, COMPACTED))
-
-            cluster.wait_for(needs_snapshot, "the log is cut")
+            fill_until_log_is_compacted(cluster, leader)
             goal = cluster.status(leader).raftIndex
             history = History()
             history.begin(cluster.client(leader))
