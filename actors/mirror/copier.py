@@ -55,6 +55,8 @@ class Copier:
         self._file = file
         self._leases_lock = asyncio.Lock()
         self._users_lock = asyncio.Lock()
+        self.compaction_lock = asyncio.Lock()
+        """While this is held, the copy does not follow the source's compactions."""
 
     async def position(self) -> Position:
         """Return the source's position, and check that it is still the same source."""
@@ -153,8 +155,9 @@ class Copier:
                 response = parse(pb.WatchResponse, data)
                 revision = response.compact_revision
         self._replica.check_source(response.header.cluster_id)
-        if revision <= self._replica.revision:
-            await self._steps.take(Verb.COMPACT, revision)
+        async with self.compaction_lock:
+            if revision <= self._replica.revision:
+                await self._steps.take(Verb.COMPACT, revision)
 
     # --- leases -----------------------------------------------------------------------------------
 

@@ -30,6 +30,9 @@ QUICK_HASH_SECONDS: Final = 1.0
 """A comparison that takes longer is not repeated while writes are held."""
 GONE_SECONDS: Final = 3.0
 HASH_TRIES: Final = 5
+INTERRUPTED: Final = (
+    "clients compacted the history during every comparison; pause their compactions"
+)
 RETRY_SECONDS: Final = 0.1
 ACTIVATE, DEACTIVATE, LIST = (
     pb.AlarmRequest.ACTIVATE,
@@ -186,12 +189,13 @@ class Promotion:
     async def _compare(self) -> Comparison:
         """Compare HashKV at the source's current revision, and record the outcome."""
         number = self._replica.state.comparisons_wanted
-        found = Comparison(error="the source was compacted again and again during the comparison")
+        found = Comparison(error=INTERRUPTED)
         try:
-            for _ in range(HASH_TRIES):
-                if hashed := await self._hash_both():
-                    found = hashed
-                    break
+            async with self._copier.compaction_lock:
+                for _ in range(HASH_TRIES):
+                    if hashed := await self._hash_both():
+                        found = hashed
+                        break
         except SourceError as error:
             found = Comparison(error=error.text)
         except TimeoutError:
@@ -201,7 +205,7 @@ class Promotion:
         return found
 
     async def _hash_both(self) -> Comparison | None:
-        """Return None if a compaction came between the two hashes, which depend on it."""
+        """Return None if a client of this cluster has compacted it, which changes the hash."""
         await self._copier.position()  # HashKV is a local read
         theirs = await self._source.request(
             "Maintenance/HashKV", pb.HashKVRequest(), pb.HashKVResponse, HASH_SECONDS

@@ -78,7 +78,8 @@ def kill_during_promotion(folder, step, victim, keys):
             target.failpoint(leader, step, '1*sleep("1500ms")')
             with ThreadPoolExecutor(1) as pool:
                 promoting = pool.submit(target.follow, "promote")
-                target.wait_for(lambda: target.has_hit(leader, step), step)
+                target.wait_for(lambda: promoting.done() or target.has_hit(leader, step), step)
+                assert target.has_hit(leader, step), promoting.result().stderr
                 killed = {"leader": [leader], "all": target.members, "source": [source.leader()]}
                 for member in killed[victim]:
                     member.kill()
