@@ -24,6 +24,7 @@ from trouped.actors.metrics import client_versions, health_counts, text_format
 from trouped.actors.metrics.actor import actor_families
 from trouped.actors.metrics.apply import apply_family
 from trouped.actors.metrics.backup import backup_families
+from trouped.actors.metrics.follow import follow_families
 from trouped.actors.metrics.grpc import call_text
 from trouped.actors.metrics.histograms import (
     MILLISECONDS,
@@ -241,6 +242,7 @@ class MemberCollector:
         yield from self._defragmentation()
         yield from space_families(self._shm)
         yield from backup_families(self._shm)
+        yield from follow_families(self._shm)
         yield from self._gateways()
         yield from self._histograms()
         has_v2 = bool(self._read_slot(ApplierState.v2_index))

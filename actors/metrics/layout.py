@@ -208,6 +208,13 @@ class ArchiverMetric(IntConstants):
     SEGMENT_BYTES = 5
 
 
+class MirrorMetric(IntConstants):
+    """The offsets of the mirror's metrics counters in shared memory."""
+
+    PHASE = 0
+    COMPLETE_MS = 1  # Unix time at which the copy was last up to date, or the member not its leader
+
+
 class SnapshotterMetric(IntConstants):
     """The offsets of the snapshotter's metrics counters in shared memory."""
 

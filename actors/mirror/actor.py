@@ -13,10 +13,13 @@ Crashes   on any message. A failure of the source is reported and retried instea
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any, Final
 
 from trouped.actors.messages import Propose
+from trouped.actors.metrics.layout import MirrorMetric
 from trouped.actors.mirror.copier import Copier
 from trouped.actors.mirror.promotion import Promotion
 from trouped.actors.mirror.steps import Steps, SupersededError
@@ -35,6 +38,7 @@ from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.streams import Welcome
+from trouped.transport.shm.table import Cell
 
 TICK_SECONDS: Final = 0.05
 POLL_SECONDS: Final = 0.5
@@ -64,8 +68,10 @@ class Mirror(LoopActor):
         self._phase = 0
 
     def begin(self) -> None:
-        """Remove a download that a crash has left."""
+        """Remove a download that a crash has left. The lag from before a crash keeps growing."""
         self._download.unlink(missing_ok=True)
+        if not self.shm.get(self.name, Cell.METRICS + MirrorMetric.COMPLETE_MS):
+            self._note_complete(time.time())
 
     def flush_iteration(self) -> float:
         """Do nothing: steps are sent at once."""
@@ -87,7 +93,10 @@ class Mirror(LoopActor):
         state = replica.refresh()
         if state.phase != self._phase and not replica.has_own_data:
             self._phase = state.phase
+            self.metric(MirrorMetric.PHASE, state.phase)
             self.log.info("migration phase", phase=Phase(state.phase).name.lower())
+        if not self._raft.is_leader:
+            self._note_complete(time.time())
         if self._task is not None and self._task.done():
             task, self._task = self._task, None
             if not task.cancelled():
@@ -142,6 +151,7 @@ class Mirror(LoopActor):
                 jobs.create_task(self._repeat(copier.follow_keys, RETRY_SECONDS))
                 jobs.create_task(self._report(replica, steps))
                 await replica.until(lambda: replica.state.phase != Phase.COPYING)
+                jobs.create_task(self._measure_lag(copier))
                 jobs.create_task(self._repeat(promotion.serve, TICK_SECONDS))
                 jobs.create_task(self._repeat(copier.sync_users, RETRY_SECONDS))
                 for poll in (copier.sync_leases, copier.sync_compaction, promotion.unfence):
@@ -165,6 +175,18 @@ class Mirror(LoopActor):
 
     def _note(self, job: str, problem: str) -> None:
         self._problems[job] = problem[:PROBLEM_CHARACTERS_MAX]
+
+    async def _measure_lag(self, copier: Copier) -> None:
+        """Keep asking the source for its revision, and note when the copy has reached that."""
+        while True:
+            asked_at = time.time()
+            with suppress(SourceError):  # the other jobs report it
+                await copier.reach((await copier.position()).revision)
+                self._note_complete(asked_at)
+            await asyncio.sleep(POLL_SECONDS)
+
+    def _note_complete(self, unix_time: float) -> None:
+        self.metric(MirrorMetric.COMPLETE_MS, int(1000 * unix_time))
 
     async def _report(self, replica: Replica, steps: Steps) -> None:
         """Log the first problem and put it into the state, where every member can show it."""

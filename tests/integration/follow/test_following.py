@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import subprocess
 import time
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.support.certificates import Authority
 from tests.support.follow.clusters import Target, etcd_cluster, fences, fill
 from tests.support.follow.load import keep_alive
+from tests.support.member.scrapes import families, scrape
 from tests.support.space import troupectl
 from tests.support.watch.streams import Watches
 from trouped.actors.gateway.follow.control import NO_MIRROR
@@ -146,6 +149,11 @@ def test_clients_keep_their_own_rights_and_the_password_stays_secret(tmp_path):
             token = post("auth/authenticate", {"name": "root", "password": SECRET})["token"]
             post("kv/put", {"key": "YQ=="}, token)
             shown = [troupectl("state", "mirror", "--data-dir", member.data_dir).stdout]
+            basic = "Basic " + base64.b64encode(f"root:{SECRET}".encode()).decode()
+            for path in ("/metrics", "/debug/vars", "/debug/actors", "/debug/actors/cluster.json"):
+                request = urllib.request.Request(member.url + path, None, {"Authorization": basic})
+                with urllib.request.urlopen(request, timeout=30) as response:
+                    shown.append(response.read().decode())
             target.failpoint(member, "followAfterFence", "1*panic")
             shown.append(json.dumps(target.report("promote", root)))
             post("kv/put", {"key": "YQ=="}, token)
@@ -198,6 +206,38 @@ def test_copy_restarts_after_a_crash_and_a_compaction_that_overtakes_it_is_repor
             )
         finally:
             target.stop()
+
+
+@pytest.mark.long
+def test_frequent_compactions_of_the_source_do_not_prevent_a_comparison(tmp_path):
+    with etcd_cluster(tmp_path) as source:
+        (theirs,) = clients(source)
+        fill(theirs, 150_000)  # hashing these takes longer than the mirror's polls
+        with Target(tmp_path, source) as target, ThreadPoolExecutor(1) as pool:
+            comparing = pool.submit(target.follow, "status")
+            while not comparing.done():
+                revision = target.client(target.members[0]).put(b"key", b"")
+                theirs.call(pb.CompactionRequest(revision=revision), pb.CompactionResponse)
+                time.sleep(0.1)
+
+            assert "HashKV:    equal" in comparing.result().stdout, comparing.result().stderr
+
+
+@pytest.mark.long
+def test_lag_grows_while_the_source_is_down_and_ends_with_the_promotion(tmp_path):
+    with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
+
+        def metric(name, labels="{}"):
+            return families(scrape(target.members[0]))[f"trouped_follow_{name}"].values[labels]
+
+        with source.frozen(source.members[0]):
+            target.wait_for(lambda: metric("lag_seconds") > 2, "lag")
+        target.wait_for(lambda: metric("lag_seconds") < 1, "no lag")
+        assert metric("phase", '{"phase": "following"}') == 1
+
+        target.report("promote")
+        target.wait_for(lambda: metric("phase", '{"phase": "promoted"}') == 1, "the phase")
+        assert metric("lag_seconds") == 0
 
 
 def http_status(member, path, body=None):

@@ -1,0 +1,33 @@
+"""The metrics of a live migration."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from trouped.actors.metrics.layout import MirrorMetric
+from trouped.actors.shared.raft_state import RaftState
+from trouped.kv.follow.state import Phase
+from trouped.transport.shm.table import Cell, SharedTable
+
+
+def follow_families(shm: SharedTable) -> Iterator[Metric]:
+    """Yield the mirror's metrics. The lag is computed here, so it grows if the mirror hangs."""
+    if "mirror" not in shm.names:
+        return
+    phase = shm.get("mirror", Cell.METRICS + MirrorMetric.PHASE)
+    phases = GaugeMetricFamily(
+        "trouped_follow_phase", "1 for the current phase of the migration.", labels=["phase"]
+    )
+    for one in Phase:
+        phases.add_metric([one.name.lower()], one == phase)
+    yield phases
+    complete_ms = shm.get("mirror", Cell.METRICS + MirrorMetric.COMPLETE_MS)
+    copies = RaftState(shm).is_leader and complete_ms and phase != Phase.PROMOTED
+    yield GaugeMetricFamily(
+        "trouped_follow_lag_seconds",
+        "Time since the copy was last known to be up to date; 0 on followers and once promoted.",
+        max(0.0, time.time() - complete_ms / 1000) if copies else 0.0,
+    )
