@@ -98,11 +98,14 @@ class Uploader:
         writer = self._writer
         if writer is None:
             return
-        if is_due or self._is_compacted(writer):
-            self._due = time.monotonic() + self._config.backup_interval_seconds - POLL_SECONDS / 2
-            while self._append(writer) and self._raft.is_leader:
-                self._snapshots.poll(writer)
-        self._snapshots.poll(writer)
+        try:
+            if is_due or self._is_compacted(writer):
+                interval = self._config.backup_interval_seconds
+                self._due = time.monotonic() + interval - POLL_SECONDS / 2
+                while self._append(writer) and self._raft.is_leader:
+                    self._snapshots.poll(writer)
+        finally:  # even if the destination is full, because this job deletes what has expired
+            self._snapshots.poll(writer)
 
     def _take_over(self) -> ArchiveWriter | None:
         """Find the end of the archive, once the database has all that earlier leaders committed."""

@@ -37,6 +37,7 @@ from trouped.actors.metrics.histograms import compaction_pause, compaction_total
 from trouped.actors.metrics.layout import CompactorMetric
 from trouped.actors.runtime.base import NANOSECONDS, Actor, handles, run
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.archiver_state import ArchiverState
 from trouped.actors.shared.defragmentation import Defragmentation
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.actors.shared.raft_state import RaftState
@@ -93,7 +94,7 @@ class Compactor(Actor):
         self._corruption: CorruptionChecks | None = None
         if config.corrupt_check_time_seconds or config.has_feature("CompactHashCheck"):
             self._corruption = self._create_checks()
-        self._backup = BackupHold(self.shm) if config.backup_url else None
+        self._backup = BackupHold(config.backup_interval_seconds) if config.backup_url else None
         self._space: SpaceManager | None = None
         if config.manage_space:
             from trouped.actors.compactor import space_manager  # imported late: it is optional
@@ -209,7 +210,10 @@ class Compactor(Actor):
             self._rows_per_slice = self._space.slice_rows
         compact = self._compact_revision
         if self._backup is not None:
-            compact = min(compact, self._backup.poll(message.now))
+            archived = ArchiverState(self.shm).archived_revision
+            compact = self._backup.poll(
+                message.now, revision=self._applier.revision, compacted=compact, archived=archived
+            )
         if self._pruning and not self._in_flight:
             if message.now < self._next_slice:  # this tick was due for something else
                 self.actor_inbox.wake_at(self._next_slice)

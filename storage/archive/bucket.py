@@ -26,3 +26,7 @@ class Bucket(Protocol):
     def delete(self, names: Sequence[str]) -> None:
         """Delete objects. A name that does not exist is ignored."""
         ...
+
+    def identity(self) -> object:
+        """Return a value that changes if the URL leads to another place, as after an unmount."""
+        ...

@@ -79,6 +79,15 @@ class DirectoryBucket:
                     if path.stat().st_mtime < time.time() - ABANDONED_SECONDS:
                         path.unlink()
 
+    def identity(self) -> object:
+        """Implement `Bucket.identity`."""
+        with self._errors("find", ""):
+            try:
+                status = self._root.stat()
+            except FileNotFoundError:
+                return None
+        return status.st_dev, status.st_ino
+
     def _list(self, folder: str) -> list[str]:
         try:
             return os.listdir(self._root / folder)

@@ -85,6 +85,10 @@ class S3Bucket:
                 for found in page.get("Contents", ()):
                     yield found["Key"].removeprefix(self._prefix)
 
+    def identity(self) -> object:
+        """Implement `Bucket.identity`. A bucket cannot be unmounted."""
+        return None
+
     def delete(self, names: Sequence[str]) -> None:
         """Implement `Bucket.delete`. Servers disagree on the checksum of a bulk deletion."""
         for name in names:

@@ -62,7 +62,12 @@ def main() -> None:
     lower_priority()
     try:
         bucket = open_bucket(url)
-        snapshot = add_snapshot(bucket, Path(directory), parent, chain, sequence)
+        try:
+            snapshot = add_snapshot(bucket, Path(directory), parent, chain, sequence)
+        except ArchiveError:
+            if retention_ms:  # if the destination is full, this makes room for the next attempt
+                expire(bucket, now_ms() - retention_ms)
+            raise
         os.write(1, b"%d\n" % snapshot.time_ms)
         if retention_ms:
             expire(bucket, snapshot.time_ms - retention_ms)

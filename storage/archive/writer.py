@@ -50,6 +50,7 @@ class ArchiveWriter:
         self._bucket = bucket
         self._directory = directory
         self._cluster_id = cluster_id
+        self._identity = bucket.identity()
         snapshots = list_snapshots(bucket)
         self._sequence = last_sequence(bucket, snapshots)
         self._damage = ""
@@ -57,7 +58,7 @@ class ArchiveWriter:
         if self.head is not None:
             with view_of(directory) as view:
                 self._check_history(view, self.head)
-        self._check_conditional_writes()
+        self._is_probed = False
         chain = self.head.chain if self.head else 0
         self.snapshot_ms = max((one.time_ms for one in snapshots if one.chain == chain), default=0)
         """The time of the current chain's newest snapshot; 0 if it has none."""
@@ -97,6 +98,16 @@ class ArchiveWriter:
             self._bucket.create(PROBE, [b"1\n"])
             raise ArchiveError("the destination overwrites objects: it must honour If-None-Match")
 
+    def _check_destination(self) -> None:
+        """Raise ArchiveError if segments written now could be lost or overwritten."""
+        if not self._is_probed:
+            self._check_conditional_writes()
+            self._is_probed = True
+            self._identity = self._identity or self._bucket.identity()  # the probe has created it
+        self._check_snapshot()
+        if self._bucket.identity() != self._identity:
+            raise ArchiveError("the destination has been replaced, mounted or unmounted")
+
     def _check_snapshot(self) -> None:
         """Raise ArchiveError if the chain has lost its snapshots, as in an emptied destination."""
         if self.head and self.snapshot_ms and abs(now_ms() - self._checked_ms) >= CHECK_SNAPSHOT_MS:
@@ -109,7 +120,7 @@ class ArchiveWriter:
 
         NameTakenError means that another member, or a retry of this request, wrote it first.
         """
-        self._check_snapshot()
+        self._check_destination()
         with view_of(self._directory) as view:
             header, batches, gap = self._next_segment(view, marks)
         previous = self.head

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+import time
 import urllib.request
 from datetime import UTC, datetime
 
@@ -15,6 +17,7 @@ from tests.support.backup.checks import (
 )
 from tests.support.backup.load import Load
 from tests.support.space import logged, troupectl
+from trouped.actors.compactor.backup_hold import HOLD_SECONDS
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.storage.archive.catalog import list_chains
@@ -99,6 +102,38 @@ def test_old_objects_expire(tmp_path, url, bucket):
         first = list_snapshots(bucket)[0]
         cluster.wait_for(lambda: first not in list_snapshots(bucket), "expiry")
     assert troupectl("backup", "verify", url).returncode == 0
+
+
+@pytest.mark.long
+def test_objects_expire_while_nothing_can_be_written(tmp_path, url, bucket):
+    flags = [f"--backup-url={url}", "--backup-snapshot-interval=1s"]
+    with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
+        (member,) = cluster.members
+        cluster.wait_for(lambda: len(list_snapshots(bucket)) > 1, "two snapshots")
+        member.stop()
+        partial = tmp_path / "archive/partial"
+        shutil.rmtree(partial)
+        partial.touch()  # as on a full disk, objects can be deleted but not written
+        member.flags = [*flags, "--backup-retention=1ms"]
+        member.start()
+
+        cluster.wait_for(lambda: len(list_snapshots(bucket)) == 1, "expiry")
+    assert troupectl("backup", "verify", url).returncode == 0
+
+
+@pytest.mark.long
+def test_compaction_within_a_long_interval_leaves_no_gap(tmp_path, url, bucket):
+    flags = [f"--backup-url={url}", "--backup-interval=1h"]
+    with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
+        (member,) = cluster.members
+        client = cluster.client(member)
+        cluster.wait_for(lambda: bool(list_snapshots(bucket)), "a snapshot")
+        revision = max(client.put(b"k", b"v") for _ in range(3))
+        time.sleep(HOLD_SECONDS + 0.5)  # the age of the revisions is the point of this test
+        client.call(pb.CompactionRequest(revision=revision, physical=True), pb.CompactionResponse)
+
+        cluster.wait_for(lambda: metric(member, "revision") == revision, "the upload")
+        assert metric(member, "gaps_total") == 0
 
 
 @pytest.mark.long

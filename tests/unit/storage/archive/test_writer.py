@@ -103,6 +103,27 @@ def test_emptied_destination_is_noticed(source, bucket, tmp_path, monkeypatch):
     assert restored(bucket, tmp_path) == source.state()
 
 
+def test_destination_that_was_unmounted_for_a_while_has_no_hole(source, bucket, tmp_path):
+    mounted, away = tmp_path / "archive", tmp_path / "away"
+    running = source.writer()
+    running.append(())
+    mounted.rename(away)
+    mounted.mkdir()
+    source.put(b"a")
+    with pytest.raises(ArchiveError, match="unmounted"):
+        running.append(())
+    running = source.writer()
+    running.append(())  # begins another archive in the mount point
+    mounted.rename(tmp_path / "hidden")
+    away.rename(mounted)
+    source.put(b"b")
+    with pytest.raises(ArchiveError, match="mounted"):
+        running.append(())
+
+    assert not source.archive().gap
+    assert restored(bucket, tmp_path) == source.state()
+
+
 def test_idle_cluster_writes_nothing(source):
     assert source.archive().size == 0
 
@@ -150,7 +171,7 @@ def test_destination_that_overwrites_is_refused(tmp_path):
             super().create(name, chunks)
 
     with pytest.raises(ArchiveError, match="If-None-Match"):
-        Source(tmp_path / "db", Overwriting(tmp_path / "archive")).writer()
+        Source(tmp_path / "db", Overwriting(tmp_path / "archive")).archive()
 
 
 def test_pruning_starts_a_new_chain_and_the_gap_is_not_restored(source, bucket, tmp_path):
