@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -36,8 +37,11 @@ def wake_ups(pid: int) -> int:
     return sum(int(_SLEPT.findall((task / "status").read_text())[0]) for task in tasks)
 
 
-def woken(cluster: Cluster, request: Callable[[Client], object]) -> list[str]:
-    """Return the actors that wake for most requests to the leader, beyond their own timers."""
+def woken(cluster: Cluster, request: Callable[[Client], object]) -> dict[str, float]:
+    """Return the wake-ups per request of the actors that wake for most requests to the leader.
+
+    The two followers count together, because the leader asks whichever is faster at the moment.
+    """
     leader = cluster.leader()
     actors = [
         (f"{'leader' if member is leader else 'follower'} {name}", pid)
@@ -54,26 +58,23 @@ def woken(cluster: Cluster, request: Callable[[Client], object]) -> list[str]:
     rested, idle = during(lambda: time.sleep(IDLE_SECONDS))
     client = cluster.client(leader)
     worked, busy = during(lambda: [request(client) for _ in range(REQUESTS)])
-    each = sorted(
-        (name, (often - anyway * worked / rested) / REQUESTS)
-        for (name, _), often, anyway in zip(actors, busy, idle, strict=True)
-    )
-    print("\n" + ", ".join(f"{name} {share:.2f}" for name, share in each))  # noqa: T201
-    return [name for name, share in each if share > RARELY]
+    shares: Counter[str] = Counter()
+    for (name, _), often, anyway in zip(actors, busy, idle, strict=True):
+        shares[name] += (often - anyway * worked / rested) / REQUESTS
+    print("\n" + ", ".join(f"{name} {shares[name]:.2f}" for name in sorted(shares)))  # noqa: T201
+    return {name: share for name, share in shares.items() if share > RARELY}
 
 
 def test_a_read_wakes_the_gateway_and_the_raft_nodes_of_a_quorum(cluster: Cluster) -> None:
-    assert woken(cluster, lambda client: client.get(b"key")) == [
-        "follower raft-node",
-        "leader gateway-0",
-        "leader raft-node",
-    ]
+    shares = woken(cluster, lambda client: client.get(b"key"))
+
+    assert sorted(shares) == ["follower raft-node", "leader gateway-0", "leader raft-node"]
+    assert shares["follower raft-node"] < 1.5  # once for each follower that is asked
 
 
 def test_a_put_wakes_these_and_the_leaders_applier(cluster: Cluster) -> None:
-    assert woken(cluster, lambda client: client.put(b"key", b"value")) == [
-        "follower raft-node",
-        "leader applier",
-        "leader gateway-0",
-        "leader raft-node",
-    ]
+    shares = woken(cluster, lambda client: client.put(b"key", b"value"))
+
+    assert shares.pop("follower applier", 0) < 1.5  # they apply in batches, on a timer
+    assert shares.pop("follower raft-node") < 6  # four times for each follower that is asked
+    assert sorted(shares) == ["leader applier", "leader gateway-0", "leader raft-node"]
