@@ -14,6 +14,7 @@ from trouped.scenario.values import FILE_BYTES_MAX, Value, read_document
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import GATEWAYS_MAX
+from trouped.supervisor.tree import children, children_of
 
 SIZE_MAX: Final = 7
 OPERATIONS_MAX: Final = 500_000
@@ -44,9 +45,10 @@ def read_scenario(path: Path, *, owns_cluster: bool) -> Scenario:
     if len(faults) > STEPS_MAX:
         raise faults[STEPS_MAX].error(f"a scenario has at most {STEPS_MAX} faults")
     names = tuple(f"m{number + 1}" for number in range(size)) if owns_cluster else None
-    config = parse(flags, {})
-    gateways = config.gateways + config.standby_gateways if owns_cluster else GATEWAYS_MAX
-    steps = [read_step(fault, Setting(load.seconds, names, gateways)) for fault in faults]
+    possible = children(GATEWAYS_MAX, archives=True, follows=True)
+    specs = children_of(parse(flags, {})) if owns_cluster else possible
+    setting = Setting(load.seconds, names, tuple(spec.name for spec in specs))
+    steps = [read_step(fault, setting) for fault in faults]
     return Scenario(
         name=top["name"].text().strip() if "name" in top else path.stem,
         description=top["description"].text().strip() if "description" in top else "",

@@ -13,7 +13,6 @@ from trouped.observe.fault_names import EDGES, LINKS
 from trouped.scenario.plan import MEMBER_VERBS, Step
 from trouped.scenario.values import Value
 from trouped.supervisor.faults.injection import SYNCING
-from trouped.supervisor.tree import CORE_ACTORS
 
 _EDGE: Final = ("target", "for", "type", "ratio")
 _ACTOR_OPTIONS: Final = {
@@ -53,20 +52,20 @@ _OWN_CLUSTER_ONLY: Final = {
     "fill-quota": "it would make the cluster refuse other clients' writes",
 }
 _MS_MAX: Final = {"slow": faults.SLOW_SECONDS_MAX, "delay": faults.DELAY_SECONDS_MAX}
-_ACTORS: Final = tuple(actor.name for actor in CORE_ACTORS)
+_ACTORS_LISTED: Final = 11
 _KEYS: Final = tuple(dict.fromkeys(sum(OPTIONS.values(), ("at", "fault", "member"))))
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """What a fault must fit: the load's duration, the members and their number of gateways.
+    """What a fault must fit: the load's duration, the members and the names of their actors.
 
     `members` is None for given endpoints, whose names are not known yet.
     """
 
     seconds: float
     members: tuple[str, ...] | None
-    gateways: int
+    actors: tuple[str, ...]
 
 
 def read_step(value: Value, setting: Setting) -> Step:
@@ -139,15 +138,15 @@ def _target(verb: str, target: Value | None, step: Value, setting: Setting) -> s
         if (receiver or verb == "flood") and kind(_actor(receiver, target, setting)) not in known:
             raise target.error(f"{sender} sends messages only to {', '.join(known)}")
         return f"{sender}:{receiver}"
-    if verb in EDGES and (verb not in LINKS or target.word() in _ACTORS):
+    if verb in EDGES and (verb not in LINKS or target.word() in setting.actors):
         raise target.error(f"the target of {verb} must be FROM:TO, such as raft-node:applier")
     return _member(target, setting)
 
 
 def _actor(name: str, value: Value, setting: Setting) -> str:
-    gateways = [f"gateway-{number}" for number in range(setting.gateways)]
-    if name not in (*_ACTORS, *gateways):
-        raise value.error(f"unknown actor {name!r:.40}; use {', '.join((*_ACTORS, *gateways[:3]))}")
+    if name not in setting.actors:
+        known = ", ".join(setting.actors[:_ACTORS_LISTED])
+        raise value.error(f"unknown actor {name!r:.40}; use {known}")
     return name
 
 

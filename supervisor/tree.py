@@ -15,7 +15,7 @@ messages, in which an actor waits for the disk.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from trouped.actors.messages import Checkpointed, Durable, InstallSnapshot, PeerReceived
 from trouped.actors.peering.admission import REMOVED_EXIT_CODE
@@ -24,6 +24,9 @@ from trouped.actors.runtime.instrumentation import MESSAGE_NAMES as MESSAGE_NAME
 from trouped.actors.wire import WIRE
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.supervisor.spec import ChildSpec
+
+if TYPE_CHECKING:
+    from trouped.supervisor.config.config import Config
 
 _TAGS: Final = {cls: tag for tag, cls in WIRE.items()}
 # One request may delete a million keys, which was measured at 20 s. If the applier were killed for
@@ -156,3 +159,9 @@ def children(
     waiting = (gateway(slot, STANDBY_REASON) for slot in slots)
     optional = [spec for spec, runs in ((ARCHIVER, archives), (MIRROR, follows)) if runs]
     return (*CORE_ACTORS, *optional, *map(gateway, range(gateways)), *waiting)
+
+
+def children_of(config: Config) -> tuple[ChildSpec, ...]:
+    """Return the `children` of a member with these settings."""
+    archives, follows = bool(config.backup_url), bool(config.follow)
+    return children(config.gateways, config.standby_gateways, archives=archives, follows=follows)

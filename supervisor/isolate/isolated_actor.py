@@ -39,7 +39,7 @@ from trouped.supervisor.startup.data_directory import lock_data_dir
 from trouped.supervisor.startup.listen import BoundSocket, bind_urls
 from trouped.supervisor.startup.member import actor_config, served_urls, write_info
 from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
-from trouped.supervisor.tree import children
+from trouped.supervisor.tree import children_of
 from trouped.transport.local.control import ControlClient, ControlServer, ControlTimeoutError
 from trouped.transport.shm.table import Cell, SharedTable, State
 
@@ -131,12 +131,15 @@ class IsolatedActor(Running):
         return parse([*kept, *flags], {})
 
     def _children(self) -> tuple[ChildSpec, ...]:
-        return children(self._config.gateways, self._config.standby_gateways)
+        return children_of(self._config)
 
     def _spec_of(self, name: str) -> ChildSpec:
         specs = {spec.name: spec for spec in self._children()}
         if name not in specs:
-            raise IsolatedActorError(f"no actor {name!r}; there are {', '.join(specs)}")
+            raise IsolatedActorError(
+                f"no actor {name!r}; there are {', '.join(specs)}. "
+                "The archiver needs --backup-url, and the mirror --follow"
+            )
         return specs[name]
 
     def _listen(self) -> dict[str, list[BoundSocket]]:

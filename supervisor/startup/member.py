@@ -40,7 +40,7 @@ from trouped.supervisor.root import RootActor, SupervisorEnvironment
 from trouped.supervisor.spawn.child import become_subreaper
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.listen import BoundSocket
-from trouped.supervisor.tree import MESSAGE_NAMES, children
+from trouped.supervisor.tree import MESSAGE_NAMES, children_of
 from trouped.transport.local.log import Logger
 from trouped.transport.local.run_directory import AUDIT_SOCKET, INFO_FILE, KEY_FILE, SHM_FILE
 from trouped.transport.shm.int_constants import IntConstants
@@ -61,12 +61,7 @@ def serve(
     audit: AuditWriter | None = None,
 ) -> int:
     """Run the supervisor until the member has stopped, and return the exit code."""
-    specs = children(
-        config.gateways,
-        config.standby_gateways,
-        archives=bool(config.backup_url),
-        follows=bool(config.follow),
-    )
+    specs = children_of(config)
     shm = SharedTable(run_dir / SHM_FILE, create=["root", *(spec.name for spec in specs)])
     become_subreaper()
     log_read_fd, log_write_fd = os.pipe()

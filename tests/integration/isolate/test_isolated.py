@@ -197,6 +197,17 @@ def test_unknown_actor_and_invalid_data_directory_are_rejected(tmp_path: Path) -
         IsolatedActor("applier", tmp_path, source=tmp_path / "nothing")
 
 
+def test_optional_actors_run_with_their_flags(tmp_path: Path) -> None:
+    with pytest.raises(IsolatedActorError, match="needs --backup-url"):
+        IsolatedActor("archiver", tmp_path)
+    with IsolatedActor(
+        "archiver", tmp_path / "a", flags=[f"--backup-url=file://{tmp_path}/b"]
+    ) as one:
+        assert one.state()["leader"] is False
+    with IsolatedActor("mirror", tmp_path / "m", flags=["--follow=127.0.0.1:1"]) as one:
+        assert one.state()["running"] is False
+
+
 def test_port_conflict_releases_the_data_directory(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         url = f"http://127.0.0.1:{taken.getsockname()[1]}"

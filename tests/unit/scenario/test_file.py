@@ -48,6 +48,14 @@ def test_example_of_the_manual_is_valid(read) -> None:
     assert read(manual.partition("```yaml")[2].partition("```")[0]).steps
 
 
+def test_optional_actor_is_a_target_if_the_cluster_may_have_it(read) -> None:
+    faults = "faults: [{at: 1s, fault: kill, target: archiver, member: leader}]\n"
+    cluster = "cluster: {flags: ['--backup-url=file:///backup']}\n"
+
+    assert read(cluster + faults).steps[0].target == "archiver"
+    assert read(faults, owns_cluster=False).steps[0].target == "archiver"
+
+
 def test_every_fault_of_troupectl_is_offered_or_left_out_on_purpose() -> None:
     assert set(VERBS) - set(OPTIONS) == {"list", "clear", "expire-lease", "resume", "mend", "heal"}
 
@@ -131,6 +139,7 @@ def fault(text: str) -> str:
         (fault("fault: kill"), 3, "needs an actor"),
         (fault("fault: kill, target: aplier"), 3, "unknown actor 'aplier'"),
         (fault("fault: kill, target: gateway-63"), 3, "unknown actor"),
+        (fault("fault: kill, target: archiver"), 3, "unknown actor"),
         (fault("fault: kill, target: applier, for: 1s"), 3, "kill does not take for"),
         (fault("fault: drop, target: 'lessor:compactor'"), 3, "sends messages only to"),
         (fault("fault: reorder, target: m2"), 3, "must be FROM:TO"),
