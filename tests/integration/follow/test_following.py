@@ -208,11 +208,11 @@ def test_copy_restarts_after_a_crash_and_a_compaction_that_overtakes_it_is_repor
             target.stop()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_frequent_compactions_of_the_source_do_not_prevent_a_comparison(tmp_path):
     with etcd_cluster(tmp_path) as source:
         (theirs,) = clients(source)
-        fill(theirs, 150_000)  # hashing these takes longer than the mirror's polls
+        fill(theirs, 800_000)  # hashing these takes several read transactions
         with Target(tmp_path, source) as target, ThreadPoolExecutor(1) as pool:
             comparing = pool.submit(target.follow, "status")
             while not comparing.done():
