@@ -36,7 +36,7 @@ RETRY_SECONDS: Final = 1.0
 REST_SECONDS: Final = 10.0
 """The interval between compactions of a database that stays near the quota without growing much."""
 SLICE_ROWS: Final = 200
-SLICE_BYTES: Final = 256 << 10
+SLICE_BYTES: Final = 64 << 10
 SLICE_ROWS_MAX: Final = 20_000
 URGENT_SECONDS: Final = 30.0
 """Slices of pruning grow only if the database would otherwise be full this soon."""
