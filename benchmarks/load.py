@@ -111,27 +111,28 @@ async def run(options: argparse.Namespace) -> LoadResult:
     gc.collect()
     gc.freeze()
     gc.disable()  # a collection in the middle would be counted as the server's latency
-    load.begin()
-    warmed_up = 0
-    if options.count is None:
-        await asyncio.sleep(options.warmup)
-        warmed_up = len(load.record.latencies)
-        load.record = Record()
-    return await _window(load, options, warmed_up)
+    return await _measure(load, options)
 
 
-async def _window(load: Load, options: argparse.Namespace, warmed_up: int) -> LoadResult:
+async def _measure(load: Load, options: argparse.Namespace) -> LoadResult:
     ended = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ended.set)
-    window = Window(options, warmed_up)
+    if options.count is None and options.warmup:
+        load.begin()
+        await asyncio.sleep(options.warmup)
+        window = Window(options, warmed_up=len(load.record.latencies))
+        load.record = Record()
+    else:  # the window comes first, because sending wakes the server, which may take this CPU
+        window = Window(options, warmed_up=0)
+        load.begin()
     if options.count is None:
         with suppress(TimeoutError):
             await asyncio.wait_for(ended.wait(), options.seconds)
     else:
         await load.drained.wait()
     record = load.record
-    window.close(record)
     load.stop()
+    window.close(record)
     if not await _drained_within(load, DRAIN_TIMEOUT):
         record.errors["unanswered"] = load.in_flight
     for connection in load.connections[:]:

@@ -137,10 +137,10 @@ class ByRevision:
         revision, keys = self._run(self._start, dict(self._keys))
         if revision > self._end:
             return
-        nobody: frozenset[int] = frozenset()
+        none_used: frozenset[int] = frozenset()
         stack = []
         if revision != CONTRADICTION:
-            stack.append((revision, keys, nobody, self._candidates(revision, nobody)))
+            stack.append((revision, keys, none_used, self._candidates(revision, none_used)))
         seen = set()
         while stack:
             revision, keys, used, candidates = stack[-1]
