@@ -142,6 +142,7 @@ class _InterceptedCall(Call):
     def __init__(self, real: Call, on_response: Callable[[Payload], None]) -> None:
         super().__init__(real.connection, real.stream_id, real.method, real.path, None)
         self.identity, self.deadline = real.identity, real.deadline
+        self.is_proxied = real.is_proxied  # or else a proxy's certificate would count as the user
         self._real = real
         self._on_response = on_response
         real.on_close = self._client_left

@@ -55,7 +55,9 @@ def as_json(member: SecureMember, pair: Pair, path: str, body: str) -> str:
 
 
 def test_a_client_is_authenticated_by_its_certificates_common_name(tmp_path: Path) -> None:
-    with SecureMember(tmp_path) as member:
+    member = SecureMember(tmp_path)
+    member.flags.append("--enable-faults")
+    with member:
         root, alice = (member.authority.issue(name) for name in ("root", "alice"))
         fruit = Permission(permType=Permission.READWRITE, key=b"fruit")
         with known_as(member, root) as ask:
@@ -74,6 +76,9 @@ def test_a_client_is_authenticated_by_its_certificates_common_name(tmp_path: Pat
         with known_as(member, alice) as ask:
             assert ask("KV/Put", pb.PutRequest(key=b"fruit")) == ""
             assert ask("KV/Put", pb.PutRequest(key=b"stone")) == "etcdserver: permission denied"
+            proxied = ask("KV/Put", pb.PutRequest(key=b"fruit"), ("grpcgateway-accept", "*/*"))
+            assert proxied == "etcdserver: user name is empty"
+            member.faults.lose_response("Put", seconds=600)
             proxied = ask("KV/Put", pb.PutRequest(key=b"fruit"), ("grpcgateway-accept", "*/*"))
             assert proxied == "etcdserver: user name is empty"
 
