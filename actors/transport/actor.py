@@ -286,8 +286,8 @@ class Transport(Actor):
         """
         assert self._peers is not None
         with self._faults_lock:
-            faults = self._peers.faults.table.values()
-            broken = self.links.faults is not None or any(now < fault.until for fault in faults)
+            faults = self._peers.faults
+            broken = self.links.faults is not None or any(faults.of(p, now) for p in faults.table)
             self._shared.faults = int(broken)
 
     # ---- timers ----

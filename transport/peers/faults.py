@@ -14,9 +14,10 @@ update. Without faults, the only overhead is a check that the table is empty.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from math import inf
 from typing import Any
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 
 FIELDS = {
     "cut_in": "cut",
@@ -30,7 +31,7 @@ FIELDS = {
 
 @frozen
 class Fault:
-    """The faults injected into the traffic with one peer, until `until` (monotonic seconds)."""
+    """The faults injected into the traffic with one peer."""
 
     cut_in: bool = False
     cut_out: bool = False
@@ -38,12 +39,6 @@ class Fault:
     delay_seconds: float = 0.0
     drop_ratio: float = 0.0
     duplicate_ratio: float = 0.0
-    until: float = float("inf")
-
-    @property
-    def is_none(self) -> bool:
-        """Whether no fault is set."""
-        return not self.verbs
 
     @property
     def verbs(self) -> list[str]:
@@ -55,21 +50,24 @@ class Faults:
     """The network faults injected into this member's traffic with its peers, by member id."""
 
     def __init__(self) -> None:
-        self.table: Mapping[int, Fault] = {}
+        self.table: Mapping[int, Mapping[str, tuple[Any, float]]] = {}
+        """By peer and field of `Fault`: its value, and when it expires (monotonic seconds)."""
 
     def of(self, peer: int, now: float) -> Fault | None:
-        """Return the fault on the link to a peer, or None if there is none or it has expired."""
-        fault = self.table.get(peer)
-        return fault if fault is not None and now < fault.until else None
+        """Return the faults on the link to a peer, or None if none is active."""
+        settings = self.table.get(peer, {})
+        active = {field: value for field, (value, until) in settings.items() if now < until}
+        return Fault(**active) if active else None
 
-    def change(self, peer: int, now: float, **fields: Any) -> None:
-        """Update some fields of one peer's fault. Only the control thread may call this."""
-        fault = replaced(self.of(peer, now) or Fault(), **fields)
-        table = {**self.table, peer: fault}
-        if fault.is_none:
-            del table[peer]
-        self.table = table
+    def change(self, peer: int, now: float, until: float = inf, **fields: Any) -> None:
+        """Set some fields of one peer's fault. Only the control thread may call this."""
+        settings = {**self.table.get(peer, {}), **{f: (v, until) for f, v in fields.items()}}
+        active = {
+            field: (value, end) for field, (value, end) in settings.items() if value and now < end
+        }
+        others = {other: kept for other, kept in self.table.items() if other != peer}
+        self.table = others | {peer: active} if active else others
 
     def mend(self, peer: int) -> None:
         """Remove all faults from the link to one peer. Only the control thread may call this."""
-        self.table = {other: fault for other, fault in self.table.items() if other != peer}
+        self.table = {other: kept for other, kept in self.table.items() if other != peer}

@@ -130,3 +130,14 @@ def test_fault_expires_and_does_not_affect_the_next() -> None:
     fault = faults.of(2, 1e9)
     assert fault is not None
     assert (fault.paused, fault.cut_in) == (True, False)
+
+
+def test_overlapping_faults_expire_separately() -> None:
+    faults = Faults()
+    faults.change(2, now=0.0, cut_out=True, until=8.0)
+    faults.change(2, now=1.0, delay_seconds=0.05, until=2.0)
+    faults.change(2, now=1.0, drop_ratio=0.5, until=9.0)
+
+    assert faults.of(2, 1.5).verbs == ["cut", "delay", "drop"]
+    assert faults.of(2, 7.0).verbs == ["cut", "drop"]
+    assert faults.of(2, 8.5).verbs == ["drop"]
