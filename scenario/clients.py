@@ -1,15 +1,15 @@
 """The clients and watchers of a scenario's load. They record what they observe in a History.
 
-They touch only keys under the history's prefix. Each client stays with one member, so that a member
-that is cut off keeps being asked, and can be caught giving a stale answer.
+They touch only keys under the history's prefix. Each stays with one member, so that a member that
+is cut off keeps being asked, and can be caught giving a stale answer.
 """
 
 from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Iterable, Sequence
-from itertools import count, cycle
+from collections.abc import Callable, Iterable
+from itertools import count
 from typing import Any, Final
 
 from trouped.etcdpb import rpc_pb2 as pb
@@ -150,30 +150,21 @@ def _ranged(kvs: Iterable[Any]) -> model.Ranged:
     return model.Ranged(tuple(map(_kv, kvs)))
 
 
-async def watch(
-    log: WatchLog, prefix: bytes, members: Sequence[tuple[str, Connection]], now: Clock
-) -> None:
-    """Record the events of a prefix until cancelled, resuming after each interruption.
-
-    The watcher moves on to the next of `members` when it cannot connect to one.
-    """
-    for member, connection in cycle(members):
+async def watch(log: WatchLog, prefix: bytes, connection: Connection, now: Clock) -> None:
+    """Record one member's events of a prefix until cancelled, resuming after each interruption."""
+    while True:
         try:
-            while True:
-                async with asyncio.timeout(WATCH_CONNECT_SECONDS):
-                    await connection.open()
-                await _follow(log, prefix, member, connection, now)
-                connection.close()
-                await asyncio.sleep(RETRY_SECONDS)
-        except (CallError, TimeoutError):
-            await asyncio.sleep(RETRY_SECONDS)
+            async with asyncio.timeout(WATCH_CONNECT_SECONDS):
+                await connection.open()
+            await _follow(log, prefix, connection, now)
+        except (CallError, TimeoutError) as error:
+            log.error = f"cannot connect: {str(error) or 'no response in time'}"
         finally:
             connection.close()
+        await asyncio.sleep(RETRY_SECONDS)
 
 
-async def _follow(
-    log: WatchLog, prefix: bytes, member: str, connection: Connection, now: Clock
-) -> None:
+async def _follow(log: WatchLog, prefix: bytes, connection: Connection, now: Clock) -> None:
     """Record events until the watch is cancelled or its stream ends."""
     create = pb.WatchCreateRequest(
         key=prefix, range_end=prefix_end(prefix), start_revision=log.reached + 1
@@ -182,7 +173,7 @@ async def _follow(
     try:
         async for response in connection.stream("Watch/Watch", request, pb.WatchResponse):
             for event in response.events:
-                log.events.append(Event(now(), member, _kv(event.kv), bool(event.type)))
+                log.events.append(Event(now(), log.member, _kv(event.kv), bool(event.type)))
                 log.reached = max(log.reached, event.kv.mod_revision)
             if response.compact_revision > log.reached:
                 log.compacted.append(range(log.reached + 1, response.compact_revision + 1))

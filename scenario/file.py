@@ -47,7 +47,7 @@ def read_scenario(path: Path, *, owns_cluster: bool) -> Scenario:
     names = tuple(f"m{number + 1}" for number in range(size)) if owns_cluster else None
     possible = children(GATEWAYS_MAX, archives=True, follows=True)
     specs = children_of(parse(flags, {})) if owns_cluster else possible
-    setting = Setting(load.seconds, names, tuple(spec.name for spec in specs))
+    setting = Setting(load, names, tuple(spec.name for spec in specs))
     steps = [read_step(fault, setting) for fault in faults]
     return Scenario(
         name=top["name"].text().strip() if "name" in top else path.stem,

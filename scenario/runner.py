@@ -151,14 +151,12 @@ class Runner:
         members = list(self._cluster.addresses.items())
         async with asyncio.TaskGroup() as background:
             tasks: list[asyncio.Task[None]] = []
-            for number, (member, address) in enumerate(members):
+            for member, address in members:
                 log = WatchLog(member, history.start)
                 history.watches.append(log)
-                route = [(m, self._connect(a)) for m, a in members[number:] + members[:number]]
                 poll = self._leaders.poll(member, self._connect(address))
-                tasks += map(
-                    background.create_task, (poll, watch(log, history.prefix, route, self._now))
-                )
+                watcher = watch(log, history.prefix, self._connect(address), self._now)
+                tasks += map(background.create_task, (poll, watcher))
             async with asyncio.TaskGroup() as foreground:
                 for number in range(load.clients):
                     client = self._new_client(members[number % len(members)][0])
@@ -184,7 +182,7 @@ class Runner:
             **step.options,
             **({"for": step.seconds} if step.seconds else {}),
         }
-        if "prefix" in spec.OPTIONS.get(step.verb, ()):  # never the calls of other clients
+        if "prefix" in spec.OPTIONS.get(step.verb, ()):  # not the keys of other clients
             options["prefix"] = self._history.prefix.decode() + options.get("prefix", "")
         try:
             if step.target in ("leader", "follower"):

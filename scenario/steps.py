@@ -10,7 +10,7 @@ from trouped.actors.runtime import faults
 from trouped.actors.wire import NEIGHBOURS, WIRE, kind
 from trouped.observe.client_faults import spec
 from trouped.observe.fault_names import EDGES, LINKS
-from trouped.scenario.plan import MEMBER_VERBS, Step
+from trouped.scenario.plan import MEMBER_VERBS, Load, Step
 from trouped.scenario.values import Value
 from trouped.supervisor.faults.injection import SYNCING
 
@@ -52,18 +52,25 @@ _OWN_CLUSTER_ONLY: Final = {
     "fill-quota": "it would make the cluster refuse other clients' writes",
 }
 _MS_MAX: Final = {"slow": faults.SLOW_SECONDS_MAX, "delay": faults.DELAY_SECONDS_MAX}
+_METHODS: Final = {
+    "get": "Range",
+    "put": "Put",
+    "cas": "Txn",
+    "delete": "DeleteRange",
+    "insert": "Put",
+}
 _ACTORS_LISTED: Final = 11
 _KEYS: Final = tuple(dict.fromkeys(sum(OPTIONS.values(), ("at", "fault", "member"))))
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """What a fault must fit: the load's duration, the members and the names of their actors.
+    """What a fault must fit: the load, the members and the names of their actors.
 
     `members` is None for given endpoints, whose names are not known yet.
     """
 
-    seconds: float
+    load: Load
     members: tuple[str, ...] | None
     actors: tuple[str, ...]
 
@@ -83,7 +90,7 @@ def read_step(value: Value, setting: Setting) -> Step:
     if setting.members is None and verb in _OWN_CLUSTER_ONLY:
         reason = _OWN_CLUSTER_ONLY[verb]
         raise given["fault"].error(f"{verb} cannot be used with --endpoints: {reason}")
-    at, seconds = _times(verb, given, setting.seconds)
+    at, seconds = _times(verb, given, setting.load.seconds)
     member = "all" if verb in _ON_ALL else "leader"
     if "member" in given:
         member = _member(given["member"], setting, "all")
@@ -93,7 +100,7 @@ def read_step(value: Value, setting: Setting) -> Step:
     readers = _readers(verb)
     options = {name: readers[name](given[name]) for name in given if name in readers}
     if verb in spec.OPTIONS:
-        _check_client_fault(verb, options, given, value)
+        _check_client_fault(verb, options, given, value, setting.load)
     return Step(value.line, at, verb, member, target, seconds, options)
 
 
@@ -170,15 +177,24 @@ def _message_type(value: Value) -> str:
 
 
 def _check_client_fault(
-    verb: str, options: dict[str, Any], given: dict[str, Value], step: Value
+    verb: str, options: dict[str, Any], given: dict[str, Value], step: Value, load: Load
 ) -> None:
+    """Also refuse a fault that no call of the load would meet, because it would test nothing."""
     prefix = options.get("prefix", "")
-    if not any(own.startswith(prefix) or prefix.startswith(own) for own in ("register/", "set/")):
-        text = "prefix is relative to the load's keys, which start with register/ or set/"
-        raise given["prefix"].error(text)
+    keys = [f"register/{number}" for number in range(load.keys)]
+    keys += ["set/"] if load.mix.get("insert") else []
+    if not any(key.startswith(prefix) for key in keys):
+        raise given["prefix"].error(
+            f"prefix is relative to the load's keys: register/0 to register/{load.keys - 1}, "
+            "and set/ for inserts"
+        )
     try:
-        spec.parse(
+        fault = spec.parse(
             verb, "", options | ({"prefix": "/" + prefix} if "prefix" in OPTIONS[verb] else {})
         )
     except spec.ClientFaultError as error:
         raise given.get(error.option, step).error(str(error)) from None
+    called = {"Watch", *(_METHODS[name] for name, weight in load.mix.items() if weight)}
+    if unused := sorted(set(fault.methods) - called):
+        text = f"the load never calls {unused[0]}; it calls {', '.join(sorted(called))}"
+        raise given["method"].error(text)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeVar
@@ -65,12 +66,7 @@ async def given_cluster(
 
     `keys` is None if the scenario has no faults. Raises CommandError.
     """
-    identities = [await _identify(config, endpoint) for endpoint in config.endpoints]
-    if len({cluster for cluster, _ in identities}) > 1:
-        raise CommandError("the endpoints belong to different clusters")
-    members = {name: each for (_, name), each in zip(identities, config.endpoints, strict=True)}
-    if len(members) < len(identities):
-        raise CommandError("two endpoints lead to the same member; give each member once")
+    members = await _members(config)
     routes = _FaultRoutes(DebugClient(config, flags), members, keys or ())
     if keys is not None:
         if len(keys) not in (1, len(members)) or not all(k.isascii() and k.isalnum() for k in keys):
@@ -86,22 +82,35 @@ async def given_cluster(
     return GivenCluster({name: each.text for name, each in members.items()}, routes.post)
 
 
-async def _identify(config: ClientConfig, endpoint: Endpoint) -> tuple[int, str]:
-    """Return the cluster ID and the name of the member at an endpoint. Raises CommandError."""
+async def _members(config: ClientConfig) -> dict[str, Endpoint]:
+    """Return the endpoints by member. Raises CommandError unless they are one whole cluster."""
+    lists = [await _list_members(config, endpoint) for endpoint in config.endpoints]
+    if len({listed.header.cluster_id for listed in lists}) > 1:
+        raise CommandError("the endpoints belong to different clusters")
+    ids = [listed.header.member_id for listed in lists]
+    if len(set(ids)) < len(ids):
+        raise CommandError("two endpoints lead to the same member; give each member once")
+    known = lists[0].members
+    uses = Counter(one.name for one in known)
+    names = {one.ID: one.name for one in known if one.name and uses[one.name] == 1}
+    if missing := [one.ID for one in known if one.ID not in ids and not one.isLearner]:
+        listed = ", ".join(repr(names.get(one, f"{one:x}")) for one in missing)
+        raise CommandError(f"the checks need every member; add the endpoints of {listed}")
+    return {names.get(one, f"{one:x}"): at for one, at in zip(ids, config.endpoints, strict=True)}
+
+
+async def _list_members(config: ClientConfig, endpoint: Endpoint) -> pb.MemberListResponse:
+    """Return the answer of the member at an endpoint. Raises CommandError."""
     connection = MemberConnection(config, endpoint.text)
     try:
         async with asyncio.timeout(config.dial_seconds + config.command_seconds):
             request = pb.MemberListRequest()
-            listed = await unary(connection, "Cluster/MemberList", request, pb.MemberListResponse)
+            return await unary(connection, "Cluster/MemberList", request, pb.MemberListResponse)
     except (CallError, TimeoutError) as error:
         reason = str(error).removeprefix(f"{endpoint.text}: ") or "no response in time"
         raise CommandError(f"cannot use {endpoint.text}: {reason}") from None
     finally:
         connection.close()
-    own = listed.header.member_id
-    names = [member.name for member in listed.members]
-    name = next((member.name for member in listed.members if own == member.ID), "")
-    return listed.header.cluster_id, name if name and names.count(name) == 1 else f"{own:x}"
 
 
 class _FaultRoutes:

@@ -40,9 +40,15 @@ def check_watches(history: History) -> Finding:
                 f"the watcher of {log.member} stopped at revision {log.reached} of {last.revision}"
             )
             return Finding(CHECK, Outcome.UNDECIDED, f"{text}: {log.error}" if log.error else text)
+        # A member may claim any compaction, so only events show that its watches work.
+        if len(log.events) < 2 or log.events[-1].kv.mod_revision < last.revision:
+            missing = (
+                "no event of the load" if len(log.events) < 2 else "no event of the last write"
+            )
+            return Finding(
+                CHECK, Outcome.UNDECIDED, f"the watcher of {log.member} received {missing}"
+            )
     events = sum(len(log.events) for log in history.watches)
-    if events <= len(history.watches):
-        return Finding(CHECK, Outcome.UNDECIDED, "the watchers received no event of the load")
     text = f"{events} events arrived in order, once each"
     if skipped := sum(len(span) for log in history.watches for span in log.compacted):
         text += f"; watchers skipped {skipped} compacted revisions"

@@ -253,6 +253,13 @@ def test_given_members_are_found_by_role_and_name(cluster, tmp_path: Path, key_c
 
 
 @pytest.mark.long
+def test_endpoints_of_only_some_members_are_refused(cluster, tmp_path: Path) -> None:
+    code, printed = run(tmp_path, SHORT, f"--endpoints={','.join(cluster.endpoints[:2])}")
+
+    assert (code, "add the endpoints of 'm3'" in printed) == (2, True), printed
+
+
+@pytest.mark.long
 def test_killed_member_is_restarted_and_passes(tmp_path: Path) -> None:
     text = SHORT + "faults: [{at: 0.8s, fault: kill-member}]\n"
 

@@ -157,6 +157,16 @@ def test_impossible_revision_is_a_violation_and_needs_no_memory() -> None:
     assert check_linearizability(history).outcome is VIOLATED
 
 
+@pytest.mark.parametrize("kept", [0, 20])
+def test_one_watcher_that_is_only_told_of_a_compaction_is_undecided(kept: int) -> None:
+    history = generate()
+    log = history.watches[0]
+    del log.events[kept:]
+    log.compacted, log.reached = [range(START + kept + 1, 2 * START)], 2 * START
+
+    assert check_watches(history).outcome is UNDECIDED
+
+
 def test_checks_without_evidence_are_undecided(monkeypatch: pytest.MonkeyPatch) -> None:
     store = Store(0, is_exclusive=True)
     store.history.final_reads = [store.call(ALL)]
