@@ -18,7 +18,7 @@ from typing import Final
 from trouped.actors.runtime.base import Actor
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.factory import default_files
-from trouped.storage.maintenance.rewrite import FAILURES, Rewrite, begin_rewrite
+from trouped.storage.maintenance.rewrite import FAILURES, Rewrite, begin_rewrite, is_loading_copy
 
 PAUSE_SECONDS_MAX: Final = 0.005
 """The pause after a slice is as long as the slice, up to this limit."""
@@ -52,7 +52,7 @@ class Rewriting:
     def start_if_grown(self) -> None:
         """Start a rewrite if the database has doubled and would be smaller with other pages."""
         bits = self._store.sizes()[1].bit_length()
-        if bits > self._size_bits and not self.running:
+        if bits > self._size_bits and not self.running and not is_loading_copy(self._store):
             self._size_bits = bits
             self.start_if_useful(defragments=False)
 

@@ -13,6 +13,7 @@ Rules:
 
 - Only the process that writes the database runs a rewrite, so nothing commits during a slice.
 - The history must not be pruned during a rewrite, because the copy would miss the deletions.
+- For the same reason none begins while a live migration loads its snapshot, which may start over.
 - The file is named `db.0-<index>`. No snapshot has term 0, and the index is at most the applied
   index. snapshot_purge.py therefore removes the file if a crash leaves it behind. Until CURRENT
   names the file, only an exclusive lock protects it from that removal.
@@ -27,6 +28,7 @@ from typing import Any, Final, TypeVar
 
 import apsw
 
+from trouped.kv.follow.state import Phase, decode_state
 from trouped.storage.db.database import (
     DatabaseError,
     DiskFullError,
@@ -35,6 +37,7 @@ from trouped.storage.db.database import (
     set_current,
     snapshot_name,
 )
+from trouped.storage.db.leases import load_follow
 from trouped.storage.db.page_size import choose_page_bytes, sample_history
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.failures import DISK_ERRORS
@@ -77,6 +80,12 @@ _SCHEMA: Final = (
 )
 
 
+def is_loading_copy(store: SqliteStore) -> bool:
+    """Return whether a live migration is loading its source's snapshot."""
+    migration = decode_state(load_follow(store))
+    return migration is not None and migration.phase == Phase.COPYING
+
+
 def begin_rewrite(
     directory: Path, store: SqliteStore, files: Files, *, defragments: bool
 ) -> Rewrite | None:
@@ -85,6 +94,8 @@ def begin_rewrite(
     A rewrite is worth its cost if the page size should change, or if the caller `defragments` and
     the free pages are too many to vacuum in place.
     """
+    if is_loading_copy(store):
+        return None
     size, in_use = store.sizes()
     if files.free_bytes(directory) < in_use + in_use // 8 + 2 * SPARE_BYTES:
         return None
