@@ -82,6 +82,8 @@ class Joiner:
         self.member_id = new_id()
         self.contacts: dict[str, str] = {}
         """The peer URLs to send requests to, each with its member's name."""
+        self.knows_other_cluster = False
+        """Whether it has heard of a cluster that its fellow founders cannot just have started."""
         self._peer_urls = peer_urls
         self._founding = founding
         self._new_id = new_id
@@ -123,11 +125,12 @@ class Joiner:
         """Record a cluster's member list, such as one that a member has sent unasked."""
         members, founding = tuple(members), self._founding
         self._learn(members)
-        self._has_heard_of_data |= (
+        self.knows_other_cluster |= (
             founding is None
             or cluster_id != founding.cluster_id
-            or any(m.client_urls or m.id not in founding.ids_by_name.values() for m in members)
+            or any(member.id not in founding.ids_by_name.values() for member in members)
         )
+        self._has_heard_of_data |= self.knows_other_cluster or any(m.client_urls for m in members)
 
     def _learn(self, members: Iterable[Member]) -> None:
         for member in members:

@@ -120,6 +120,8 @@ def _run_rounds(joiner: Joiner, channel: JoinChannel, sink: LogSink) -> Found | 
             decision = older_release(f"{channel.older_member:x}")
         if isinstance(decision, Found):
             channel.listen(LINGER_SECONDS)
+            if joiner.knows_other_cluster:
+                continue
         if isinstance(decision, Found | Joined):
             return decision
         if isinstance(decision, Obstacle) and decision.is_final:
