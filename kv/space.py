@@ -64,6 +64,8 @@ class Facts:
     is_defragmenting: bool = False
     is_leader: bool = False
     is_corrupt: bool = False
+    is_following: bool = False
+    """Whether the cluster is a live migration's copy, which only its source can compact."""
     member_id: int
     members: frozenset[int]
     no_space: frozenset[int] = frozenset()
@@ -137,7 +139,7 @@ class SpacePolicy:
             return actions
         has_room = facts.used_bytes < ROOM_SHARE * self._quota
         # Revision 1 is the empty store, so no history precedes it.
-        can_compact = target > max(1, facts.compact_revision)
+        can_compact = target > max(1, facts.compact_revision) and not facts.is_following
         if can_compact and not facts.is_pruning and self._is_compaction_due(now, facts):
             actions.compact_to = self._asked = target
             self._asked_at, self._lowest_bytes = now, facts.used_bytes

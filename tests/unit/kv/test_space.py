@@ -36,6 +36,10 @@ def facts(used_mib: float, revision: int = 100, **more: Any) -> Facts:
     )
 
 
+def test_copy_of_a_live_migration_is_not_compacted() -> None:
+    assert SpacePolicy(QUOTA, 0).poll(0, facts(900, is_following=True)) == Actions()
+
+
 def test_history_is_kept_until_the_database_nears_the_quota() -> None:
     policy = SpacePolicy(QUOTA, 0)
 
