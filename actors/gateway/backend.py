@@ -71,6 +71,10 @@ UNREAD: Final = (
     "trouped: request was applied, but its response was dropped "
     "because the client has too many unread responses"
 )
+DROPPED: Final = (
+    "trouped: request was applied, but its response was dropped "
+    "because too many responses are waiting for the copy to catch up with the source"
+)
 
 
 class GatewayBackend:

@@ -2,7 +2,8 @@
 
 1. `-x` and `--x` are equivalent. A value is given as `--x=v` or `--x v`; a boolean flag accepts
    only the first form.
-2. If a flag is repeated, the last value wins. Parsing stops at the first non-flag argument.
+2. If a flag is repeated, the last value wins, unless the flag `accumulates`. Parsing stops at the
+   first non-flag argument.
 3. An environment variable is used if its flag is absent. An empty variable counts as unset.
 4. Setting both a flag and its variable is a fatal error, because the precedence would be unclear.
 """

@@ -56,6 +56,8 @@ class Flag:
     key: str | None = None
     unit: str = ""
     choices: tuple[str, ...] = ()
+    accumulates: bool = False
+    """Whether a list flag that is given again adds to its value, instead of replacing it."""
 
     @property
     def variable(self) -> str:
@@ -101,6 +103,9 @@ class Flag:
         if self.kind is Kind.GATES:
             assert isinstance(present, dict)
             return {**present, **parse_gates(text)}
+        if self.accumulates:
+            assert isinstance(present, tuple)
+            text = ",".join((*map(str, present), text))
         return _READERS[self.kind](text)
 
 
@@ -710,6 +715,7 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             Kind.STRINGS,
             "",
             "Audit only keys with one of these prefixes; requests without keys are always logged.",
+            accumulates=True,  # dropping a prefix would lose audit records unnoticed
         ),
         Flag("enable-faults", _B, "false", "Allow troupectl to inject faults; for testing only."),
         Flag(

@@ -16,7 +16,7 @@ from trouped.actors.gateway.audit.lines import Entry, Result, Span
 from trouped.actors.gateway.audit.log import AuditLog
 from trouped.actors.gateway.audit.operations import OPERATIONS, Operation
 from trouped.actors.gateway.audit.put_fast_path import PutFastPath
-from trouped.actors.gateway.backend import UNREAD
+from trouped.actors.gateway.backend import DROPPED, UNREAD
 from trouped.api.auth.authenticator import Authenticator, Identity
 from trouped.api.json.call import JsonCall
 from trouped.etcdpb.rpc_pb2 import CompactionResponse
@@ -35,11 +35,12 @@ DENIALS: Final = frozenset(
         errors.AUTH_OLD_REVISION,
         errors.AUTH_FAILED,
         errors.NO_PASSWORD_USER,
+        errors.FOLLOW_NEEDS_TOKEN,
     )
 )
-UNCERTAIN_TEXTS: Final = frozenset(
-    (UNREAD, *(each.text for each in (*errors.TIMEOUTS, errors.STOPPED, errors.RESPONSE_TOO_LARGE)))
-)
+UNCERTAIN_TEXTS: Final = frozenset((UNREAD, DROPPED)) | {
+    each.text for each in (*errors.TIMEOUTS, errors.STOPPED, errors.RESPONSE_TOO_LARGE)
+}
 UNCERTAIN_CODES: Final = (Code.CANCELED, Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE, Code.INTERNAL)
 PUT: Final = b"/etcdserverpb.KV/Put"
 

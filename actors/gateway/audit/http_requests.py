@@ -64,7 +64,8 @@ class RequestAudit:
     def _claimed_user(self, request: Request) -> str:
         headers = request.headers
         if login := basic_credentials(headers.get("authorization", "")):
-            return login[0]
+            # Clients also send tokens in the place of the name.
+            return login[0] if login[0] in self._guard.state.users else ""
         token = headers.get("token", headers.get("authorization"))
         identity = self._guard.identify({b"token": token.encode("latin-1")}) if token else None
         return identity.caller[0] if identity else request.connection.peer_common_name

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
+from trouped.actors.gateway.backend import DROPPED
 from trouped.actors.source.client import (
     PROBE_KEY,
     Source,
@@ -29,10 +30,6 @@ RETRY_SECONDS: Final = 0.05
 PROBE_SECONDS: Final = 2.0
 HELD_BYTES_MAX: Final = 128 << 20
 """While this many bytes of responses wait for the copy, further large ones are dropped."""
-DROPPED: Final = (
-    "trouped: request was applied, but its response was dropped "
-    "because too many responses are waiting for the copy to catch up with the source"
-)
 _PROBE: Final = pb.RangeRequest(key=PROBE_KEY, count_only=True).SerializeToString()
 
 

@@ -254,6 +254,8 @@ def test_logins_and_denials(tmp_path: Path) -> None:
         audited.http("GET", "/v2/keys/a")
         basic = "Basic " + b64encode(f"root:{SECRET * 2}".encode()).decode()
         audited.http("GET", "/debug/vars", headers={"Authorization": basic})
+        basic = "Basic " + b64encode(f"{token}:".encode()).decode()
+        audited.http("GET", "/debug/vars", headers={"Authorization": basic})
 
         denied = {"user": "anna", "result": "denied", "error": "etcdserver: permission denied"}
         audited.expect(
@@ -268,6 +270,7 @@ def test_logins_and_denials(tmp_path: Path) -> None:
             {"operation": "Watch", "keys": ["/other"], **denied},
             {"api": "v2", "operation": "GET", "keys": ["/a"], "result": "denied"},
             {"api": "debug", "path": "/debug/vars", "user": "root", "result": "denied"},
+            {"api": "debug", "user": "", "result": "denied"},
         )
         audited.channel.close()
     assert token.partition(".")[0] not in audited.path.read_text()
@@ -302,7 +305,9 @@ def put_long_keys(client: Client, count: int) -> None:
 def test_the_log_is_filtered_rotated_and_complete_after_a_stop(tmp_path: Path) -> None:
     (tmp_path / "audit.log").write_text('{"torn')
     rotation = ("--enable-log-rotation", '--log-rotation-config-json={"maxsize":1}')
-    with start(tmp_path, "--audit-log-prefix=/in/,/too/", *rotation) as member:
+    with start(
+        tmp_path, "--audit-log-prefix=/in/,/out-of-use/", "--audit-log-prefix=/too/", *rotation
+    ) as member:
         with Client(member.endpoint) as client:
             client.put(b"/out/a", b"")
             put_long_keys(client, 100)
