@@ -12,6 +12,7 @@ from typing import Final
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.actors.runtime.base import Actor
 from trouped.storage.archive.changes import now_ms
+from trouped.storage.archive.segment import Header
 from trouped.storage.archive.writer import ArchiveWriter
 
 PROGRAM: Final = "trouped.storage.archive.snapshot_program"
@@ -50,7 +51,7 @@ class SnapshotJob:
         due_ms = writer.snapshot_ms + 1000 * self._config.backup_snapshot_interval_seconds
         is_due = not writer.snapshot_ms or now_ms() >= due_ms
         if self._process is None and is_due and time.monotonic() >= self._retry_at:
-            self._start(head.chain, head.sequence)
+            self._start(head)
 
     def stop(self) -> None:
         """End the child process, if there is one."""
@@ -63,13 +64,14 @@ class SnapshotJob:
                 process.kill()
                 process.communicate()
 
-    def _start(self, chain: int, sequence: int) -> None:
+    def _start(self, head: Header) -> None:
         retention_ms = round(1000 * self._config.backup_retention_seconds)
-        arguments = (self._config.backup_url, self._directory, os.getpid(), chain, sequence)
-        self._chain = chain
+        numbers = (os.getpid(), head.sequence, head.time_ms, retention_ms)
+        arguments = (self._config.backup_url, self._directory, *numbers)
+        self._chain = head.chain
         try:
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", PROGRAM, *map(str, (*arguments, retention_ms))],
+                [sys.executable, "-P", "-m", PROGRAM, *map(str, arguments)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,

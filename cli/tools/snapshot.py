@@ -228,6 +228,8 @@ def _check_directories_unused(data_dir: Path, wal_dir: Path | None) -> None:
         raise ValueError(f'data-dir "{data_dir}" not empty or could not be read')
     if wal_dir is not None and wal_dir.exists():
         raise ValueError(f'wal-dir "{wal_dir}" exists')
+    if wal_dir is not None and data_dir.resolve().is_relative_to(wal_dir.resolve()):
+        raise ValueError(f'wal-dir "{wal_dir}" must not be or contain the data-dir')
 
 
 def _open(name: str, doing: str) -> BoltFile:

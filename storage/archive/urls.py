@@ -18,12 +18,13 @@ def parse_url(url: str) -> Path | tuple[str, str]:
 
     The error does not repeat the URL, in case it holds a secret.
     """
-    if any(mark in url for mark in "@?#") or not url.isprintable():
+    is_directory = url.startswith("file:///")
+    if any(mark in url for mark in ("?#" if is_directory else "@?#")) or not url.isprintable():
         raise ArchiveError(
             "a backup URL cannot have credentials, a query or a fragment; use the variables "
             "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL"
         )
-    if url.startswith("file:///") and "%00" not in url:
+    if is_directory and "%00" not in url:
         return Path(unquote(url.removeprefix("file://")))
     if found := re.fullmatch(_S3_URL, url):
         prefix = unquote(found[2] or "").strip("/")

@@ -97,7 +97,7 @@ class Source:
     def snapshot(self):
         """Add a snapshot. Changes since the last segment are left unarchived."""
         head = self.writer().head or self.archive().head
-        return add_snapshot(self.bucket, self.directory, os.getppid(), head.chain, head.sequence)
+        return add_snapshot(self.bucket, self.directory, os.getppid(), head)
 
     def state(self):
         """Return the current `state_of`."""

@@ -100,6 +100,7 @@ def test_damaged_snapshot_is_replaced_by_an_older_one(backup, source, tmp_path, 
         (["--to-revision=0"], "must be between 1 and"),
         (["--to-time=yesterday"], "not a time with a zone"),
         (["--to-time=2026-01-01T00:00:00"], "not a time with a zone"),
+        (["--to-time=2001-01-01t00:00:00z"], "first restorable revision is 1"),
         (["--to-time=2001-01-01T00:00:00Z"], "first restorable revision is 1"),
         (["--to-time=2001-01-01T00:00:00Z", "--to-revision=2"], "choose one"),
         (["--bump-revision=5"], "--mark-compacted required"),
@@ -111,6 +112,18 @@ def test_bad_flags_create_nothing(backup, tmp_path, flags, text):
     assert code
     assert text in errors
     assert not (tmp_path / "new").exists()
+
+
+def test_wal_dir_that_is_the_data_dir_is_refused(backup, tmp_path):
+    code, _, errors = backup(
+        "restore", "--data-dir", tmp_path / "new", "--wal-dir", tmp_path / "new"
+    )
+    assert (code, "must not be or contain" in errors, list(tmp_path.glob("new*"))) == (1, True, [])
+
+
+def test_directory_may_have_an_at_sign(backup, tmp_path):
+    (tmp_path / "archive").rename(tmp_path / "a@b")
+    assert backup("verify", url=f"file://{tmp_path}/a@b")[0] == 0
 
 
 @pytest.mark.parametrize(

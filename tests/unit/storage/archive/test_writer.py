@@ -1,5 +1,6 @@
 """What is archived can be restored, and no writer can fork or overwrite an archive."""
 
+import os
 import random
 import shutil
 from contextlib import closing
@@ -18,6 +19,7 @@ from trouped.storage.archive.errors import ArchiveError, NameTakenError
 from trouped.storage.archive.rebuild import Rebuild, Target, scratch_database
 from trouped.storage.archive.retention import expire
 from trouped.storage.archive.segment import Position, list_sequences
+from trouped.storage.archive.snapshot_program import add_snapshot
 from trouped.storage.archive.snapshots import list_snapshots
 from trouped.storage.db.database import open_current
 from trouped.storage.db.store import SqliteStore
@@ -122,6 +124,14 @@ def test_destination_that_was_unmounted_for_a_while_has_no_hole(source, bucket, 
 
     assert not source.archive().gap
     assert restored(bucket, tmp_path) == source.state()
+
+
+@pytest.mark.parametrize("other", [{"sequence": 9}, {"time_ms": 1}])
+def test_snapshot_is_not_added_to_another_archive(source, bucket, tmp_path, other):
+    head = source.archive().head._replace(**other)
+    with pytest.raises(ArchiveError, match=r"missing|replaced"):
+        add_snapshot(bucket, source.directory, os.getppid(), head)
+    assert len(list_snapshots(bucket)) == 1
 
 
 def test_idle_cluster_writes_nothing(source):
