@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from trouped.actors.metrics.layout import MirrorMetric
-from trouped.actors.shared.raft_state import RaftState
 from trouped.kv.follow.state import Phase
 from trouped.transport.shm.table import Cell, SharedTable
 
@@ -25,9 +24,9 @@ def follow_families(shm: SharedTable) -> Iterator[Metric]:
         phases.add_metric([one.name.lower()], one == phase)
     yield phases
     complete_ms = shm.get("mirror", Cell.METRICS + MirrorMetric.COMPLETE_MS)
-    copies = RaftState(shm).is_leader and complete_ms and phase != Phase.PROMOTED
+    copies = complete_ms and phase != Phase.PROMOTED
     yield GaugeMetricFamily(
         "trouped_follow_lag_seconds",
-        "Time since the copy was last known to be up to date; 0 on followers and once promoted.",
+        "Time since the copy was last up to date, or since another member was last copying.",
         max(0.0, time.time() - complete_ms / 1000) if copies else 0.0,
     )

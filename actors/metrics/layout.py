@@ -212,7 +212,7 @@ class MirrorMetric(IntConstants):
     """The offsets of the mirror's metrics counters in shared memory."""
 
     PHASE = 0
-    COMPLETE_MS = 1  # Unix time at which the copy was last up to date, or the member not its leader
+    COMPLETE_MS = 1  # Unix time at which the copy was last up to date, or another member copying
 
 
 class SnapshotterMetric(IntConstants):

@@ -95,7 +95,8 @@ class Mirror(LoopActor):
             self._phase = state.phase
             self.metric(MirrorMetric.PHASE, state.phase)
             self.log.info("migration phase", phase=Phase(state.phase).name.lower())
-        if not self._raft.is_leader:
+        raft = self._raft
+        if raft.leader and not raft.is_leader and state.owner_term >= raft.term:  # another copies
             self._note_complete(time.time())
         if self._task is not None and self._task.done():
             task, self._task = self._task, None
@@ -177,11 +178,11 @@ class Mirror(LoopActor):
         self._problems[job] = problem[:PROBLEM_CHARACTERS_MAX]
 
     async def _measure_lag(self, copier: Copier) -> None:
-        """Keep asking the source for its revision, and note when the copy has reached that."""
+        """Keep asking the source for its position, and note when the copy has reached that."""
         while True:
             asked_at = time.time()
             with suppress(SourceError):  # the other jobs report it
-                await copier.reach((await copier.position()).revision)
+                await copier.reach_position(await copier.position())
                 self._note_complete(asked_at)
             await asyncio.sleep(POLL_SECONDS)
 

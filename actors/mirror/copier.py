@@ -86,6 +86,7 @@ class Copier:
                     await self._replay(rows)
 
     async def _watch(self, start: int, range_end: bytes, limit: int) -> Responses:
+        # Without `fragment`: etcd's time to split a response is quadratic in its number of events.
         create = pb.WatchCreateRequest(key=PROBE_KEY, range_end=range_end, start_revision=start)
         return await self._source.open("Watch/Watch", pb.WatchRequest(create_request=create), limit)
 
@@ -138,6 +139,11 @@ class Copier:
     async def reach(self, revision: int) -> None:
         """Wait until `follow_keys` has replayed a revision."""
         await self._replica.until(lambda: self._replica.revision >= revision)
+
+    async def reach_position(self, position: Position) -> None:
+        """Wait until the copy has the keys and the users of a position."""
+        await self.reach(position.revision)
+        await self._replica.until(lambda: self._replica.auth >= position.auth)
 
     async def sync_compaction(self) -> None:
         """Compact as far as the source has. A watch from a compacted revision tells how far."""

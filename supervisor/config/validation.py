@@ -29,6 +29,9 @@ from trouped.supervisor.config.url_compare import difference
 if TYPE_CHECKING:
     from trouped.supervisor.config.config import Config
 
+_ENDPOINT: Final = (
+    r"((?P<scheme>https?)://)?([\w.-]+|\[[\w:.%]+\]):(?P<port>[0-9]{1,5})/?|unixs?:/*[^/].*"
+)
 ELECTION_TIMEOUT_MS_MAX: Final = 50000
 SAMPLING_RATE_MAX: Final = 1_000_000
 GATEWAYS_MAX: Final = 64
@@ -91,8 +94,13 @@ def _check_follow(config: Config) -> None:
     if any("@" in text or "?" in text for text in config.follow) or ":" in config.follow_user:
         raise ConfigError("give the source's password with --follow-password-file only")
     for text in config.follow:
-        if not re.fullmatch(r"(https?://)?[^/\s]+:\d{1,5}/?|unixs?:.+", text):
+        found = re.fullmatch(_ENDPOINT, text.strip(), re.IGNORECASE)
+        if not found or not 0 < int(found["port"] or 1) < 1 << 16:
             raise ConfigError(f"--follow: invalid endpoint {text!r}: expected HOST:PORT or a URL")
+        if (found["scheme"] or "").lower() == "http" and (
+            config.follow_cacert or config.follow_cert
+        ):
+            raise ConfigError(f"--follow: {text} would not use the TLS flags; write https://")
     if bool(config.follow_user) != bool(config.follow_password_file):
         raise ConfigError("--follow-user and --follow-password-file must be set together")
     if bool(config.follow_cert) != bool(config.follow_key):

@@ -19,7 +19,7 @@ from google.protobuf.wrappers_pb2 import BytesValue
 from trouped.actors.gateway.follow.backend import FollowingBackend
 from trouped.actors.source.client import SourceError
 from trouped.api.auth.admin_only import as_root
-from trouped.kv.errors import FOLLOW_COPYING, FOLLOW_OLD_MEMBERS, Code, EtcdError
+from trouped.kv.errors import FOLLOW_COPYING, FOLLOW_OLD_MEMBERS, Code, EtcdError, by_text
 from trouped.kv.follow.state import Phase, Verb
 from trouped.net.grpc.call import Call, Method
 
@@ -59,6 +59,10 @@ class FollowControl:
             relay.check_serving()
             if relay.has_old_member:
                 raise EtcdError(FOLLOW_OLD_MEMBERS)
+            # Such a request would wait for some later leader, and then run unattended.
+            is_new = verb == Verb.PROMOTE and number > backend.replica.state.attempt
+            if is_new and not await self._has_mirror():
+                raise EtcdError(by_text(Code.FAILED_PRECONDITION, NO_MIRROR))
             await backend.take_step(verb, *((number, force) if verb == Verb.PROMOTE else (number,)))
         call.reply(BytesValue(value=json.dumps(await self._status()).encode()).SerializeToString())
 

@@ -18,8 +18,8 @@ from tests.support.follow.load import keep_alive
 from tests.support.member.scrapes import families, scrape
 from tests.support.space import troupectl
 from tests.support.watch.streams import Watches
+from trouped.actors.gateway.backend import DROPPED
 from trouped.actors.gateway.follow.control import NO_MIRROR
-from trouped.actors.gateway.follow.relay import DROPPED
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.lock_pb2 import LockRequest
 from trouped.kv import errors
@@ -297,8 +297,12 @@ def test_status_reports_a_leader_without_the_flag(tmp_path):
 
         target.wait_for(lambda: move_leader(plain), "the transfer")
         target.wait_for(lambda: NO_MIRROR in status().stderr, "the report")
+        assert NO_MIRROR in troupectl("follow", "promote", f"--endpoints={other.endpoint}").stderr
+        lag = families(scrape(other))["trouped_follow_lag_seconds"]
+        assert lag.values["{}"] > 2  # each of the two commands has waited that long
         target.wait_for(lambda: move_leader(other), "the transfer back")
         target.wait_for(lambda: "equal" in status().stdout, "the recovery")
+        assert "Phase:     following" in status().stdout
 
 
 @pytest.mark.long
