@@ -181,12 +181,14 @@ def _check_client_fault(
 ) -> None:
     """Also refuse a fault that no call of the load would meet, because it would test nothing."""
     prefix = options.get("prefix", "")
-    keys = [f"register/{number}" for number in range(load.keys)]
-    keys += ["set/"] if load.mix.get("insert") else []
+    kinds = {name for name, weight in load.mix.items() if weight}
+    affected = kinds - {"get"} if verb == "lose-response" else kinds
+    keys = [f"register/{number}" for number in range(load.keys)] if affected - {"insert"} else []
+    keys += [f"set/{number}-" for number in range(load.clients)] if "insert" in affected else []
     if not any(key.startswith(prefix) for key in keys):
         raise given["prefix"].error(
-            f"prefix is relative to the load's keys: register/0 to register/{load.keys - 1}, "
-            "and set/ for inserts"
+            f"prefix is relative to the load's keys, such as {keys[0]} and {keys[-1]}, "
+            "and must match one that this fault can affect"
         )
     try:
         fault = spec.parse(
@@ -194,7 +196,7 @@ def _check_client_fault(
         )
     except spec.ClientFaultError as error:
         raise given.get(error.option, step).error(str(error)) from None
-    called = {"Watch", *(_METHODS[name] for name, weight in load.mix.items() if weight)}
+    called = {"Watch", *(_METHODS[name] for name in kinds)}
     if unused := sorted(set(fault.methods) - called):
         text = f"the load never calls {unused[0]}; it calls {', '.join(sorted(called))}"
         raise given["method"].error(text)

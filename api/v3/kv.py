@@ -264,6 +264,7 @@ class _PhysicalCompaction:
         self._call = call
         self._revision = request.revision
         self.identity = call.identity
+        self.certificate_name = call.certificate_name
 
     @property
     def closed(self) -> bool:

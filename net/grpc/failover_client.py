@@ -62,7 +62,7 @@ class Endpoint(NamedTuple):
         if colon and scheme in ("unix", "unixs"):
             return cls(rest.removeprefix("//"), scheme == "unixs", is_unix=True)
         if not rest.startswith("//"):
-            return cls(text, secure)
+            return cls(text.removesuffix("/"), secure)
         # Names from DNS end with a dot, which names in certificates never have.
         return cls(rest[2:].partition("/")[0].replace(".:", ":"), scheme == "https")
 

@@ -105,6 +105,9 @@ class CallAudit:
         data, call.request_bytes = call.request_bytes, None
         try:
             is_write = operation is not None and _describe(entry, operation, data, response)
+            is_failed_login = entry.operation == "Authenticate" and entry.result is not Result.OK
+            if is_failed_login and entry.user not in self._guard.state.users:
+                entry.user = ""  # it may be a password or a token in the wrong field
             if is_write or entry.result is Result.DENIED:
                 self._log.record(entry)
         except Exception as error:  # noqa: BLE001  # the caller may be ending many calls at once

@@ -16,7 +16,7 @@ from google.protobuf.wrappers_pb2 import BytesValue
 
 from trouped.actors.gateway.audit.lines import SPANS_MAX, TEXT_CHARACTERS_MAX, Entry, Span
 from trouped.api.v3.concurrency import prefix_end
-from trouped.base.redaction import redact_urls
+from trouped.base.redaction import HIDDEN
 from trouped.etcdpb import election_pb2, lock_pb2
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.pool import parse_trusted
@@ -149,10 +149,17 @@ def _revoke_permission(entry: Entry, request: Any, response: bytes | None) -> No
     entry.details = {"role": request.role, **_permission(request.key, request.range_end)}
 
 
+def _without_credentials(url: str) -> str:
+    """Hide all that precedes an @, because the URL may be malformed."""
+    credentials, at, rest = url.rpartition("@")
+    scheme = next((one for one in ("http://", "https://") if credentials.startswith(one)), "")
+    return f"{scheme}{HIDDEN}@{rest}" if at else url
+
+
 def shown_urls(urls: Any) -> list[str]:
     """Return a member's peer URLs without credentials, and bounded in number and length."""
     return [
-        redact_urls(url) if len(url) <= TEXT_CHARACTERS_MAX else "(too long)"
+        _without_credentials(url) if len(url) <= TEXT_CHARACTERS_MAX else "(too long)"
         for url in urls[:URLS_MAX]
     ]
 

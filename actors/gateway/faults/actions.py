@@ -18,6 +18,7 @@ from trouped.actors.messages import TransferLeader
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.kv.batch import Op
 from trouped.kv.errors import COMPACTED, LEASE_NOT_FOUND, EtcdError, Status
+from trouped.kv.follow.state import is_following
 from trouped.kv.lease_ops import encode_expiry
 from trouped.kv.store import Lease
 from trouped.net.grpc.call import Call
@@ -70,6 +71,7 @@ class Actions:
 
     async def compact(self, **_: object) -> dict[str, Any]:
         """Compact the history at the current revision."""
+        await self._check_not_following()
         revision = await self._read(lambda view: view.revision)
         try:
             await self._propose(
@@ -91,6 +93,7 @@ class Actions:
             ids = [each for each in ids if prefix is None or holds_prefix(view, each, prefix)]
             return [lease for each in ids if (lease := view.lease(each)) is not None]
 
+        await self._check_not_following()
         leases = await self._read(find)
         if leases is None:
             raise ActionError(f"there are more than {LEASES_MAX} leases; name one by its ID")
@@ -100,6 +103,11 @@ class Actions:
             )
         await asyncio.gather(*map(self._expire, leases))
         return {"leases": [f"{lease.id:016x}" for lease in leases]}
+
+    async def _check_not_following(self) -> None:
+        """A following cluster would pass the change to its source, which has not enabled faults."""
+        if await self._read(lambda view: is_following(view.follow())):
+            raise ActionError("this cluster follows a source, whose data a fault must not change")
 
     async def _expire(self, lease: Lease) -> None:
         for _ in range(EXPIRY_ATTEMPTS):  # an expiry is ignored if the term changes meanwhile

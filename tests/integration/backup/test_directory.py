@@ -122,18 +122,22 @@ def test_objects_expire_while_nothing_can_be_written(tmp_path, url, bucket):
 
 
 @pytest.mark.long
+@pytest.mark.alone  # the upload has a few seconds
 def test_compaction_within_a_long_interval_leaves_no_gap(tmp_path, url, bucket):
     flags = [f"--backup-url={url}", "--backup-interval=1h"]
     with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
         (member,) = cluster.members
         client = cluster.client(member)
-        cluster.wait_for(lambda: bool(list_snapshots(bucket)), "a snapshot")
+        cluster.wait_for(lambda: metric(member, "snapshot_timestamp_seconds") > 0, "a snapshot")
         revision = max(client.put(b"k", b"v") for _ in range(3))
         time.sleep(HOLD_SECONDS + 0.5)  # the age of the revisions is the point of this test
         client.call(pb.CompactionRequest(revision=revision, physical=True), pb.CompactionResponse)
 
-        cluster.wait_for(lambda: metric(member, "revision") == revision, "the upload")
-        assert metric(member, "gaps_total") == 0
+        def outcome():
+            return metric(member, "revision"), metric(member, "gaps_total")
+
+        cluster.wait_for(lambda: any(outcome()), "the upload")
+        assert outcome() == (revision, 0)
 
 
 @pytest.mark.long

@@ -24,6 +24,7 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.lock_pb2 import LockRequest
 from trouped.kv import errors
 from trouped.kv.follow.state import FORCE_BUMP
+from trouped.observe.member_view import ObserveError
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import distro_binary
 from trouped.storage.read.reader import Reader
@@ -240,6 +241,22 @@ def test_lag_grows_while_the_source_is_down_and_ends_with_the_promotion(tmp_path
         assert metric("lag_seconds") == 0
 
 
+@pytest.mark.long
+def test_copy_neither_compacts_by_itself_nor_passes_faults_to_the_source(tmp_path):
+    flags = ["--auto-compaction-retention=1s"]
+    with etcd_cluster(tmp_path) as source, Target(tmp_path, source, flags=flags) as target:
+        (theirs, ours), (member,) = clients(source, target), target.members
+        first, _ = ours.put(b"key", b"old"), ours.put(b"key", b"new")
+        with pytest.raises(ObserveError, match="follows a source"):
+            member.faults.compact()
+        time.sleep(2.5)  # nothing must happen, so there is no condition to wait for
+
+        assert theirs.answer(pb.RangeRequest(key=b"key", revision=first)).ok
+        assert "starting auto" not in member.log
+        target.report("promote")
+        target.wait_for(lambda: "starting auto" in member.log, "a compaction")
+
+
 def http_status(member, path, body=None):
     request = urllib.request.Request(member.url + path, body, {"Content-Type": "application/json"})
     try:
@@ -292,12 +309,13 @@ def test_status_reports_a_leader_without_the_flag(tmp_path):
             request = pb.MoveLeaderRequest(targetID=status.message.header.member_id)
             return any(target.client(one).answer(request).ok for one in target.members)
 
-        def status():
-            return troupectl("follow", "status", f"--endpoints={other.endpoint}")
+        def status(verb="status"):
+            patience = ("--dial-timeout=30s", "--command-timeout=30s")
+            return troupectl("follow", verb, f"--endpoints={other.endpoint}", *patience)
 
         target.wait_for(lambda: move_leader(plain), "the transfer")
         target.wait_for(lambda: NO_MIRROR in status().stderr, "the report")
-        assert NO_MIRROR in troupectl("follow", "promote", f"--endpoints={other.endpoint}").stderr
+        assert NO_MIRROR in status("promote").stderr
         lag = families(scrape(other))["trouped_follow_lag_seconds"]
         assert lag.values["{}"] > 2  # each of the two commands has waited that long
         target.wait_for(lambda: move_leader(other), "the transfer back")

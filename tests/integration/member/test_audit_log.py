@@ -115,6 +115,13 @@ def test_a_write_gets_a_line_and_a_read_gets_none(audited: Audited) -> None:
     assert audited.path.stat().st_mode & 0o777 == 0o600
 
 
+def test_credentials_in_malformed_peer_urls_are_hidden(audited: Audited) -> None:
+    urls = [f"http://u:x/{SECRET}@127.0.0.1:1", f"u:{SECRET}@127.0.0.1:1"]
+    audited.call("Cluster/MemberAdd", pb.MemberAddRequest(peerURLs=urls))
+
+    audited.expect({"operation": "MemberAdd", "result": "failed"})  # this also looks for the secret
+
+
 def test_keys_stay_text(audited: Audited) -> None:
     keys = ['a\n{"user":"root"}', 'quote"\\', "\x1b[2J\x7f", "\u202e\x9b\u2028é"]
     for key in keys:
@@ -240,6 +247,7 @@ def test_logins_and_denials(tmp_path: Path) -> None:
         audited = Audited(member, tmp_path / "audit.log")
         enable_auth(audited)
         audited.call("Auth/Authenticate", pb.AuthenticateRequest(name="root", password=SECRET * 2))
+        audited.call("Auth/Authenticate", pb.AuthenticateRequest(name=f"root:{SECRET}"))
         token = audited.login("anna")
         audited.call("KV/Put", put(b"/app/a"), token)
         audited.call("KV/Range", pb.RangeRequest(key=b"/app/a"), token)
@@ -260,6 +268,7 @@ def test_logins_and_denials(tmp_path: Path) -> None:
         denied = {"user": "anna", "result": "denied", "error": "etcdserver: permission denied"}
         audited.expect(
             {"operation": "Authenticate", "user": "root", "result": "denied"},
+            {"operation": "Authenticate", "user": "", "result": "denied"},
             {"operation": "Authenticate", "user": "anna", "result": "ok"},
             {"operation": "Put", "user": "anna", "result": "ok"},
             {"operation": "Put", "keys": ["/other"], **denied},

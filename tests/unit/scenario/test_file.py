@@ -148,7 +148,8 @@ def fault(text: str) -> str:
         (fault("fault: cut, for: 10s"), 3, "lasts until 11 s, but the load ends at 10 s"),
         (fault("fault: fail-calls, method: Putt"), 3, "unknown method"),
         (fault("fault: fail-calls, prefix: /app/"), 3, "relative to the load's keys"),
-        (fault("fault: fail-calls, prefix: register/5"), 3, "register/0 to register/4"),
+        (fault("fault: fail-calls, prefix: register/5"), 3, "must match one"),
+        ("load: {mix: {insert: 1}}\n" + fault("fault: fail-calls, prefix: reg"), 4, "must match"),
         (fault("fault: fail-calls, method: Lock"), 3, "never calls Lock"),
         (
             "load: {mix: {put: 1}}\n" + fault("fault: fail-calls, method: get"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trouped.base.redaction import redact_arguments
+from trouped.net.grpc.failover_client import Endpoint
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.load import parse
 
@@ -36,7 +37,9 @@ def test_bad_flags_are_refused(flags: list[str], error: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["[::1]:2379", "HTTPS://a.example.:1/", "a_b:1, b:2", "unix:///run/etcd", "unix:s"]
+    "text", ["[::1]:2379", "HTTPS://a.example.:1/", "a_b:1/, b:2", "unix:///run/etcd", "unix:s"]
 )
 def test_unusual_endpoints_are_accepted(text: str) -> None:
-    assert parse([f"--follow={text}"], {}).follow
+    for endpoint in parse([f"--follow={text}"], {}).follow:
+        parsed = Endpoint.parse(endpoint, secure=False)
+        assert parsed.is_unix or parsed.address.rpartition(":")[2].isdecimal()
