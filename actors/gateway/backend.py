@@ -16,7 +16,7 @@ from typing import Any, Final
 from trouped.actors.gateway.admin.backups import Backups
 from trouped.actors.gateway.admin.leader_transfer import Transfers
 from trouped.actors.gateway.admin.member_changes import MemberChanges
-from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS, CatchUp
+from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS, CatchUps
 from trouped.actors.gateway.kv.heap_reserve import HeapReserve
 from trouped.actors.gateway.kv.lease_calls import LeaseCalls
 from trouped.actors.gateway.kv.proposals import Proposals
@@ -89,6 +89,7 @@ class GatewayBackend:
         self._shared = resources.shared
         self._timeouts = timeouts
         self._defragments = resources.defragments
+        self._catch_ups = CatchUps(actor.later)
         self.reader = reader
         self.guard = resources.guard
         self.header = HeaderWriter(status.cluster_id, status.member_id)
@@ -201,6 +202,9 @@ class GatewayBackend:
 
     def propose(self, op: int, request: bytes, answer: Any) -> None:
         """Queue a write for the Raft log, unless the member is overloaded or out of space."""
+        if (held := self._catch_ups.held) is not None:
+            held.append(guarded(answer, self.propose, op, request, answer))
+            return
         if op in TAKES_SPACE:
             if self._no_space:
                 answer.fail(NO_SPACE)
@@ -279,9 +283,8 @@ class GatewayBackend:
         """Implement `Backend.catch_up`."""
         if self._shared.follows or self._status.is_leader or not self._status.leader:
             return False
-        waiter = CatchUp(partial(self._actor.later, 0.0, done))
+        waiter = self._catch_ups.begin(done, CATCH_UP_SECONDS)
         self.probe(waiter, lambda view, _: waiter.end(), serializable=False)
-        self.later(CATCH_UP_SECONDS, waiter.end)
         return True
 
     def probe(self, call: Any, serve: Serve, *, serializable: bool) -> None:

@@ -15,7 +15,7 @@ from typing import Any, Final, cast
 
 from trouped.actors.gateway.backend import GatewayBackend
 from trouped.actors.gateway.follow.relay import Relay
-from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS, CatchUp
+from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.source.replica import Replica
 from trouped.api.backend import Changed, Found, Serve
@@ -31,6 +31,8 @@ from trouped.storage.read.reader import Reader
 
 IN_FLIGHT_MAX: Final = 10_000
 IN_FLIGHT_BYTES_MAX: Final = 64 << 20
+RESERVE: Final = 0.25
+"""The extra share of those limits for LOCAL_PATHS, so that an operator can always promote."""
 FORWARDED: Final[dict[int, str]] = {
     Op.PUT: "KV/Put",
     Op.DELETE_RANGE: "KV/DeleteRange",
@@ -71,7 +73,8 @@ class FollowingBackend(GatewayBackend):
 
     def start(self, answer: Any, work: Callable[[], Awaitable[None]], size: int = 0) -> None:
         """Run `work()` for a request of `size` bytes; fail `answer` on an error or a timeout."""
-        if len(self._tasks) >= IN_FLIGHT_MAX or self._bytes > IN_FLIGHT_BYTES_MAX:
+        share = 1 + RESERVE if getattr(answer, "path", b"").startswith(LOCAL_PATHS) else 1
+        if len(self._tasks) >= share * IN_FLIGHT_MAX or self._bytes > share * IN_FLIGHT_BYTES_MAX:
             answer.fail(REQUEST_TOO_MANY_REQUESTS)
             return
 
@@ -95,8 +98,8 @@ class FollowingBackend(GatewayBackend):
 
     def propose(self, op: int, request: bytes, answer: Any) -> None:
         """Forward a write to the source, unless it concerns only this cluster."""
-        if self.replica.is_promoted:
-            super().propose(op, request, answer)
+        if self.replica.is_promoted or self._catch_ups.held is not None:
+            super().propose(op, request, answer)  # a held write comes back here
         elif op in FORWARDED:
             self.start(answer, partial(self._forward, op, request, answer), len(request))
         elif op == Op.V2 or (op == Op.ALARM and _is_fence(request)):
@@ -130,6 +133,10 @@ class FollowingBackend(GatewayBackend):
             revision = pb.CompactionRequest.FromString(request).revision
             await self.take_step(Verb.COMPACT, revision)
         self._deliver(answer, *response)
+
+    def reply(self, call: Call, revision: int, body: bytes) -> None:
+        """Pass on the source's response, unless the client has too many unread ones."""
+        self._deliver(call, revision, body)
 
     async def take_step(self, verb: Verb, *arguments: Any) -> None:
         """Propose a step of the migration, and wait until it is applied. Raises EtcdError."""
@@ -180,35 +187,33 @@ class FollowingBackend(GatewayBackend):
         """Queue a read. A linearizable one first catches up with the source."""
         if self.replica.is_promoted or getattr(call, "path", b"").startswith(LOCAL_PATHS):
             super().read(call, serve, serializable=serializable, found=found)
+        elif not serializable:
+            self._read_after_source(super().read, call, serve)
+        elif status := self.relay.refusal():
+            call.fail(status)
         else:
-            self._read_after_source(super().read, call, serve, serializable=serializable)
+            super().read(call, serve, serializable=True)
 
     def probe_health(self, call: Any, serve: Serve, *, serializable: bool) -> None:
         """Queue a health check's read. Only a linearizable one depends on the source."""
         if self.replica.is_promoted or serializable:
             self.probe(call, serve, serializable=serializable)
         else:
-            self._read_after_source(self.probe, call, serve, serializable=False)
+            self._read_after_source(self.probe, call, serve)
 
-    def _read_after_source(
-        self, read: Callable[..., None], call: Any, serve: Serve, *, serializable: bool
-    ) -> None:
+    def _read_after_source(self, read: Callable[..., None], call: Any, serve: Serve) -> None:
         async def work() -> None:
-            if serializable:
-                self.relay.check_serving()
-            else:
-                await self.relay.catch_up()
-            read(call, serve, serializable=serializable)
+            await self.relay.catch_up()
+            read(call, serve, serializable=False)
 
         self.start(call, work)
 
     def catch_up(self, done: Callable[[], None]) -> bool:
         """Let a watch that starts "now" begin after the client's own writes to the source."""
-        if self.replica.is_promoted:
+        if self.replica.is_promoted or self.relay.is_source_down:
             return super().catch_up(done)
-        waiter = CatchUp(partial(self._actor.later, 0.0, done))
+        waiter = self._catch_ups.begin(done, 4 * CATCH_UP_SECONDS)
         self.probe_health(waiter, lambda view, _: waiter.end(), serializable=False)
-        self.later(4 * CATCH_UP_SECONDS, waiter.end)
         return True
 
 

@@ -7,7 +7,9 @@ They have no timeout of their own.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
+from math import inf
 from typing import Any, Final
 
 from trouped.actors.gateway.backend import DROPPED
@@ -52,6 +54,12 @@ class Relay:
         self._waiting: list[asyncio.Future[tuple[int, int]]] = []
         self._prober: asyncio.Task[None] | None = None
         self._held_bytes = 0
+        self._probe_failed_at = -inf
+
+    @property
+    def is_source_down(self) -> bool:
+        """Whether the source has recently failed to answer a read's question."""
+        return time.monotonic() < self._probe_failed_at + PROBE_SECONDS
 
     @property
     def has_old_member(self) -> bool:
@@ -100,9 +108,11 @@ class Relay:
             try:
                 needed = await self._probe()
             except (SourceError, TimeoutError):  # the mirror reports why, and the reads time out
+                self._probe_failed_at = time.monotonic()
                 await asyncio.sleep(RETRY_SECONDS)
                 self._waiting += [waiter for waiter in due if not waiter.done()]
                 continue
+            self._probe_failed_at = -inf
             for waiter in due:
                 if not waiter.done():
                     waiter.set_result(needed)
@@ -148,6 +158,8 @@ class Relay:
                 await replica.until(lambda: replica.state.phase != Phase.FENCING)
             if replica.refresh().phase == Phase.PROMOTED:
                 return None
+            if caller.closed:  # its client may have gone on to write something newer
+                raise EtcdError(errors.TIMEOUT)
             try:
                 response = await self.source.forward(method, data, token)
                 return await self._accept(response, is_write=is_write)

@@ -73,7 +73,7 @@ class FollowingServices:
                 return
             if is_write:
                 await self._confirm_user_change()
-            call.reply(backend.header(response[0]) + response[1])
+            backend.reply(call, *response)
 
         if self._replica.is_promoted:
             usual(call, data)

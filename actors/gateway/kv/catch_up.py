@@ -3,11 +3,15 @@
 A follower whose clients follow nothing may lag by LAZY_SECONDS (runtime/batching.py). A watch that
 starts "now" would then begin before the client's own last write. It therefore waits for a
 linearizable read, but not for long, because a watch must also work without a quorum.
+
+Some clients write without waiting for the response to their watch. The gateway's writes therefore
+wait too, or the watch could begin after a write that was sent later.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from trouped.kv.errors import Status
@@ -33,3 +37,28 @@ class CatchUp:
         self.end()
 
     abort = end
+
+
+class CatchUps:
+    """Keeps each write behind the catch-ups that began before it, but not behind later ones."""
+
+    def __init__(self, later: Callable[[float, Callable[[], None]], None]) -> None:
+        self._later = later
+        self.held: list[Callable[[], None]] | None = None
+        """The writes that wait for the newest catch-up; None if writes need not wait."""
+
+    def begin(self, done: Callable[[], None], seconds: float) -> CatchUp:
+        """Return a catch-up that ends within `seconds`. It calls `done`, then the held writes."""
+        held: list[Callable[[], None]] = []
+
+        def release() -> None:
+            done()
+            newer, self.held = None if self.held is held else self.held, None
+            for write in held:
+                write()
+            self.held = newer
+
+        self.held = held
+        waiter = CatchUp(partial(self._later, 0.0, release))
+        self._later(seconds, waiter.end)
+        return waiter

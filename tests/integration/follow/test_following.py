@@ -15,8 +15,10 @@ import pytest
 from tests.support.certificates import Authority
 from tests.support.follow.clusters import Target, etcd_cluster, fences, fill
 from tests.support.follow.load import keep_alive
+from tests.support.member.patched import patched_trouped
 from tests.support.member.scrapes import families, scrape
 from tests.support.space import troupectl
+from tests.support.timing import LONG_REQUEST_TIMEOUT
 from tests.support.watch.streams import Watches
 from trouped.actors.gateway.backend import DROPPED
 from trouped.actors.gateway.follow.control import NO_MIRROR
@@ -255,6 +257,39 @@ def test_copy_neither_compacts_by_itself_nor_passes_faults_to_the_source(tmp_pat
         assert "starting auto" not in member.log
         target.report("promote")
         target.wait_for(lambda: "starting auto" in member.log, "a compaction")
+
+
+@pytest.mark.long
+def test_requests_that_wait_for_a_lost_source_block_neither_local_reads_nor_the_operator(tmp_path):
+    limit = "from trouped.actors.gateway.follow import backend\nbackend.IN_FLIGHT_MAX = 8\n"
+    with etcd_cluster(tmp_path) as source:
+        target = Target(tmp_path, source, flags=["--gateways=1", LONG_REQUEST_TIMEOUT])
+        target.members[0].binary = patched_trouped(tmp_path / "patched", limit)
+        with target:
+            (ours,) = clients(target)
+            source.members[0].kill()
+            for _ in range(8):
+                ours.begin(pb.RangeRequest(key=b"key"))
+            target.wait_for(
+                lambda: "too many" in ours.answer(pb.RangeRequest(key=b"key"), 0.2).text,
+                "the limit",
+            )
+
+            assert ours.answer(pb.RangeRequest(key=b"key", serializable=True)).ok
+            assert target.report("promote", "--force")["phase"] == "promoted"
+
+
+@pytest.mark.long
+def test_abandoned_write_is_not_sent_when_the_source_returns(tmp_path):
+    with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
+        (ours,) = clients(target)
+        source.members[0].kill()
+        assert not ours.answer(pb.RangeRequest(key=b"key"), 0.5).ok  # the connection is gone now
+        assert not ours.answer(pb.PutRequest(key=b"abandoned"), 0.5).ok
+        source.members[0].start()
+
+        target.wait_for(lambda: ours.answer(pb.PutRequest(key=b"later")).ok, "a write")
+        assert not ours.range(pb.RangeRequest(key=b"abandoned")).kvs
 
 
 def http_status(member, path, body=None):
