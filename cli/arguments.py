@@ -142,7 +142,7 @@ def _tap(command: argparse.ArgumentParser) -> None:
     )
     command.add_argument(
         "--for",
-        type=float,
+        type=_seconds,
         default=0.0,
         dest="seconds",
         metavar="SECONDS",
@@ -214,7 +214,7 @@ def _fault(command: argparse.ArgumentParser) -> None:
     )
     command.add_argument(
         "--for",
-        type=float,
+        type=_seconds,
         dest="seconds",
         metavar="SECONDS",
         help="the fault's duration (default: 10; at most 3600)",
@@ -234,7 +234,7 @@ def _fault(command: argparse.ArgumentParser) -> None:
     )
     command.add_argument(
         "--ms",
-        type=float,
+        type=_milliseconds_or_number,
         metavar="N",
         help="delay in milliseconds, for slow, delay, fsync-slow and client faults",
     )
@@ -305,6 +305,22 @@ def _milliseconds(text: str) -> float:
         return milliseconds(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _milliseconds_or_number(text: str) -> float:
+    """Parse a duration or any number. The range is checked where the fault is known."""
+    try:
+        return float(text)
+    except ValueError:
+        return _milliseconds(text)
+
+
+def _seconds(text: str) -> float:
+    """Parse a duration such as `500ms` or `2m`, or a bare number of seconds."""
+    try:
+        return float(text)
+    except ValueError:
+        return _milliseconds(text) / 1000
 
 
 def run_directory(arguments: argparse.Namespace) -> Path:

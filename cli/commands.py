@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from trouped.base.page_address import page_url
 from trouped.base.redaction import map_strings, printable, redact_urls
+from trouped.cli.output import describe, discard_unwritable_output
 from trouped.cli.privileges import become_data_owner, enter_run_directory
 from trouped.observe import (
     crash,
@@ -41,21 +42,31 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.command == "keygen":  # needs no member
         return _keygen(arguments)
     try:
-        if arguments.command == "crash":  # reports outlive their member
-            return _crash(_crash_directory(arguments), arguments)
-        if getattr(arguments, "endpoints", None) is not None:
-            from trouped.cli.cluster_commands import run_remote
-
-            return run_remote(arguments)
-        return _COMMANDS[arguments.command](MemberView(enter_run_directory(arguments)), arguments)
+        code = _dispatch(arguments)
+        sys.stdout.flush()  # here, so that a failure is handled below
     except (ObserveError, ControlTimeoutError) as error:
         print(f"troupectl: {printable(str(error))}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+        discard_unwritable_output()
         return 0
+    except OSError as error:
+        print(f"troupectl: {printable(describe(error))}", file=sys.stderr)
+        discard_unwritable_output()
+        return 1
+    return code
+
+
+def _dispatch(arguments: argparse.Namespace) -> int:
+    if arguments.command == "crash":  # reports outlive their member
+        return _crash(_crash_directory(arguments), arguments)
+    if getattr(arguments, "endpoints", None) is not None:
+        from trouped.cli.cluster_commands import run_remote
+
+        return run_remote(arguments)
+    return _COMMANDS[arguments.command](MemberView(enter_run_directory(arguments)), arguments)
 
 
 def _printed_json(arguments: argparse.Namespace, found: Any) -> bool:

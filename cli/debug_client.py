@@ -90,6 +90,8 @@ class DebugClient:
                     if response.status != HTTPStatus.OK:
                         raise DebugError(endpoint, _refusal(response))
                     yield response
+            except TimeoutError:
+                raise UnreachableError(endpoint, "no response in time") from None
             except (OSError, HTTPException, ValueError, RecursionError) as error:
                 raise DebugError(endpoint, f"no valid HTTP response: {error!r}") from None
 

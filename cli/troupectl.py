@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from io import TextIOWrapper
 
 from trouped.cli.arguments import parser as parser
-from trouped.cli.tools.dispatch import other_program, run_tool
+from trouped.cli.tools.dispatch import command_first, other_program, run_tool
 from trouped.transport.local.run_directory import RunDirectoryError
 
 
@@ -30,7 +30,7 @@ def run(argv: Sequence[str]) -> int:
     if not argv:
         parser().print_help(sys.stderr)
         return 2
-    arguments = parser().parse_args(argv)
+    arguments = parser().parse_args(command_first(argv))
     try:
         if arguments.command == "health":
             from trouped.cli import health

@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import gc
 import os
+import shlex
 import signal
 import socket
 import sys
@@ -16,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.base.page_address import PATH
-from trouped.cli.demo.load import PREFIX, is_serving, plaintext_config, run_load
+from trouped.cli.demo.load import PREFIX, plaintext_config, run_load, why_not_serving
 from trouped.cli.etcdctl.config import DEFAULT_PORT, ClientConfig
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.etcdctl.terminal import escaped, warn
@@ -122,14 +123,15 @@ def _run_own_cluster(first_port: int) -> None:
 def _print_instructions(members: list[LocalClusterMember], folder: str) -> None:
     first = members[0]
     key = fault_client.key(find_run_directory(str(first.data_dir), {}))
+    data_dir = shlex.quote(str(first.data_dir))
     print(
         f"\nStatus page:  {first.url}{PATH}#key={key}\n"
         f"Endpoints:    {','.join(member.url for member in members)}\n"
         f"Data, logs:   {folder}\n\n"
         "Try these in another terminal:\n"
         f"  troupectl put greeting hello --endpoints {first.url}\n"
-        f"  troupectl top --data-dir {first.data_dir}\n"
-        f"  troupectl fault kill raft-node --data-dir {first.data_dir}\n\n"
+        f"  troupectl top --data-dir {data_dir}\n"
+        f"  troupectl fault kill raft-node --data-dir {data_dir}\n\n"
         "Press Ctrl-C to stop the members and delete their data.",
         flush=True,
     )
@@ -158,7 +160,11 @@ async def _restart_after_failures(member: LocalClusterMember) -> None:
 
 async def _load_given_cluster(configs: list[ClientConfig]) -> None:
     print(f"Waiting for {escaped(configs[0].endpoints[0].authority)}...", flush=True)
-    while not await is_serving(configs[0]):
+    reported = ""
+    while reason := await why_not_serving(configs[0]):
+        if reason != reported:
+            warn(f"Still waiting: {reason}")
+        reported = reason
         await asyncio.sleep(POLL_SECONDS)
     print(f"Status page:  {_page_of(configs[0])}", flush=True)
     await asyncio.gather(*map(run_load, configs))

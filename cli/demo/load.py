@@ -60,17 +60,17 @@ async def run_load(config: ClientConfig) -> None:
     await asyncio.gather(_repeat(config, "requests", _requests), _repeat(config, "watch", _watch))
 
 
-async def is_serving(config: ClientConfig) -> bool:
-    """Return whether the member answers a linearizable read within the command timeout."""
+async def why_not_serving(config: ClientConfig) -> str:
+    """Return why the member does not answer a linearizable read in time; "" if it does."""
     with Client(config) as client:
         try:
             await client.connect()
             await client.request(
                 "KV/Range", pb.RangeRequest(key=PREFIX), pb.RangeResponse, is_read=True
             )
-        except (CommandError, DialError):
-            return False
-    return True
+        except (CommandError, DialError) as error:
+            return str(error) or "no response"
+    return ""
 
 
 async def _repeat(
@@ -119,4 +119,5 @@ async def _watch(client: Client) -> None:
     request = pb.WatchRequest(create_request=create)
     async for response in client.stream("Watch/Watch", request, pb.WatchResponse, half_close=False):
         if response.canceled:
-            raise CommandError(f"the watch was canceled: {response.cancel_reason}")
+            reason = response.cancel_reason or f"compacted at revision {response.compact_revision}"
+            raise CommandError(f"the watch was canceled: {reason}")

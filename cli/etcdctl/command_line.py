@@ -19,6 +19,7 @@ from typing import Any, Final
 from trouped.cli.etcdctl.errors import FAILED, CommandError
 from trouped.cli.etcdctl.global_flags import GLOBAL_FLAGS
 from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.output import describe, discard_unwritable_output
 from trouped.net.go_syntax import quote
 from trouped.proxy.options import Option, OptionError, read_options
 from trouped.supervisor.config.errors import HelpRequested
@@ -64,6 +65,7 @@ def run_command(program: str, commands: Sequence[Command], argv: Sequence[str]) 
     try:
         command, rest = _find_command(program, commands, argv)
         command.run(parse(command, rest, os.environ))
+        sys.stdout.flush()  # here, so that a failure is handled below
     except HelpRequested:
         text = _command_help(program, command) if command else _program_help(program, commands)
         sys.stdout.write(text)
@@ -76,11 +78,11 @@ def run_command(program: str, commands: Sequence[Command], argv: Sequence[str]) 
     except KeyboardInterrupt:
         return 128 + signal.SIGINT
     except BrokenPipeError:  # as in `get --prefix | head`
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes at exit
+        discard_unwritable_output()
         return 128 + signal.SIGPIPE
     except OSError as error:
-        path = f"{error.filename}: " if error.filename else ""
-        warn(f"Error: {path}{(error.strerror or str(error)).lower()}")
+        warn(f"Error: {describe(error)}")
+        discard_unwritable_output()
         return FAILED
     return 0
 

@@ -30,7 +30,7 @@ from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.catalog import Chain, format_time, list_chains
 from trouped.storage.archive.errors import ArchiveError
 from trouped.storage.archive.rebuild import Rebuild, Target, choose_chain, scratch_database
-from trouped.storage.archive.urls import open_bucket
+from trouped.storage.archive.urls import open_bucket, parse_url
 from trouped.storage.archive.verify import problems_of
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.restore import restore
@@ -76,8 +76,13 @@ def _command(
     def run_it(arguments: Arguments) -> None:
         if len(arguments.positional) != 1:
             raise UsageError(f"backup {name} requires exactly one argument, the backup's URL")
+        (url,) = arguments.positional
         try:
-            function(open_bucket(arguments.positional[0]), arguments)
+            if ":" not in url:
+                url = Path(url).absolute().as_uri()
+            if isinstance(place := parse_url(url), Path) and not place.is_dir():
+                raise CommandError(f'there is no backup, because "{place}" is not a directory')
+            function(open_bucket(url), arguments)
         except (ArchiveError, *FAILURES) as error:
             raise CommandError(str(error)) from error
 
@@ -203,6 +208,8 @@ def _restore(bucket: Bucket, arguments: Arguments) -> None:
 def _restore_file(bucket: Bucket, arguments: Arguments, path: Path, bump: int) -> Rebuild:
     if arguments.given & {"data-dir", "wal-dir"}:
         raise UsageError("--output writes a snapshot file, so it excludes --data-dir and --wal-dir")
+    if arguments.flags["output"] == "-" or arguments.flags["output"].endswith("/"):
+        raise UsageError("--output needs the name of a file")
     if path.exists():
         raise CommandError(f'output "{path}" exists')
     if not path.parent.is_dir():

@@ -23,16 +23,29 @@ BOOLEAN_FLAGS: Final = (
 """etcdctl's global flags that take no separate value."""
 
 
+def _command_position(argv: Sequence[str]) -> int:
+    position = 0
+    while position < len(argv) and (word := argv[position]).startswith("-"):
+        is_alone = "=" in word or word in (*BOOLEAN_FLAGS, "-h", "--help")
+        position += 1 if is_alone or (word[:2] != "--" and len(word) > 2) else 2
+    return position
+
+
+def command_first(argv: Sequence[str]) -> list[str]:
+    """Move `top` or `trace` before the flags, which users of etcdctl often write first."""
+    position = _command_position(argv)
+    if position >= len(argv) or argv[position] not in ("top", "trace"):
+        return list(argv)
+    return [argv[position], *argv[:position], *argv[position + 1 :]]
+
+
 def other_program(argv: Sequence[str]) -> tuple[str, list[str]] | None:
     """Return the name of the tool that handles `argv`, and the arguments to pass to that tool.
 
     A tool is a command with its own argument parser, such as `snapshot` or `put`. Returns None for
     all other commands. As with etcdctl and etcdutl, flags may precede the command's name.
     """
-    position = 0
-    while position < len(argv) and (word := argv[position]).startswith("-"):
-        is_alone = "=" in word or word in (*BOOLEAN_FLAGS, "-h", "--help")
-        position += 1 if is_alone or (word[:2] != "--" and len(word) > 2) else 2
+    position = _command_position(argv)
     name = argv[position] if position < len(argv) else ""
     if name in KEY_COMMANDS:
         return KEY_TOOL, list(argv)

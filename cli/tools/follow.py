@@ -64,7 +64,9 @@ def _status(arguments: Arguments) -> None:
 
 
 def _lines(report: Report) -> list[str]:
-    lines = [f"Phase:     {report['phase']}", f"Source:    cluster {report['source_cluster_id']}"]
+    source_id = report["source_cluster_id"]
+    source = "not known yet" if source_id == "0" else f"cluster {source_id}"
+    lines = [f"Phase:     {report['phase']}", f"Source:    {source}"]
     if report["phase"] == "promoted":
         lines.append(
             f"Revision:  {report['revision']}, the source's up to {report['final_revision']}"
@@ -85,7 +87,11 @@ def _lines(report: Report) -> list[str]:
 def _promote(arguments: Arguments) -> None:
     flags = _flags(arguments)
     work = partial(_run_promotion, force=flags["force"], seconds=flags["wait"] / SECOND)
-    report = with_client(client_config(arguments), work)
+    try:
+        report = with_client(client_config(arguments), work)
+    except KeyboardInterrupt:
+        warn("Warning: this does not cancel a promotion; see troupectl follow status")
+        raise
     if report["phase"] != "promoted":
         raise CommandError(f"the promotion was rolled back: {report['failure']}")
     if flags["write-out"] == "json":
@@ -137,7 +143,9 @@ async def _poll(client: Client, is_done: Callable[[Report], bool], seconds: floa
                     client.disconnect()
                 await asyncio.sleep(POLL_SECONDS)
     except TimeoutError:
-        raise CommandError("the outcome is not known yet; see troupectl follow status") from None
+        raise CommandError(
+            "no outcome within --wait; the cluster goes on, and follow status shows how far it is"
+        ) from None
 
 
 async def _call(client: Client, method: str, **fields: Any) -> Report:

@@ -81,6 +81,8 @@ def _local_member(arguments: Arguments) -> MemberView | None:
     data_dir, run_dir = arguments.flags["data-dir"], arguments.flags["run-dir"]
     if arguments.given & CONNECTION_FLAGS and not (data_dir or run_dir):
         return None
+    if "endpoints" in arguments.given and "ETCDCTL_ENDPOINTS" not in os.environ:
+        raise UsageError("give either --endpoints, or --data-dir or --run-dir")
     try:
         return MemberView(enter_run_directory(Namespace(data_dir=data_dir, run_dir=run_dir)))
     except (RunDirectoryError, ObserveError) as error:
@@ -187,8 +189,18 @@ def _hot(arguments: Arguments) -> None:
 
 def _remote_hot(arguments: Arguments) -> dict[str, hot.Report]:
     """Ask every endpoint, because each member counts only the requests of its own clients."""
-    from trouped.cli.debug_client import DebugClient
+    from trouped.cli.debug_client import DebugClient, UnreachableError
     from trouped.cli.etcdctl.config import client_config
 
     client = DebugClient(client_config(arguments), arguments.flags)
-    return {endpoint.text: client.get(endpoint, "hot.json") for endpoint in client.endpoints}
+    reports, failures = {}, []
+    for endpoint in {(one.host, one.port): one for one in client.endpoints}.values():
+        try:
+            reports[endpoint.text] = client.get(endpoint, "hot.json")
+        except UnreachableError as error:
+            failures.append(str(error))
+    if not reports:
+        raise CommandError("; ".join(failures))
+    for failure in failures:
+        warn(f"Warning: not counted: {failure}")
+    return reports

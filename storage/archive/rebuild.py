@@ -135,9 +135,10 @@ class Rebuild:
                 replay(revisions, store, writer, progress)
                 if progress.compact_revision != compact_revision:
                     _prune(store, progress)
-                self.revision, self.time_ms = progress.revision, max(self.time_ms, batch.time_ms)
-                if is_last:
+                self.revision = progress.revision
+                if is_last:  # the batch's time is that of changes that were left out
                     break
+                self.time_ms = max(self.time_ms, batch.time_ms)
         except ReplayError as error:
             self._fail(f"{segment_name(self.sequence)} does not continue the history: {error}")
         except DamagedError as error:

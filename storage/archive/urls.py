@@ -19,7 +19,9 @@ def parse_url(url: str) -> Path | tuple[str, str]:
     The error does not repeat the URL, in case it holds a secret.
     """
     is_directory = url.startswith("file:///")
-    if any(mark in url for mark in ("?#" if is_directory else "@?#")) or not url.isprintable():
+    if is_directory and ("?" in url or "#" in url):
+        raise ArchiveError("a backup URL must have %3F for ? and %23 for # in its path")
+    if (not is_directory and any(mark in url for mark in "@?#")) or not url.isprintable():
         raise ArchiveError(
             "a backup URL cannot have credentials, a query or a fragment; use the variables "
             "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL"

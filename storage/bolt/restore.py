@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -65,7 +66,7 @@ def restore(
     can prevent that by raising an exception. `bump` and `replay` are passed to `load`.
     """
     files = OsFiles()
-    is_new = not data_dir.exists()
+    created = [folder for folder in (data_dir, *data_dir.parents) if not folder.exists()]
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     unfinished = data_dir / UNFINISHED
     log = wal_dir or unfinished / "wal"
@@ -81,8 +82,11 @@ def restore(
     except BaseException as error:
         shutil.rmtree(unfinished, ignore_errors=True)
         shutil.rmtree(log, ignore_errors=True)
-        if is_new:
+        if created:
             shutil.rmtree(data_dir, ignore_errors=True)
+        for parent in created[1:]:
+            with suppress(OSError):  # another program has put something there
+                parent.rmdir()
         if isinstance(error, apsw.Error):
             raise BoltError(f"the database can't be written: {error}") from error
         raise

@@ -154,7 +154,8 @@ class Actions:
         if target:
             others = [each for each in others if target in (voters[each], f"{each:x}")]
             if not others:
-                raise ActionError(f"{target!r:.40} is not a voting follower")
+                names = ", ".join(sorted(name for each, name in voters.items() if each != old))
+                raise ActionError(f"{target!r:.40} is not among the voting followers ({names})")
         active = self._status.peers.active_since()
         others = [each for each in others if each == own or active.get(each)]
         if not others:

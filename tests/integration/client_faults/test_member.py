@@ -287,7 +287,7 @@ def test_troupectl_injects_lists_and_clears(member, faults, client, capsys) -> N
         code = run(["fault", *words, f"--data-dir={member.data_dir}"])
         return code, "".join(capsys.readouterr())
 
-    code, printed = troupectl("fail-calls", "--method=Put", "--prefix=\x1b[2J", "--for=600")
+    code, printed = troupectl("fail-calls", "--method=Put", "--prefix=\x1b[2J", "--for=10m")
     assert code == 0
     assert put(client, b"\x1b[2J") == errors.TIMEOUT.text
     _, listed = troupectl("list")

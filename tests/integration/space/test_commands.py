@@ -93,6 +93,24 @@ def test_hot_adds_up_all_gateways(site: Site, capsys: pytest.CaptureFixture[str]
     assert ODD_TEXT + "k\n" in printed(capsys, "hot", *site.remote)
 
 
+def test_hot_counts_each_member_once_and_names_those_that_are_down(site: Site) -> None:
+    endpoints = f"--endpoints={site.endpoint},{site.url},127.0.0.1:{free_port()}"
+    done = troupectl("hot", endpoints, PATIENT, "--json")
+
+    assert json.loads(done.stdout)["written_keys"][0]["count"] == 12
+    assert done.stderr.count("Warning: not counted") == 1
+    assert "give either" in troupectl("hot", endpoints, f"--data-dir={site.data_dir}").stderr
+
+
+@pytest.mark.parametrize("words", [["hot", PATIENT], ["top", "--once"]], ids=["hot", "top"])
+def test_output_to_a_full_disk_gives_one_line(site: Site, words: list[str]) -> None:
+    command = [TROUPECTL, f"--endpoints={site.endpoint}", *words]
+    with Path("/dev/full").open("w") as full:
+        done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
+
+    assert (done.returncode, done.stderr.partition(": ")[2]) == (1, "no space left on device\n")
+
+
 def test_usage_is_the_same_locally_remotely_and_in_a_backup(
     site: Site, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -68,7 +68,7 @@ def test_restore_to_a_snapshot_file_with_a_bump(backup, tmp_path):
 def test_damaged_segment_names_the_last_restorable_revision(backup, tmp_path, damage):
     DAMAGES[damage](tmp_path / "archive/segments/000000000004")
     before = set(tmp_path.iterdir())
-    for flags in (("--data-dir", tmp_path / "new"), ("--output", tmp_path / "new")):
+    for flags in (("--data-dir", tmp_path / "a/b/new"), ("--output", tmp_path / "new")):
         code, _, errors = backup("restore", *flags)
         assert code == 1
         assert "Error: segments/000000000004 " in errors
@@ -119,6 +119,11 @@ def test_wal_dir_that_is_the_data_dir_is_refused(backup, tmp_path):
         "restore", "--data-dir", tmp_path / "new", "--wal-dir", tmp_path / "new"
     )
     assert (code, "must not be or contain" in errors, list(tmp_path.glob("new*"))) == (1, True, [])
+
+
+def test_plain_path_works_and_a_missing_directory_is_named(backup, tmp_path):
+    assert backup("verify", url=f"{tmp_path}/archive/")[0] == 0
+    assert "is not a directory" in backup("list", url=f"file://{tmp_path}/nope")[2]
 
 
 def test_directory_may_have_an_at_sign(backup, tmp_path):

@@ -73,6 +73,17 @@ def test_restore_to_a_time_has_no_later_change(source, bucket, tmp_path):
         restored(bucket, tmp_path, time_ms=1)
 
 
+def test_time_of_a_restored_revision_precedes_the_next_write(source, bucket, tmp_path):
+    marks, start = [], now_ms() + 1000
+    for number in range(2):
+        position = Position(source.put(), source.machine.applied_index)
+        marks.append(Mark(position, start + 10 * number))
+    source.archive(marks)
+    rebuild = Rebuild(bucket, list_chains(bucket)[0], Target(marks[0].position.revision), print)
+    with scratch_database(rebuild, tmp_path):
+        assert rebuild.time_ms == marks[0].time_ms
+
+
 def test_snapshot_ahead_of_the_segments_adds_only_its_own_revision(source, bucket, tmp_path):
     source.put()
     source.put()
