@@ -97,6 +97,7 @@ def main() -> None:
     """Run the member. Each actor answers the control command `counts`."""
     SlowClock(Path(sys.argv.pop(1))).install()
     # Imported after the clock is replaced, so that no module keeps the real one.
+    from trouped.actors.gateway.http.slow_requests import SlowRequests
     from trouped.actors.runtime import base
     from trouped.cli.server import main as serve
 
@@ -109,6 +110,8 @@ def main() -> None:
 
     base.ControlServer = lambda path, verbs: control_server(path, verbs | {"counts": counts.report})
     base.Actor._actor_loop_setup = set_up
+    # This runs on a timer, and would add the work of a hundred requests to whichever load it met.
+    SlowRequests.poll = lambda *_: []
     serve()
 
 
