@@ -317,10 +317,12 @@ def _milliseconds_or_number(text: str) -> float:
 
 def _seconds(text: str) -> float:
     """Parse a duration such as `500ms` or `2m`, or a bare number of seconds."""
+    from trouped.net.go_syntax import SECOND, parse_duration
+
     try:
-        return float(text)
+        return parse_duration(text) / SECOND if text.endswith(("s", "m", "h")) else float(text)
     except ValueError:
-        return _milliseconds(text) / 1000
+        raise argparse.ArgumentTypeError(f"{text!r} is not a duration such as 30s") from None
 
 
 def run_directory(arguments: argparse.Namespace) -> Path:

@@ -18,16 +18,8 @@ CLIENTS: Final = (
 CLIENT_OPTIONS: Final = ("method", "prefix", "error")
 """The options that only client faults take."""
 VERBS: Final = (*CLIENTS, *SUPERVISOR, *ACTORS, *EDGES, *PEERS, "heal")
-_DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)(us|µs|ms|s|m|h|)")
-_MILLISECONDS: Final = {
-    "us": 0.001,
-    "µs": 0.001,
-    "ms": 1.0,
-    "": 1.0,
-    "s": 1e3,
-    "m": 6e4,
-    "h": 3.6e6,
-}
+_DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)(us|µs|ms|s|)")
+_MILLISECONDS: Final = {"us": 0.001, "µs": 0.001, "ms": 1.0, "": 1.0, "s": 1000.0}
 
 VERBS_HELP: Final = """\
 faults aimed at clients:
