@@ -169,9 +169,8 @@ def _target(arguments: Arguments) -> Target:
     if "to-time" not in given:
         return Target()
     try:
-        since_epoch = datetime.fromisoformat(flags["to-time"].upper()) - datetime.fromtimestamp(
-            0, UTC
-        )
+        moment = datetime.fromisoformat(flags["to-time"].upper())
+        since_epoch = moment - datetime.fromtimestamp(0, UTC)
     except (ValueError, TypeError):  # a TypeError if the time has no zone
         raise UsageError(
             f"--to-time={flags['to-time']} is not a time with a zone, such as 2026-01-31T12:00:00Z"
