@@ -299,6 +299,8 @@ def compare_all(member: Member, view: MemberView, client: Client) -> None:
     for name, outputs in scraped.items():
         for figure, low in before[name].items():
             (only,) = outputs[figure]
+            if figure == "mailbox_depth" and name != "applier":
+                continue  # only the mailbox of the frozen actor cannot shrink between the samples
             assert low <= only[1] <= after[name][figure], f"{figure} of {name}"
         state = State(int(outputs["state"][0][1])).name.lower()
         assert rows[name]["state"] in (state, "frozen")

@@ -18,7 +18,7 @@ _OWN: Final = re.compile(
     r'"(cluster_id|member_id|raft_term|leader|dbSize|dbSizeInUse|raftIndex|raftAppliedIndex|raftTerm|'
     r'hash|name|ID|token|storageVersion)":("[^"]*"|\d+)|"(peerURLs|clientURLs)":\[[^]]*\]'
 )
-_LEFT: Final = re.compile(r'"TTL":"\d+"(?=,"grantedTTL")')  # changes every second
+_LEFT: Final = re.compile(r'"TTL":"\d+"(?=, ?"grantedTTL")')  # changes every second
 # The position in etcd's parse errors, which trouped omits.
 _PLACE: Final = re.compile(r"(?<!proto:) \(line \d+:\d+\)|\(line \d+:\d+\): ")
 _HEADERS: Final = (
