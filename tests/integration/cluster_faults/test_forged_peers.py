@@ -141,7 +141,7 @@ def fill_until_log_is_compacted(cluster: Cluster, leader: ClusterMember) -> None
     cluster.wait_for(needs_snapshot, "the log is cut")
 
 
-@pytest.mark.alone  # a busy link loses frames
+@pytest.mark.alone  # a busy link is redialled, which makes more frames stale
 @pytest.mark.long
 @retry_if_starved
 def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
@@ -197,6 +197,5 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
                 assert installed(victim) == 1
                 assert (cluster.leader(), cluster.term()) == (leader, term)
                 assert chunks >= FORGED  # a busy link may lose some
-                assert rejected(victim, "malformed") == FORGED
-                assert rejected(victim, "stale") >= FORGED  # so are real ones after a redial
+                assert rejected(victim, "stale") == rejected(victim, "malformed") == FORGED
                 assert max(written) <= elapsed + 2

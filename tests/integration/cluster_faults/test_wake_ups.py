@@ -75,6 +75,6 @@ def test_a_read_wakes_the_gateway_and_the_raft_nodes_of_a_quorum(cluster: Cluste
 def test_a_put_wakes_these_and_the_leaders_applier(cluster: Cluster) -> None:
     shares = woken(cluster, lambda client: client.put(b"key", b"value"))
 
-    assert shares.pop("follower applier", 0) < 1.5  # they apply in batches, on a timer
+    assert shares.pop("follower applier", 0) <= 2 * RARELY  # they apply in batches, on a timer
     assert shares.pop("follower raft-node") < 6  # four times for each follower that is asked
     assert sorted(shares) == ["leader applier", "leader gateway-0", "leader raft-node"]

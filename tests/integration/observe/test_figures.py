@@ -262,10 +262,16 @@ def memory_figures_agree(member: Member, view: MemberView) -> bool:
     return scraped == pytest.approx(shown, rel=0.2)
 
 
+def depths_agree(member: Member, view: MemberView) -> bool:
+    scraped = {name: outputs["mailbox_depth"][0][1] for name, outputs in scrape(member).items()}
+    return scraped == {name: view.sample(name).depth for name in view.actors()}
+
+
 def test_everything_that_top_shows_is_in_prometheus_for_every_actor(
     member: Member, view: MemberView, client: Client
 ) -> None:
     run_with_retries(lambda: compare_all(member, view, client), [member])
+    eventually(lambda: depths_agree(member, view), "every mailbox's depth is the same in both")
 
 
 def compare_all(member: Member, view: MemberView, client: Client) -> None:
@@ -300,7 +306,7 @@ def compare_all(member: Member, view: MemberView, client: Client) -> None:
         for figure, low in before[name].items():
             (only,) = outputs[figure]
             if figure == "mailbox_depth" and name != "applier":
-                continue  # only the mailbox of the frozen actor cannot shrink between the samples
+                continue  # it may shrink between the samples, so `depths_agree` compares it
             assert low <= only[1] <= after[name][figure], f"{figure} of {name}"
         state = State(int(outputs["state"][0][1])).name.lower()
         assert rows[name]["state"] in (state, "frozen")
