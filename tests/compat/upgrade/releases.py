@@ -11,8 +11,10 @@ import pytest
 
 from tests.support.packaging.environment import ROOT, Environment
 
-COMMITS: Final = {"0.1": "cc446c7", "0.2": "5e6e17c"}
-PROBED_MODULES: Final = {"0.1": "supervisor.root", "0.2": "trouped.supervisor.root"}
+COMMITS: Final = {"0.1": "cc446c7", "0.2": "5e6e17c", "0.3": "c48c0bf"}
+PROBED_MODULES: Final = dict.fromkeys(COMMITS, "trouped.supervisor.root") | {
+    "0.1": "supervisor.root"
+}
 
 
 def unavailable(reason: str) -> NoReturn:

@@ -76,6 +76,9 @@ def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
         ("0.2", "plaintext"),
         ("0.2", "tls"),
         pytest.param("0.2", "keys", marks=pytest.mark.slow),
+        ("0.3", "plaintext"),
+        ("0.3", "tls"),
+        pytest.param("0.3", "keys", marks=pytest.mark.slow),
     ],
 )
 def test_upgrade_and_downgrade_under_load_lose_nothing(
