@@ -9,7 +9,11 @@ CHUNK_BYTES: Final = 1 << 20
 
 
 class Bucket(Protocol):
-    """A store of immutable objects named `folder/name`. All methods raise ArchiveError."""
+    """A store of immutable objects named `folder/name`.
+
+    All methods raise ArchiveError, also if the store hangs. A creation or deletion that has failed
+    may have taken effect, or may still do so.
+    """
 
     def create(self, name: str, chunks: Iterable[bytes]) -> None:
         """Store an object atomically and durably. Raises NameTakenError if the name exists."""
@@ -20,11 +24,14 @@ class Bucket(Protocol):
         ...
 
     def names(self, folder: str, after: str = "") -> Iterator[str]:
-        """Yield, in order, the full names in a folder that are greater than `after`."""
+        """Yield, in order, the full names in a folder that are greater than `after`.
+
+        A listing is not atomic: it may lack any object that is created or deleted meanwhile.
+        """
         ...
 
     def delete(self, names: Sequence[str]) -> None:
-        """Delete objects. A name that does not exist is ignored."""
+        """Delete objects in order, up to the first failure. A missing name is ignored."""
         ...
 
     def identity(self) -> object:

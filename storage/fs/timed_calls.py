@@ -1,0 +1,79 @@
+"""Puts a time limit on blocking calls that have none, such as those to a network file system.
+
+A call that hangs cannot be cancelled. It runs on a daemon thread, which the caller abandons, so the
+call may still take effect later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from contextlib import AbstractContextManager, ExitStack
+from queue import SimpleQueue
+from threading import Thread
+from typing import Any, Final, Self, TypeVar
+
+ABANDONED_MAX: Final = 32
+_WAITS: Final = 10
+"""A limit is waited out in steps, so that a stopped process does not time out on waking."""
+_T = TypeVar("_T")
+_abandoned: Final[set[Thread]] = set()
+
+
+class HungError(Exception):
+    """A call has not returned in time."""
+
+
+class TimedCalls:
+    """A context in which calls run in order on one thread. Its methods raise HungError."""
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds = seconds
+        self._jobs: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
+        self._opened = ExitStack()
+        self._thread = Thread(target=self._serve, name="timed-calls", daemon=True)
+
+    def __enter__(self) -> Self:
+        if len(_abandoned) >= ABANDONED_MAX:
+            raise HungError(f"{ABANDONED_MAX} earlier calls still hang")
+        self._thread.start()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Close what was opened, after any call that hangs. An earlier error takes precedence."""
+        closed = self._submit(self._opened.close)
+        self._jobs.put(None)
+        if kind is None:
+            self._result(closed, self._seconds)
+        elif not issubclass(kind, GeneratorExit) and self._thread not in _abandoned:
+            wait([closed], self._seconds)
+
+    def call(self, function: Callable[[], _T], extra_seconds: float = 0) -> _T:
+        """Return a function's result, or raise its exception."""
+        return self._result(self._submit(function), self._seconds + extra_seconds)
+
+    def open(self, opener: Callable[[], AbstractContextManager[_T]]) -> _T:
+        """Enter the context that `opener` returns, until this one ends."""
+        return self.call(lambda: self._opened.enter_context(opener()))
+
+    def _submit(self, function: Callable[[], _T]) -> Future[_T]:
+        future: Future[_T] = Future()
+        self._jobs.put((function, future))
+        return future
+
+    def _result(self, future: Future[_T], seconds: float) -> _T:
+        if any(wait([future], seconds / _WAITS).done for _ in range(_WAITS)):
+            return future.result()
+        _abandoned.add(self._thread)
+        if future.done():  # the thread may have ended before it was added
+            _abandoned.discard(self._thread)
+        raise HungError(f"no answer within {seconds:.0f} s")
+
+    def _serve(self) -> None:
+        while job := self._jobs.get():
+            function, future = job
+            try:
+                future.set_result(function())
+            except BaseException as error:  # noqa: BLE001  # raised again in the caller's thread
+                future.set_exception(error)
+        _abandoned.discard(self._thread)
