@@ -81,7 +81,10 @@ class HttpEndpoints:
 
     @staticmethod
     def _read(url: str, tls: ssl.SSLContext | None) -> bytes:
-        with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS, context=tls) as response:
+        # Like the gRPC connection to the member, this ignores http_proxy and https_proxy.
+        direct = urllib.request.ProxyHandler({})
+        opener = urllib.request.build_opener(direct, urllib.request.HTTPSHandler(context=tls))
+        with opener.open(url, timeout=TIMEOUT_SECONDS) as response:
             data: bytes = response.read()
             return data
 

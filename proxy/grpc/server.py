@@ -12,6 +12,7 @@ import os
 import re
 import socket
 import ssl
+import warnings
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
@@ -131,7 +132,9 @@ def common_name_in(path: str) -> str:
     from cryptography import x509
 
     try:
-        subject = x509.load_der_x509_certificate(read_certificates(path)[0]).subject
+        # `cryptography` warns of oddities that OpenSSL and Go accept, such as the country "USA".
+        with warnings.catch_warnings(action="ignore"):
+            subject = x509.load_der_x509_certificate(read_certificates(path)[0]).subject
     except (ValueError, x509.InvalidVersion) as error:
         raise CertificateError(f"no certificate can be read from {path}: {error}") from None
     found = subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)

@@ -19,9 +19,7 @@ def defragment_at_start(database: Path, threshold_megabytes: int, sink: LogSink)
 
     Raises StartError if the defragmentation fails.
     """
-    if not exists(database):
-        return
-    size, in_use = sizes(database)
+    size, in_use = sizes(database) if exists(database) else (0, 0)
     threshold = threshold_megabytes << 20
     if size - in_use < threshold:
         fields = {

@@ -69,6 +69,10 @@ def serve(
     data_dir = Path(config.data_dir).absolute()
     page = _describe(config, specs, bound, run_dir)
     sink.log("info", "starting an etcd server", **summary(config, initialized), run_dir=run_dir)
+    if not initialized and (threshold := config.bootstrap_defrag_threshold_megabytes):
+        from trouped.supervisor.startup.defrag import defragment_at_start
+
+        defragment_at_start(config.member_dir / "db", threshold, sink)  # as etcd, logs a skip
     _log_page(config, sink, page)
     environment = SupervisorEnvironment(
         run_dir=run_dir,
@@ -307,6 +311,7 @@ def summary(config: Config, initialized: bool) -> dict[str, Any]:
         "compact-check-time-interval": _seconds(config.compact_hash_check_time_seconds),
         "auto-compaction-mode": config.auto_compaction_mode,
         "auto-compaction-retention": config.auto_compaction_retention,
+        "v2-deprecation": "write-only",  # as in etcd, whatever the flag says
     }
 
 
