@@ -3,8 +3,7 @@
 The database is read in one transaction, so the backup is a point-in-time copy. Rows are streamed to
 the file as they are read.
 
-The backup omits the members, the Raft indexes and the cluster and storage versions. A restore sets
-all of these anew, and etcd would refuse a file whose recorded version is newer than its own.
+The backup omits the members, the Raft indexes and the cluster version, which a restore sets anew.
 
 trouped deletes compacted history in the background, so the backup may still contain some. The
 backup therefore marks the last compaction as scheduled but not finished, which makes etcd delete
@@ -32,6 +31,7 @@ from trouped.storage.bolt.records import (
     LEASE,
     META,
     SCHEDULED_COMPACT,
+    STORAGE_VERSION,
     Entry,
     encode_alarm,
     encode_change,
@@ -46,6 +46,11 @@ from trouped.storage.db.schema import BLANKS
 from trouped.storage.db.store import AUTH as STATE
 from trouped.storage.db.store import load_alarms, load_auth_rows, meta
 
+SCHEMA_VERSION: Final = b"3.6.0"
+"""The backup's storage version: the oldest that exists, and the same schema as etcd 3.7's.
+
+etcd 3.6 refuses to start from a file of version 3.7. Earlier releases ignore the version.
+"""
 _CACHE_KIB: Final = 2048  # nearly every page is read once
 _POSITION: Final = "SELECT revision, applied_index FROM progress"
 _CHANGES: Final = "SELECT id, key, create_revision, version, lease, value FROM history ORDER BY id"
@@ -76,7 +81,8 @@ def _buckets(queries: Queries) -> Iterator[tuple[bytes, Iterable[Entry]]]:
     yield from _auth(queries)
     yield KEY, _history(queries)
     yield LEASE, sorted(map(encode_lease, load_leases(queries)))
-    yield META, [(SCHEDULED_COMPACT, revision_key(compact))] if compact >= 0 else []
+    scheduled = [(SCHEDULED_COMPACT, revision_key(compact))] if compact >= 0 else []
+    yield META, [*scheduled, (STORAGE_VERSION, SCHEMA_VERSION)]
 
 
 def _auth(queries: Queries) -> Iterator[tuple[bytes, list[Entry]]]:

@@ -25,6 +25,7 @@ from trouped.storage.bolt.records import (
     KEY,
     META,
     SCHEDULED_COMPACT,
+    STORAGE_VERSION,
     compact_revision,
 )
 from trouped.storage.bolt.restore import NewCluster, restore
@@ -149,7 +150,9 @@ def test_a_backup_of_what_was_restored_is_the_same(name: str, tmp_path: Path) ->
         for bucket in b"alarm", b"auth", b"authRoles", b"authUsers", b"key", b"lease":
             assert list(after.entries(bucket)) == list(before.entries(bucket)), bucket
         assert compact_revision(after) == compact_revision(before)
-        assert dict(after.entries(META)).keys() == {SCHEDULED_COMPACT}
+        meta = dict(after.entries(META))
+        assert meta.keys() == {SCHEDULED_COMPACT, STORAGE_VERSION}
+        assert meta[STORAGE_VERSION] == b"3.6.0"  # etcd 3.6 does not start from a later one
 
 
 def test_pruning_goes_on_after_a_restore(tmp_path: Path) -> None:
