@@ -4,6 +4,10 @@ The file is created without a name in the database's directory, so nothing is le
 process dies. Streaming starts only when the file is complete, so a slow client cannot keep the
 child's database transaction open. When the CPUs are busy, the gateway pauses between bursts of
 sending, to leave most of its event loop's time to other clients.
+
+A complete file holds only disk space, so it does not keep other backups from starting. If there are
+too many files, or too little space for another, the backup whose client has been stalled longest
+is ended to make room.
 """
 
 from __future__ import annotations
@@ -16,27 +20,49 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from pathlib import Path
 from typing import IO, Final
 
 from trouped.actors.gateway.admin.cpu_pressure import CpuWait
+from trouped.base.records import frozen
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
-from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code
+from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call
 from trouped.storage.bolt.pages import SHA_BYTES
 from trouped.storage.fs.gradual_removal import free_gradually
+from trouped.storage.maintenance.snapshot import SPARE_BYTES
 from trouped.transport.local.log import Logger
 
 PROGRAM: Final = "trouped.storage.bolt.save"
-BACKUPS_MAX: Final = 4
+WRITERS_MAX: Final = 4
+"""The most child processes at once. Each keeps a read transaction open."""
+FILES_MAX: Final = 16
 """The most backups at once. Each takes as much disk space as the database."""
+FREE_FACTOR: Final = 2
+"""A backup starts only if the disk has this many times as much free space as the others take."""
+STALLED_SECONDS: Final = 5.0
+"""A client that has read nothing for this long loses its backup if another needs the room."""
+ABANDONED_SECONDS: Final = 600.0
+"""A client that has read nothing for this long loses its backup in any case."""
+POLL_SECONDS: Final = 0.25
+STALLED: Final = "trouped: the snapshot was cancelled because the client stopped reading it"
 WAITING_MAX: Final = 1000
 BLOB_BYTES: Final = 32 << 10
 BLOBS_PER_BURST: Final = 4
 PAUSE_FACTOR: Final = 6
 """On busy CPUs, each burst of sending is followed by a pause this many times as long."""
 _REASON_BYTES: Final = 4096
+
+
+@frozen
+class _Order:
+    """A client's request for a backup."""
+
+    call: Call
+    version: str
+    authorize: Callable[[], None]
 
 
 class Backups:
@@ -51,39 +77,81 @@ class Backups:
         self._log = log
         self._cpu = cpu
         self._running: set[_Backup] = set()
-        self._waiting: deque[tuple[Call, str]] = deque()
+        self._freeing: list[_Backup] = []  # ended, but their files still take space
+        self._waiting: deque[_Order] = deque()
+        self._is_polling = False
 
     def __len__(self) -> int:
         return len(self._running) + len(self._waiting)
 
-    def start(self, call: Call, version: str) -> None:
-        """Stream a backup as SnapshotResponses, or queue the call if too many are running."""
+    def start(self, call: Call, version: str, authorize: Callable[[], None] = lambda: None) -> None:
+        """Stream a backup as SnapshotResponses, or queue the call until there is room.
+
+        `authorize()` is called once the file is complete. If it raises EtcdError, nothing is sent.
+        """
         if len(self._waiting) >= WAITING_MAX:
-            self._waiting = deque(each for each in self._waiting if not each[0].closed)
+            self._waiting = deque(each for each in self._waiting if not each.call.closed)
         if len(self._waiting) >= WAITING_MAX:
             call.fail(REQUEST_TOO_MANY_REQUESTS)
             return
-        self._waiting.append((call, version))
+        self._waiting.append(_Order(call, version, authorize))
         self._begin_waiting()
 
     def _begin_waiting(self) -> None:
-        while self._waiting and len(self._running) < BACKUPS_MAX:
-            call, version = self._waiting.popleft()
-            if not call.closed:
-                self._begin(call, version)
+        self._freeing = [backup for backup in self._freeing if not backup.is_freed]
+        while self._waiting and sum(not each.size for each in self._running) < WRITERS_MAX:
+            order = self._waiting.popleft()
+            if not order.call.closed and not self._begin(order):
+                self._waiting.appendleft(order)
+                if not self._freeing:
+                    self._end_longest_stalled(STALLED_SECONDS)
+                break
+        if len(self) and not self._is_polling:
+            self._is_polling = True
+            self._loop.call_later(POLL_SECONDS, self._poll)
 
-    def _begin(self, call: Call, version: str) -> None:
+    def _poll(self) -> None:
+        self._is_polling = False
+        self._end_longest_stalled(ABANDONED_SECONDS)
+        self._begin_waiting()
+
+    def _begin(self, order: _Order) -> bool:
+        """Start a backup or fail its call. Return False, and do neither, if there is no room."""
         try:
-            backup = _Backup(call, version, self._directory, self._loop, self._cpu, self._ended)
+            if not self._has_room():
+                return False
+            backup = _Backup(order, self._directory, self._loop, self._cpu, self._ended)
         except OSError as error:
-            self._ended(None, call, f"the data directory: {(error.strerror or '').lower()}")
-            return
+            self._ended(None, order.call, f"the data directory: {(error.strerror or '').lower()}")
+            return True
         self._running.add(backup)
-        self._log.info("sending database snapshot to client", client=call.peer)
+        self._log.info("sending database snapshot to client", client=order.call.peer)
+        return True
+
+    def _has_room(self) -> bool:
+        """Return whether another file may be written. Raises OSError."""
+        sizes = [backup.size for backup in (*self._running, *self._freeing)]
+        if len(sizes) >= FILES_MAX:
+            return False
+        expected = max(sizes, default=0)  # of each file that is still being written
+        taken = sum(size or expected for size in sizes)
+        disk = os.statvfs(self._directory)
+        return not taken or disk.f_bavail * disk.f_frsize >= FREE_FACTOR * taken + SPARE_BYTES
+
+    def _end_longest_stalled(self, seconds: float) -> None:
+        """End the backup whose client has read nothing for longest, if for at least `seconds`."""
+        backup = min(self._running, key=lambda each: each.stalled_since, default=None)
+        if backup is not None and backup.stalled_since + seconds <= time.monotonic():
+            self._log.warning(
+                "cancelled a snapshot whose client stopped reading", client=backup.call.peer
+            )
+            backup.call.finish(Code.ABORTED, STALLED)
+            backup.abort()
 
     def _ended(self, backup: _Backup | None, call: Call, reason: str) -> None:
         if backup is not None:
             self._running.discard(backup)
+            self._freeing.append(backup)
             self._loop.call_soon(self._begin_waiting)
         if not reason:
             assert backup is not None
@@ -104,8 +172,7 @@ class _Backup:
 
     def __init__(
         self,
-        call: Call,
-        version: str,
+        order: _Order,
         directory: Path,
         loop: asyncio.AbstractEventLoop,
         cpu: CpuWait,
@@ -116,8 +183,10 @@ class _Backup:
 
         self.began = time.monotonic()
         self.size = 0
-        self._call = call
-        self._version = version
+        self.stalled_since = inf
+        self.is_freed = False
+        self.call = order.call
+        self._order = order
         self._loop = loop
         self._cpu = cpu
         self._ended = ended
@@ -142,7 +211,7 @@ class _Backup:
         assert self._process.stderr is not None
         self._errors = self._process.stderr
         loop.add_reader(self._errors.fileno(), self._read_stderr)
-        call.on_close = self._abort
+        self.call.on_close = self.abort
 
     def _read_stderr(self) -> None:
         """Collect the child's stderr. End of file means that the child is exiting."""
@@ -156,50 +225,61 @@ class _Backup:
             self._end(next((line for line in reversed(lines) if line), "its process was killed"))
             return
         self.size = os.fstat(self._file.fileno()).st_size
-        self._send()
+        try:
+            self._order.authorize()
+        except EtcdError as error:
+            self.call.fail(error.status)
+            self.abort()
+        else:
+            self._send()
 
     def _send(self) -> None:
         """Send the next few chunks of the backup, or wait if the client is not reading."""
-        if self._call.closed:
+        if self.call.closed:
             return
-        begun = time.monotonic()
+        begun, self.stalled_since = time.monotonic(), inf
         last = self.size - SHA_BYTES
         for _ in range(BLOBS_PER_BURST):
-            if not self._call.writable:
-                self._call.on_drain = self._send
+            if not self.call.writable:
+                self.call.on_drain, self.stalled_since = self._send, begun
                 return
             end = last if self._sent < last else self.size
             blob = os.pread(self._file.fileno(), min(BLOB_BYTES, end - self._sent), self._sent)
             self._sent += len(blob)
             left = max(0, last - self._sent)
-            response = SnapshotResponse(remaining_bytes=left, blob=blob, version=self._version)
-            self._call.send(response.SerializeToString())
+            response = SnapshotResponse(
+                remaining_bytes=left, blob=blob, version=self._order.version
+            )
+            self.call.send(response.SerializeToString())
             if self._sent == self.size:
                 self._end("")
                 return
         now = time.monotonic()
         self._cpu.poll(now)
         pause = PAUSE_FACTOR * (now - begun) if self._cpu.is_busy else 0
-        self._loop.call_later(pause, guarded(self._call, self._send))
+        self._loop.call_later(pause, guarded(self.call, self._send))
 
-    def _abort(self) -> None:
-        """Abort the backup, because the client has disconnected."""
+    def abort(self) -> None:
+        """Abort the backup, because its call has ended."""
         if self._process.returncode is None:
             self._process.kill()
             self._close_stderr()
-        self._end("the client disconnected")
+        self._end("the call has ended")
 
     def _close_stderr(self) -> None:
         self._loop.remove_reader(self._errors.fileno())
         self._errors.close()
 
     def _end(self, reason: str) -> None:
-        self._call.on_close = self._call.on_drain = None
-        self._ended(self, self._call, reason)
+        self.call.on_close = self.call.on_drain = None
+        self._ended(self, self.call, reason)
         threading.Thread(target=self._clean_up, name="backup-close", daemon=True).start()
 
     def _clean_up(self) -> None:
         """Reap the child and free the file. Both can be slow, so this runs on a thread."""
-        self._process.wait()
-        free_gradually(self._file.fileno())
-        self._file.close()
+        try:
+            with self._file:
+                self._process.wait()
+                free_gradually(self._file.fileno())
+        finally:
+            self.is_freed = True

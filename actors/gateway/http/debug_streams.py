@@ -6,7 +6,8 @@
 Each stream has its own thread, which polls the actor's control mailbox and passes text to the event
 loop. The thread sends more only while the client's buffer has space, so a client that does not read
 blocks nothing. Such a client receives the supervisor's events later. From a tap it receives only
-the number of messages that it has missed (`event: missed`).
+the number of messages that it has missed (`event: missed`). Its stream ends if all STREAMS_MAX
+are open and another client asks for one.
 
 An idle stream sends heartbeats (`event: alive`), and a client that receives none reconnects to
 another gateway. No state is kept for a disconnected client, and streams end when the server stops.
@@ -89,6 +90,9 @@ class EventStreams:
         if request.method == "HEAD":
             return Response(200, b"", _TYPE, self._headers)
         if len(self._open) >= STREAMS_MAX:
+            for stalled in [each for each in self._open if each.is_stalled]:
+                stalled.end()
+        if len(self._open) >= STREAMS_MAX:
             text = json.dumps({"error": f"{STREAMS_MAX} streams are open already"})
             return Response(503, text.encode(), "application/json", self._headers)
         stream = _Stream(request, self._loop, self._open)
@@ -131,6 +135,11 @@ class _Stream:
         self._ended.set()
         self._all.discard(self)
         self._request.end()
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the client has left so much unread that nothing more can be sent."""
+        return not self._request.writable
 
     def _push(self, text: str) -> None:
         self._request.write(text.encode())

@@ -6,7 +6,8 @@ a single transaction. The whole response is built in memory before it is sent, s
 cannot keep that transaction open.
 
 The responses that are being built or sent may take BYTES_MAX of memory in total, and a listing that
-would exceed this limit is refused. No listing starts while the SQLite WAL is waiting to be reset,
+would exceed this limit is refused, unless responses that clients have stopped reading can be
+dropped to make room. No listing starts while the SQLite WAL is waiting to be reset,
 because an open transaction would prevent the reset (actors/shared/sqlite_wal_reset.py).
 """
 
@@ -14,6 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from time import monotonic
 from typing import Any, Final
 
 from trouped.actors.shared.sqlite_wal_reset import ListingGate
@@ -29,6 +31,8 @@ RUNNING_MAX: Final = 1000
 WAITING_MAX: Final = 100_000
 BYTES_MAX: Final = 512 << 20
 PIECE_BYTES: Final = 256 << 10
+STALLED_SECONDS: Final = 5.0
+"""A client that has read nothing for this long loses its response if another needs the memory."""
 GATE_POLL_SECONDS: Final = 0.02
 Found = Callable[[int], bytes]
 Refused = Callable[[V2Error, int], None]
@@ -51,6 +55,7 @@ class V2Listings:
         self._jobs: deque[tuple[Request, TreeScan, Found, Refused]] = deque()
         self._waiting: deque[tuple[Request, TreeScan, Found, Refused]] = deque()
         self._bytes = 0  # held by all responses that are being built or sent
+        self._senders: set[_BodySender] = set()
 
     def start(
         self, request: Request, floor: int, write: Write, found: Found, refused: Refused
@@ -83,7 +88,7 @@ class V2Listings:
                 scan.close()
             else:
                 is_whole = scan.step()
-                if len(scan.body) > PIECE_BYTES and self._bytes + len(scan.body) > BYTES_MAX:
+                if len(scan.body) > PIECE_BYTES and not self._make_room(len(scan.body)):
                     scan.close()
                     alone = not self._bytes
                     refused(_failure(RESPONSE_TOO_LARGE if alone else REQUEST_TOO_MANY_REQUESTS), 0)
@@ -104,6 +109,15 @@ class V2Listings:
         if self._jobs:
             self._soon(self._run_slice)
 
+    def _make_room(self, size: int) -> bool:
+        """Return whether `size` more bytes fit, after dropping stalled responses if necessary."""
+        if size <= BYTES_MAX < self._bytes + size:
+            cutoff = monotonic() - STALLED_SECONDS
+            for sender in sorted(self._senders, key=lambda each: each.read_at):
+                if sender.read_at <= cutoff and self._bytes + size > BYTES_MAX:
+                    sender.abort()
+        return self._bytes + size <= BYTES_MAX
+
     def _send(self, request: Request, lines: bytes, body: bytearray) -> None:
         if len(body) <= PIECE_BYTES or request.method == "HEAD":
             request.reply(Response(200, bytes(body), JSON, lines=lines))
@@ -112,29 +126,40 @@ class V2Listings:
 
         def on_done() -> None:
             self._bytes -= len(body)
+            self._senders.remove(sender)
 
         request.begin(Response(200, content_type=JSON, lines=lines))
-        _BodySender(request, body, on_done)
+        sender = _BodySender(request, body, on_done)
+        self._senders.add(sender)
+        sender.send_more()
 
 
 class _BodySender:
     """Sends a complete response in pieces, as fast as its client reads."""
 
     def __init__(self, request: Request, body: bytearray, on_done: Callable[[], None]) -> None:
-        """`on_done()` is called once, when the body has been sent or the client disconnects."""
+        """`on_done()` is called once, when the body has been sent or is no longer needed."""
         self._request = request
         self._body = memoryview(body)
         self._sent = 0
         self._on_done = on_done
+        self.read_at = monotonic()
         request.on_close = on_done
-        self._send_more()
 
-    def _send_more(self) -> None:
+    def abort(self) -> None:
+        """Drop the rest of the response, so that the client sees it break off."""
         request = self._request
+        request.on_close = request.on_writable = None
+        request.abort()
+        self._on_done()
+
+    def send_more(self) -> None:
+        """Send pieces until the client's buffer is full, and go on when it has room again."""
+        request, self.read_at = self._request, monotonic()
         request.on_writable = None
         while self._sent < len(self._body):
             if not request.writable:
-                request.on_writable = self._send_more
+                request.on_writable = self.send_more
                 return
             piece = self._body[self._sent : self._sent + PIECE_BYTES]
             self._sent += len(piece)

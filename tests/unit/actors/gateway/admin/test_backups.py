@@ -9,20 +9,23 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from tests.support.storage.database_driver import filled
-from trouped.actors.gateway.admin.backups import BACKUPS_MAX, BLOB_BYTES, Backups
+from trouped.actors.gateway.admin.backups import BLOB_BYTES, STALLED, WRITERS_MAX, Backups
 from trouped.actors.gateway.admin.cpu_pressure import CpuWait
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
-from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, Status
+from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, USER_EMPTY, Code, EtcdError, Status
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import KEY, decode_change
+from trouped.storage.maintenance.snapshot import SPARE_BYTES
 from trouped.transport.local.log import Logger
 
 pytestmark = pytest.mark.e2e
+MODULE = "trouped.actors.gateway.admin.backups"
 
 
 class Caller:
@@ -168,9 +171,9 @@ def test_a_disconnect_leaves_no_process_or_file_behind(
 def test_backups_over_the_limit_are_queued_and_then_refused(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trouped.actors.gateway.admin.backups.WAITING_MAX", 1)
+    monkeypatch.setattr(f"{MODULE}.WAITING_MAX", 1)
     backups = Backups(directory, loop, Log(), CpuWait())
-    calls = [Caller(loop) for _ in range(BACKUPS_MAX + 2)]
+    calls = [Caller(loop) for _ in range(WRITERS_MAX + 2)]
 
     for call in calls:
         backups.start(call, "")
@@ -182,6 +185,80 @@ def test_backups_over_the_limit_are_queued_and_then_refused(
         call.hang_up()
     until(loop, lambda: waiting.on_close is not None)
     waiting.hang_up()
+
+
+def stall(backups: Backups, loop: asyncio.AbstractEventLoop, count: int) -> list[Caller]:
+    """Start backups whose clients read nothing, and wait until their files are complete."""
+    calls = [Caller(loop) for _ in range(count)]
+    for call in calls:
+        call.writable = False
+        backups.start(call, "")
+    until(loop, lambda: all(call.on_drain for call in calls))
+    return calls
+
+
+def test_stalled_backups_do_not_delay_the_next_and_can_resume(
+    loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(f"{MODULE}.WRITERS_MAX", 1)
+    monkeypatch.setattr(f"{MODULE}.STALLED_SECONDS", 0)
+    backups, call = Backups(directory, loop, Log(), CpuWait()), Caller(loop)
+    (stalled,) = stall(backups, loop, 1)
+
+    backups.start(call, "")
+    until(loop, lambda: call.closed)
+    stalled.writable = True
+    stalled.on_drain()
+    until(loop, lambda: stalled.closed)
+
+    assert call.outcome == stalled.outcome == (0, "")
+
+
+@pytest.mark.parametrize("limit", ["files", "disk"])
+def test_the_longest_stalled_backup_is_cancelled_to_make_room(
+    loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(f"{MODULE}.STALLED_SECONDS", 0)
+    backups, call = Backups(directory, loop, Log(), CpuWait()), Caller(loop)
+    older, newer = stall(backups, loop, 1) + stall(backups, loop, 1)
+    if limit == "files":
+        monkeypatch.setattr(f"{MODULE}.FILES_MAX", 2)
+    else:  # each file has about 400 kB
+        disk = SimpleNamespace(f_bavail=SPARE_BYTES + 1_200_000, f_frsize=1)
+        monkeypatch.setattr(os, "statvfs", lambda path: disk)
+
+    backups.start(call, "")
+    until(loop, lambda: call.closed)
+
+    assert (older.outcome, newer.outcome) == ((Code.ABORTED, STALLED), None)
+    assert call.outcome == (0, "")
+    newer.hang_up()
+
+
+def test_an_abandoned_backup_frees_its_file(
+    loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backups, files = Backups(directory, loop, Log(), CpuWait()), set(os.listdir("/proc/self/fd"))
+    (call,) = stall(backups, loop, 1)
+
+    monkeypatch.setattr(f"{MODULE}.ABANDONED_SECONDS", 0)
+
+    until(loop, lambda: set(os.listdir("/proc/self/fd")) <= files)
+    assert (call.outcome, len(backups)) == ((Code.ABORTED, STALLED), 0)
+
+
+def test_nothing_is_sent_to_a_client_that_lost_access_meanwhile(
+    loop: asyncio.AbstractEventLoop, directory: Path
+) -> None:
+    backups, call = Backups(directory, loop, Log(), CpuWait()), Caller(loop)
+
+    def refuse() -> None:
+        raise EtcdError(USER_EMPTY)
+
+    backups.start(call, "", refuse)
+    until(loop, lambda: call.closed)
+
+    assert (call.outcome, call.sent, len(backups)) == (USER_EMPTY, [], 0)
 
 
 def test_a_failure_is_reported_in_one_line(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> None:

@@ -31,7 +31,7 @@ class Get:
     def __init__(self, *, reads: bool = True) -> None:
         self.reads = self.writable = reads
         self.received = b""
-        self.closed = False
+        self.closed = self.is_aborted = False
         self.on_close: Callable[[], None] | None = None
         self.on_writable: Callable[[], None] | None = None
 
@@ -44,6 +44,9 @@ class Get:
 
     def end(self) -> None:
         self.closed = True
+
+    def abort(self) -> None:
+        self.is_aborted = True
 
     def take(self) -> None:
         """Read what was sent."""
@@ -128,6 +131,19 @@ def test_an_unread_response_counts_against_the_shared_limit(
     assert error.cause == b"etcdserver: too many requests"
     assert (refused.received, harness.ask(served)) == (b"", [])
     assert served.received
+
+
+def test_the_longest_stalled_response_is_dropped_to_make_room(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listings, "BYTES_MAX", 5 * FILES * FILE_BYTES // 2)
+    monkeypatch.setattr(listings, "STALLED_SECONDS", 0)
+    gets = [Get(reads=False), Get(reads=False), Get()]
+
+    assert [harness.ask(get) for get in gets] == [[], [], []]
+
+    assert [get.is_aborted for get in gets] == [True, False, False]
+    assert gets[-1].received
 
 
 def test_what_is_too_long_by_itself_is_refused(
