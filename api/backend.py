@@ -137,9 +137,16 @@ class Backend(Protocol):
         """
 
     def catch_up(self, done: Callable[[], None]) -> bool:
-        """Return False if this member is kept up to date. Else call `done` once it has caught up.
+        """Call `done` once this member has applied every write that any member has acknowledged.
 
-        `done` is also called if that takes too long, as it does without a quorum.
+        `done` is also called if that takes too long, as it does without a quorum. Returns False,
+        and never calls `done`, if there is nothing to wait for.
+        """
+
+    def end_lag(self, done: Callable[[], None]) -> bool:
+        """Like `catch_up`, but only if the member has been delaying entries for lack of clients.
+
+        A serializable `read` does this by itself.
         """
 
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:
@@ -225,7 +232,7 @@ class MemberStatus(Protocol):
 
     @property
     def auth_enabled(self) -> bool:
-        """Whether authentication is enabled. This can be newer than the Authenticator's cache."""
+        """Whether authentication is enabled. It is only a hint: a view has the exact value."""
 
     @property
     def db_bytes(self) -> int:

@@ -35,6 +35,7 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.base import handles, run
+from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.runtime.faults import REFUSED
 from trouped.actors.runtime.loop_actor import LoopActor
 from trouped.actors.wire import WATCHED_REQUESTS_MAX
@@ -143,6 +144,7 @@ class Gateway(LoopActor):
         now = time.monotonic()
         self._reopen_if_replaced(serving)
         backend.header.term = self._status.term
+        backend.guard.now = boottime_ns() / 1e9  # after a pause, requests arrive before the tick
         if proposals.stopped:  # the member was removed, so no leader will answer it
             reads.fail_linearizable(STOPPED)
             backend.lease_calls.fail_all(STOPPED)
@@ -184,6 +186,8 @@ class Gateway(LoopActor):
         self._reopen_if_replaced(serving)
         backend, hub = serving.backend, serving.watches.hub
         backend.header.term = self._status.term
+        if self._status.is_learner:  # it must serve as soon as it is promoted
+            self._status.refresh(backend.reader)
         serving.session.applied(message)
         if message.revision > hub.revision:
             hub.notice()

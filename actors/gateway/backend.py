@@ -16,8 +16,14 @@ from typing import Any, Final
 from trouped.actors.gateway.admin.backups import Backups
 from trouped.actors.gateway.admin.leader_transfer import Transfers
 from trouped.actors.gateway.admin.member_changes import MemberChanges
-from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS, CatchUps
+from trouped.actors.gateway.kv.catch_up import (
+    CATCH_UP_SECONDS,
+    WATCH_CATCH_UP_SECONDS,
+    CatchUp,
+    CatchUps,
+)
 from trouped.actors.gateway.kv.heap_reserve import HeapReserve
+from trouped.actors.gateway.kv.lazy_follower import LazyFollower
 from trouped.actors.gateway.kv.lease_calls import LeaseCalls
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.quota import SpaceQuota
@@ -86,7 +92,6 @@ class GatewayBackend:
         self._actor = actor
         self._loop = actor.loop
         self._status = status
-        self._shared = resources.shared
         self._timeouts = timeouts
         self._defragments = resources.defragments
         self._catch_ups = CatchUps(actor.later)
@@ -104,13 +109,12 @@ class GatewayBackend:
             again=self._propose_again,
             is_removed=self.is_removed,
         )
-        self.reads = Reads(
-            reader,
-            self._send_read_index,
-            timeout,
-            timeouts.of_read,
-            incarnation=actor.context.incarnation,
-            on_view=self.guard.refresh,
+        self.reads = self._make_reads(timeout)
+        self._lazy_follower = LazyFollower(
+            self.reads,
+            actor.later,
+            self._read_then_end,
+            lambda: not status.is_leader and self._can_catch_up(CATCH_UP_SECONDS),
         )
         self.scans = Scans(reader, self.header, slice_scheduler(self, reader))
         self.scans.responded = HeapReserve(self.later, reader.pieces).responded
@@ -136,12 +140,24 @@ class GatewayBackend:
         self._no_space = False
         self._overloaded = False
         self._log_stalled = False
+        with reader.view() as view:
+            self.guard.refresh(view)
+
+    def _make_reads(self, timeout: float) -> Reads:
+        return Reads(
+            self.reader,
+            self._send_read_index,
+            timeout,
+            self._timeouts.of_read,
+            incarnation=self._actor.context.incarnation,
+            on_view=self.guard.refresh,
+        )
 
     def _make_member_changes(self, timeout: float) -> MemberChanges:
         config = self._actor.context.config
         return MemberChanges(
             self.reader,
-            partial(GatewayBackend.read, self, serializable=False),  # never waits for a source
+            self._read_as_root,
             partial(self._actor.send, "raft-node"),
             self._status,
             self._timeouts.of_proposal,
@@ -149,6 +165,15 @@ class GatewayBackend:
             strict=config.strict_reconfig_check,
             learners_max=config.max_learners,
         )
+
+    def _read_as_root(self, call: Call, serve: Serve) -> None:
+        """Queue a linearizable read for which the caller needs the root role at that moment."""
+
+        def checked(view: Any, call: Call) -> None:
+            self.guard.check_root(call, view)
+            serve(view, call)
+
+        self.read_own(call, checked, serializable=False)
 
     # --- called by the gateway --------------------------------------------------------------------
 
@@ -158,7 +183,7 @@ class GatewayBackend:
         Pending leadership transfers and membership changes are answered if they have finished.
         Writes are refused while the disk is full or too many committed entries are unapplied. Both
         conditions are computed here, once per event-loop iteration, so that each request only tests
-        two flags.
+        two flags. A flag is old if the gateway was idle, so it is confirmed before a refusal.
         """
         status = self._status
         now = time.monotonic()
@@ -167,7 +192,10 @@ class GatewayBackend:
         self.member_changes.poll(now)
         status.verify_sole_voter(self.reader)
         self._no_space = status.no_space
-        self._overloaded = status.committed_index - status.applied_index > UNAPPLIED_MAX
+        self._overloaded = self._is_overloaded()
+
+    def _is_overloaded(self) -> bool:
+        return self._status.committed_index - self._status.applied_index > UNAPPLIED_MAX
 
     def check_log_stall(self) -> None:
         """Record whether writes to the Raft log have stalled.
@@ -206,13 +234,13 @@ class GatewayBackend:
             held.append(guarded(answer, self.propose, op, request, answer))
             return
         if op in TAKES_SPACE:
-            if self._no_space:
+            if self._no_space and self._status.no_space:
                 answer.fail(NO_SPACE)
                 return
             if self.quota.refuses(op, request, answer):
                 self._actor.schedule_flush()
                 return
-        if self.proposals.refuses(op, overloaded=self._overloaded):
+        if self.proposals.refuses(op, overloaded=self._overloaded and self._is_overloaded()):
             answer.fail(REQUEST_TOO_MANY_REQUESTS)
             return
         if self.guard.on and op in NEEDS_CALLER and self.guard.known(answer) is None:
@@ -274,18 +302,38 @@ class GatewayBackend:
         does not skip it while its Raft log is stalled: it then behaves like a member that has lost
         its quorum.
         """
-        self.reads.has_serializable_clients |= serializable
+        reads = self.reads
+        if serializable:
+            reads.has_serializable_clients = True
+            if reads.may_lag and self.end_lag(partial(reads.add, call, serve, serializable=True)):
+                return
         fresh = serializable or (self._status.is_sole_voter and not self._log_stalled)
-        self.reads.add(call, serve, serializable=fresh, found=found)
+        reads.add(call, serve, serializable=fresh, found=found)
         self._actor.schedule_flush()
+
+    read_own = read
+    """`read` for a request that concerns only this cluster, even while it follows a source."""
+
+    def end_lag(self, done: Callable[[], None]) -> bool:
+        """Implement `Backend.end_lag`."""
+        return self._lazy_follower.end_lag(done)
 
     def catch_up(self, done: Callable[[], None]) -> bool:
         """Implement `Backend.catch_up`."""
-        if self._shared.follows or self._status.is_leader or not self._status.leader:
+        if not self._can_catch_up(WATCH_CATCH_UP_SECONDS):
             return False
-        waiter = self._catch_ups.begin(done, CATCH_UP_SECONDS)
-        self.probe(waiter, lambda view, _: waiter.end(), serializable=False)
+        self._read_then_end(self._catch_ups.begin(done, WATCH_CATCH_UP_SECONDS))
         return True
+
+    def _can_catch_up(self, seconds: float) -> bool:
+        """Whether the member may be behind, and a linearizable read may succeed in `seconds`."""
+        status = self._status
+        if status.is_sole_voter or not status.leader:
+            return False
+        return not self.reads.is_stalled(time.monotonic(), seconds)
+
+    def _read_then_end(self, waiter: CatchUp) -> None:
+        self.probe(waiter, lambda view, _: waiter.end(), serializable=False)
 
     def probe(self, call: Any, serve: Serve, *, serializable: bool) -> None:
         """Queue a health-check read. A linearizable one uses ReadIndex even on a sole voter."""
@@ -337,10 +385,21 @@ class GatewayBackend:
         self.read(call, serve, serializable=True)
 
     def snapshot(self, call: Call) -> None:
-        """Stream a backup of this member's database, which a child process writes."""
+        """Stream a backup of this member's database, which a child process writes.
+
+        The backup may be newer than the view in which the caller was authorized. If users or roles
+        have changed by the time it is complete, the caller is authorized again.
+        """
+
+        def authorize(auth: int | None) -> None:
+            with self.reader.view() as view:
+                if view.auth != auth:
+                    self.guard.refresh(view)
+                    self.guard.check_root(call, view)
 
         def serve(view: Any, call: Call) -> None:
-            self._backups.start(call, view.cluster_version() or "")
+            self.guard.check_root(call, view)
+            self._backups.start(call, view.cluster_version() or "", partial(authorize, view.auth))
 
         self.read(call, serve, serializable=True)
 
@@ -389,9 +448,8 @@ class GatewayBackend:
         return self._status
 
     def fresh_status(self) -> SharedMemberStatus:
-        """Return the member's status. After a defragmentation, first remeasure the database."""
-        if self._defragments.have_ended():
-            self._status.refresh(self.reader)
+        """Return the member's status, after measuring the database."""
+        self._status.refresh(self.reader)
         return self._status
 
     def _deliver(self, answer: Any, revision: int, body: bytes) -> None:

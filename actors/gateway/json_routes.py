@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Identify, Intercept, Method
 from trouped.net.http.messages import NO_SNIFFING, Request, Response
 from trouped.net.http.routes import HttpRoutes, redirect
@@ -39,10 +40,11 @@ class JsonRoutes:
         max_txn_ops: int,
         is_held: Callable[[], bool],
         has_users: Callable[[], bool] = bool,
+        end_lag: Callable[[Callable[[], None]], bool] = lambda done: False,
     ) -> None:
         """While `is_held()` returns True, requests are queued until `release` is called.
 
-        `has_users()` returns whether authentication is enabled.
+        `has_users()` returns whether authentication is enabled. `end_lag` is `Backend.end_lag`.
         """
         self._loop = loop
         self._router = router
@@ -52,6 +54,7 @@ class JsonRoutes:
         self._max_txn_ops = max_txn_ops
         self._is_held = is_held
         self._has_users = has_users
+        self._end_lag = end_lag
         self._waiting: list[Request] = []
         self._gateway: JsonGateway | None = None
 
@@ -68,9 +71,14 @@ class JsonRoutes:
             self._waiting.append(request)
             request.on_close = lambda: self._waiting.remove(request)
             return
-        if request.connection.peer_common_name and self._has_users():
-            request.reply(NAME_IGNORED)
+        if request.closed:
             return
+        if request.connection.peer_common_name:
+            if self._end_lag(guarded(request, self.handle, request)):
+                return
+            if self._has_users():
+                request.reply(NAME_IGNORED)
+                return
         if self._gateway is None:
             from trouped.api.json.gateway import JsonGateway
 

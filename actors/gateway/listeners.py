@@ -20,7 +20,7 @@ from trouped.actors.gateway.request_errors import is_fatal
 from trouped.actors.metrics.client_versions import ClientRequests
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.gateway_state import GatewayStateWriter
-from trouped.api.auth.authenticator import Authenticator
+from trouped.api.backend import Backend
 from trouped.net import containment
 from trouped.net.grpc.connection import Kind, Limits, Method
 from trouped.net.grpc.interceptors import Interceptor
@@ -70,7 +70,7 @@ class Listeners:
         router: Mapping[bytes, Method],
         interceptor: Interceptor,
         endpoints: MemberEndpoints,
-        guard: Authenticator,
+        backend: Backend,
         is_congested: Callable[[], bool],
         *,
         holds: bool = False,
@@ -92,17 +92,18 @@ class Listeners:
         clients.may_accept = self._balance.may_accept
         streams = (path for path, method in router.items() if method.kind is not Kind.UNARY)
         clients.intercept = ClientRequests(self._shm, self._context.name, interceptor, streams)
-        clients.identify = guard.identify
+        clients.identify = backend.guard.identify
         self._clients = clients
         self._json = JsonRoutes(
             loop,
             router,
             clients.intercept,
-            guard.identify,
+            clients.identify,
             limits.message_bytes_max,
             config.max_txn_ops,
             lambda: clients.holds,
-            lambda: guard.on,
+            lambda: backend.status().auth_enabled,
+            backend.end_lag,
         )
         if config.enable_grpc_gateway:
             self._json.add_to(named)

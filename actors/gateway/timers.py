@@ -5,7 +5,7 @@ progress that other actors normally announce by message, such as newly applied e
 message is lost, a client is therefore delayed by at most one tick.
 
 While nothing happens (rest.py), most ticks only keep the clocks: the heartbeat for the other
-gateways, the authenticator's time and the watches' progress notifications.
+gateways, and the watches' progress notifications.
 """
 
 from __future__ import annotations
@@ -35,7 +35,6 @@ class Timers:
     def tick(self, now: float) -> None:
         """Run one round of the gateway's periodic work: retries, timeouts, watches and metrics."""
         if now < self._next_sizes and self._rests(now):
-            self._resources.guard.now = boottime_ns() / 1e9
             self._resources.listeners.tick(now, leaderless=False)
             self._components.watches.tick(now)
             return
@@ -114,8 +113,7 @@ class Timers:
 
     def _measure_database(self, now: float) -> None:
         status, backend = self._resources.status, self._components.backend
-        # A learner refreshes on every tick: it must start to serve as soon as it is promoted,
-        # which may happen through another member.
+        # A learner refreshes on every tick, in case the applier's message is lost.
         if now >= self._next_sizes or len(backend.scans) or status.is_learner:
             self._next_sizes = now + SIZES_SECONDS
             self._components.refresh_metrics()

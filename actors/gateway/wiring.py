@@ -116,7 +116,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
         session=Session(resources, backend, startup.session_opened),
         startup=startup,
         watches=watches,
-        subscription=CommitSubscription(resources.shared, backend.reads, watches.hub),
+        subscription=CommitSubscription(resources.shared, status, backend.reads, watches.hub),
         token_upkeep=_token_upkeep(resources, backend, has_run=is_published),
         call_counts=CallCounts(actor.shm, actor.name, router),
         client_faults=_client_faults(resources, backend, watches, router),
@@ -136,7 +136,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
         router | own_methods,
         Interceptor(status),
         endpoints,
-        resources.guard,
+        backend,
         backend.proposals.is_congested,
         holds=not is_published,
     )
@@ -251,7 +251,7 @@ def _http_endpoints(
         memory,
         refresh=components.refresh_metrics,
         access=DebugAccess(
-            config, resources.guard, passwords, backend.reader, backend.probe, actor.loop
+            config, resources.guard, passwords, backend.reader, backend.read_own, actor.loop
         ),
     )
 

@@ -36,7 +36,7 @@ class SharedMemberStatus:
         self.members: tuple[int, ...] = ()  # the IDs of all members, including this one
         self.alarms: tuple[tuple[int, int], ...] = ()  # (member ID, type) of each active alarm
         self.cluster_version = ""  # empty while undecided
-        self.auth_revision = 1
+        self._auth = FRESH
         self.db_bytes = 0
         self.db_in_use_bytes = 0
 
@@ -61,7 +61,7 @@ class SharedMemberStatus:
             self.is_learner = any(m.is_learner for m in members if m.id == own)
             self.alarms = tuple(view.alarms())
             self.cluster_version = view.cluster_version() or ""
-            self.auth_revision = (view.auth or FRESH) >> 1
+            self._auth = view.auth or FRESH
 
     @property
     def member_id(self) -> int:
@@ -100,8 +100,17 @@ class SharedMemberStatus:
 
     @property
     def auth_enabled(self) -> bool:
-        """Whether authentication is enabled, as of the last applied entry."""
-        return bool(self.applier.auth & 1)
+        """Whether authentication is enabled, as of the last applied entry.
+
+        A gateway may serve before the applier has started and published its value. The database's
+        value from the last `refresh` counts until then; both only ever grow.
+        """
+        return bool(max(self.applier.auth, self._auth) & 1)
+
+    @property
+    def auth_revision(self) -> int:
+        """The number of changes to users and roles, as of the last `refresh`."""
+        return self._auth >> 1
 
     @property
     def lowest_version(self) -> int:

@@ -318,6 +318,9 @@ class KeysService:
 
         def serve(view: Any, pending: Any) -> None:
             pending.close()
+            if self._backend.guard.on and not self._unguarded:  # as of this view
+                self._refuse(request, V2Error(V2Code.UNAUTHORIZED, NO_USERS))
+                return
             try:
                 if waits:
                     self._watch(request, view, path, parameters)

@@ -11,7 +11,7 @@ from typing import Any, Final
 from trouped.api.backend import Backend
 from trouped.api.json.go_errors import TOO_SOON, reason
 from trouped.kv.cluster import Kind, Member
-from trouped.kv.errors import MEMBER_NOT_FOUND, PEER_URL_EXIST, Status
+from trouped.kv.errors import MEMBER_NOT_FOUND, PEER_URL_EXIST, USER_EMPTY, Status
 from trouped.kv.v2.text import quoted
 from trouped.net.containment import guarded
 from trouped.net.http.messages import NO_SNIFFING, Request, Response
@@ -21,6 +21,7 @@ JSON: Final = "application/json"
 START_SECONDS: Final = 5.0
 """How long a listing waits for the first member of a new cluster to publish its client URLs."""
 POLL_SECONDS: Final = 0.05
+NO_CREDENTIALS: Final = "Insufficient credentials"
 _UNEXPECTED_END: Final = "unexpected end of JSON input"
 _WRONG_TYPE: Final = "json: cannot unmarshal {} into Go"
 _GO_TYPE: Final = 'struct { PeerURLs []string "json:\\"peerURLs\\"" }'
@@ -93,6 +94,8 @@ class _PendingRequest:
     def fail(self, status: Status) -> None:
         if status is PEER_URL_EXIST:
             self.reply(self._service.failure(409, "membership: peerURL exists"))
+        elif status is USER_EMPTY:
+            self.reply(self._service.failure(401, NO_CREDENTIALS))
         elif status is MEMBER_NOT_FOUND:
             self.close()
             self._service.reply_missing(self._request, self._member_id)
@@ -216,7 +219,7 @@ class MembersService:
 
     def _change(self, request: Request, kind: Kind, member: Member) -> None:
         if self._backend.status().auth_enabled:
-            request.reply(self.failure(401, "Insufficient credentials"))
+            request.reply(self.failure(401, NO_CREDENTIALS))
             return
         waiting: Any = _PendingRequest(self, request, member.id)
 

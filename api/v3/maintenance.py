@@ -109,7 +109,7 @@ class MaintenanceService:
             return
         if request.action != AlarmRequest.GET:
             propose = self._backend.propose
-            as_root(self._backend, call, lambda: propose(Op.ALARM, data, call))
+            as_root(self._backend, call, lambda: propose(Op.ALARM, data, call), serializable=False)
             return
 
         def serve(view: Any, call: Call) -> None:
@@ -164,6 +164,7 @@ class MaintenanceService:
         old_members = 0 < self._backend.status().lowest_release <= DOWNGRADE_RELEASE
 
         def serve(view: Any, call: Call) -> None:
+            self._backend.guard.check_root(call, view)
             version = view.cluster_version()
             if version is None:
                 raise EtcdError(CLUSTER_VERSION_UNAVAILABLE)
@@ -184,7 +185,7 @@ class MaintenanceService:
             response = DowngradeResponse(version=f"{major}.{minor}")
             call.reply(self._backend.header(view.revision) + response.SerializeToString())
 
-        self._backend.read(call, serve, serializable=action == DowngradeRequest.CANCEL)
+        self._backend.read(call, serve, serializable=False)
 
     def hash_kv(self, call: Call, data: bytes) -> None:
         """Hash the MVCC history up to a revision.

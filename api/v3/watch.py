@@ -17,6 +17,7 @@ from __future__ import annotations
 import heapq
 import random
 import weakref
+from collections import deque
 from collections.abc import Callable
 from sys import getsizeof
 from typing import Any, Final, Protocol, cast
@@ -24,6 +25,7 @@ from typing import Any, Final, Protocol, cast
 from google.protobuf.message import DecodeError
 
 from trouped.api.backend import Backend
+from trouped.base.records import slotted
 from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from trouped.kv.auth.state import NOBODY
 from trouped.kv.errors import (
@@ -154,6 +156,14 @@ class WatchService:
             stream.answer_progress_request()
 
 
+@slotted
+class _Held:
+    """A request that has not been handled yet. `waits` is True until the member has caught up."""
+
+    message: bytes
+    waits: bool = False
+
+
 class WatchStream:
     """One client's watch stream and its watchers.
 
@@ -173,37 +183,58 @@ class WatchStream:
         self._messages = 0
         self._batch_bytes_left = 0
         self._user = ""
-        self._held: list[bytes] | None = None  # requests that wait for a token lookup or catch-up
-        self._has_waited = False  # for the member to catch up, which covers all held requests
+        self._held: deque[_Held] = deque()  # the first waits for a token lookup or a catch-up
         self._held_bytes = 0
+        self._is_identifying = False
         self._token_error: Status | None = None  # the error from the token lookup, if any
 
     # --- requests -----------------------------------------------------------------------------
 
     def on_message(self, message: bytes) -> None:
-        """Handle one WatchRequest, or hold it while an earlier one waits."""
-        if self._held is not None:
-            self._held_bytes += getsizeof(message)
-            if self._held_bytes > HELD_BYTES_MAX:
-                self.end()
-                self.call.fail(REQUEST_TOO_MANY_REQUESTS)
-            else:
-                self._held.append(message)
-            return
+        """Handle one WatchRequest, in order, as soon as it has nothing to wait for."""
         try:
             request = WatchRequest.FromString(message)
         except DecodeError:
             self.end()
             self.call.finish(Code.INTERNAL, MALFORMED_MESSAGE)
             return
-        kind = request.WhichOneof("request_union")
-        if kind == "create_request":
-            if self._resolve_caller(message) and self._is_caught_up(request, message):
+        self._held_bytes += getsizeof(message)
+        if self._held and self._held_bytes > HELD_BYTES_MAX:
+            self.end()
+            self.call.fail(REQUEST_TOO_MANY_REQUESTS)
+            return
+        held = _Held(message)
+        if request.HasField("create_request"):
+            # An earlier request's catch-up does not cover the writes acknowledged since it began.
+            backend = self._service.backend
+            wait = backend.end_lag if request.create_request.start_revision else backend.catch_up
+            held.waits = wait(guarded(self.call, self._caught_up, held))
+        self._held.append(held)
+        if len(self._held) == 1:
+            self._handle_held()
+
+    def _caught_up(self, held: _Held) -> None:
+        held.waits = False
+        self._handle_held()
+
+    def _handle_held(self) -> None:
+        """Handle the held requests up to the first that must wait."""
+        while self._held and not self._is_identifying and not self.call.closed:
+            first = self._held[0]
+            request = WatchRequest.FromString(first.message)
+            kind = request.WhichOneof("request_union")
+            if kind == "create_request" and (not self._resolve_caller() or first.waits):
+                return
+            self._held.popleft()
+            self._held_bytes -= getsizeof(first.message)
+            if kind == "create_request":
                 self._create(request.create_request)
-        elif kind == "cancel_request":
-            self._cancel(request.cancel_request.watch_id)
-        elif kind == "progress_request":
-            self._request_progress()
+            elif kind == "cancel_request":
+                self._cancel(request.cancel_request.watch_id)
+            elif kind == "progress_request":
+                self._request_progress()
+        if not self._held:
+            self._token_error = None
 
     def on_half_close(self) -> None:
         """Keep the stream open: a client that sends no more requests may still want events."""
@@ -224,32 +255,23 @@ class WatchStream:
             if watcher is not None:
                 self._hub.remove(watcher)
         self._watchers = {}
+        self._held.clear()
         self._live = 0
 
-    def _resolve_caller(self, message: bytes) -> bool:
-        """Return True if the watch create request `message` can be handled now.
+    def _resolve_caller(self) -> bool:
+        """Return True if the caller of a create request is known. Otherwise look its token up.
 
-        It can if authentication is disabled, or if the lookup of the stream's token has already
-        succeeded or failed. Otherwise this starts the lookup, queues `message` until the lookup has
-        finished, and returns False.
+        It is known if authentication is disabled, or if the lookup of the stream's token has
+        already succeeded or failed.
         """
         guard, call = self._service.backend.guard, self.call
         self._hub.revision_now()  # also refreshes the cached users and roles
         if not guard.on or self._token_error is not None or guard.known(call) is not None:
             return True
-        self._held, self._held_bytes = [message], getsizeof(message)
+        self._is_identifying = True
         # Pass `self` instead of the call, so that a failed lookup does not end the stream: it may
         # have other watchers.
         self._service.backend.read(cast(Call, self), self._identify, serializable=True)
-        return False
-
-    def _is_caught_up(self, request: WatchRequest, message: bytes) -> bool:
-        """Return True unless a watch that starts now must wait for this member to catch up."""
-        if self._has_waited or request.create_request.start_revision:
-            return True
-        if not self._service.backend.catch_up(guarded(self.call, self._replay_held)):
-            return True
-        self._held, self._held_bytes, self._has_waited = [message], getsizeof(message), True
         return False
 
     @property
@@ -260,7 +282,7 @@ class WatchStream:
     def _identify(self, view: Any, _: Call) -> None:
         """Look up the stream's token. If this raises EtcdError, the backend calls `fail`."""
         self._service.backend.guard.caller(self.call, view)
-        self._service.backend.soon(guarded(self.call, self._replay_held))
+        self._service.backend.soon(guarded(self.call, self._identified))
 
     def abort(self) -> None:
         """End the stream after an unexpected exception during the token lookup."""
@@ -269,15 +291,11 @@ class WatchStream:
     def fail(self, status: Status) -> None:
         """Record that the token lookup failed, so that the queued create requests are rejected."""
         self._token_error = status
-        self._service.backend.soon(guarded(self.call, self._replay_held))
+        self._service.backend.soon(guarded(self.call, self._identified))
 
-    def _replay_held(self) -> None:
-        held, self._held = self._held or [], None
-        for message in held:
-            if not self.call.closed:
-                self.on_message(message)
-        if self._held is None:
-            self._token_error, self._has_waited = None, False
+    def _identified(self) -> None:
+        self._is_identifying = False
+        self._handle_held()
 
     def _check_permission(self, request: WatchCreateRequest) -> None:
         """Raise EtcdError unless the caller may read the requested key range."""

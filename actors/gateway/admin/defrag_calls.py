@@ -35,18 +35,9 @@ class Defragments:
         self._compactor = CompactorState(shm)
         self._shared = shared
         self._waiting: list[tuple[int, Call]] = []
-        self._seen = self._compactor.defrags_ended
 
     def __len__(self) -> int:
         return len(self._waiting)
-
-    def have_ended(self) -> bool:
-        """Whether a defragmentation has ended since this method was last called.
-
-        Defragmentations that another gateway requested count too.
-        """
-        before, self._seen = self._seen, self._compactor.defrags_ended
-        return self._seen != before
 
     def begin(self, call: Call) -> None:
         """Answer `call` when the running defragmentation ends. If none is running, request one."""

@@ -1,7 +1,7 @@
-"""Lets a request wait briefly until a lazily replicated follower has caught up with its leader.
+"""Lets a request wait briefly until this member has applied every acknowledged write.
 
-A follower whose clients follow nothing may lag by LAZY_SECONDS (runtime/batching.py). A watch that
-starts "now" would then begin before the client's own last write. It therefore waits for a
+Any member, even the leader, may apply a write later than the member that acknowledged it. A watch
+that starts "now" would then begin before the client's own last write. It therefore waits for a
 linearizable read, but not for long, because a watch must also work without a quorum.
 
 Some clients write without waiting for the response to their watch. The gateway's writes therefore
@@ -17,6 +17,9 @@ from typing import Final
 from trouped.kv.errors import Status
 
 CATCH_UP_SECONDS: Final = 0.25
+"""The longest wait of a request that may be answered from older state (lazy_follower.py)."""
+WATCH_CATCH_UP_SECONDS: Final = 1.0
+"""The longest wait of a watch that starts "now"."""
 
 
 class CatchUp:

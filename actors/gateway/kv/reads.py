@@ -92,6 +92,8 @@ class Reads:
     """
     has_serializable_clients: bool = False
     """Whether a client has asked for a serializable read since the gateway's last tick."""
+    may_lag: bool = True
+    """Whether the member may have been delaying entries on purpose (lazy_follower.py)."""
     _new: list[Read] = field(default_factory=list)
     _now: list[Read] = field(default_factory=list)
     _rounds: deque[_Round] = field(default_factory=deque)
@@ -111,6 +113,11 @@ class Reads:
     def parked(self) -> bool:
         """Whether any read is waiting for the database to apply its confirmed index."""
         return bool(self._parked)
+
+    def is_stalled(self, now: float, seconds: float) -> bool:
+        """Return whether a linearizable read has been waiting for at least `seconds`."""
+        waiting = self._parked or self._rounds
+        return bool(waiting) and waiting[0].deadline - self.timeout + seconds <= now
 
     def add(
         self, call: Call, serve: Serve, *, serializable: bool, found: Found | None = None

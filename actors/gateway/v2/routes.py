@@ -17,7 +17,7 @@ from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.sqlite_wal_reset import ListingGate
 from trouped.api.backend import Backend
 from trouped.api.v2.keys import KeysService
-from trouped.api.v2.members import MembersService, failure
+from trouped.api.v2.members import NO_CREDENTIALS, MembersService, failure
 from trouped.api.v2.put_fast_path import PutFastPath
 from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, Request, Response
 from trouped.net.http.routes import HttpRoutes, clean_path
@@ -103,7 +103,7 @@ class V2Routes:
             if request.method in KEYS_METHODS or _allows(request, *KEYS_METHODS):
                 self._keys.handle(request, path[len(KEYS) :].rstrip(b"/"))
         elif self._is_refused():
-            request.reply(failure(401, "Insufficient credentials"))
+            request.reply(failure(401, NO_CREDENTIALS))
         else:
             self._handle_others(request, path.decode("latin-1").removeprefix("/v2/"))
 

@@ -3,7 +3,8 @@
 Each notification wakes the gateway's process, and under light load that wake-up costs more than the
 commit itself. A gateway therefore subscribes to all commits only while it needs them: while it has
 watchers, or linearizable reads that wait for an index to be applied. A subscription also keeps a
-follower from lagging, so a gateway subscribes while it serves serializable reads as well.
+follower from lagging, so a gateway subscribes while it serves serializable reads as well. A
+learner's gateway is always subscribed, so that it notices the member's promotion at once.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Protocol
 from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.gateway.watch.hub import WatchHub
 from trouped.actors.shared.gateway_state import GatewayStateWriter
+from trouped.actors.shared.member_status import SharedMemberStatus
 
 
 class V2Watchers(Protocol):
@@ -31,8 +33,11 @@ class CommitSubscription:
     after each commit.
     """
 
-    def __init__(self, shared: GatewayStateWriter, reads: Reads, hub: WatchHub) -> None:
+    def __init__(
+        self, shared: GatewayStateWriter, status: SharedMemberStatus, reads: Reads, hub: WatchHub
+    ) -> None:
         self._shared = shared
+        self._status = status
         self._reads = reads
         self._hub = hub
         self._follows = False
@@ -42,7 +47,7 @@ class CommitSubscription:
     @property
     def _is_needed(self) -> bool:
         reads, v2 = self._reads, self.v2
-        if reads.parked or reads.has_serializable_clients:
+        if reads.parked or reads.has_serializable_clients or self._status.is_learner:
             return True
         return len(self._hub) > 0 or (v2 is not None and len(v2) > 0)
 
@@ -70,5 +75,6 @@ class CommitSubscription:
         if self._follows and not self._is_needed:
             self._follows = False
             self._shared.follows = 0
-        self._reads.has_serializable_clients = False
         self.subscribe_if_needed()
+        self._reads.has_serializable_clients = False
+        self._reads.may_lag |= not self._follows

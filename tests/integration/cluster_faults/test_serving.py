@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import time
 from functools import partial
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 
@@ -49,16 +50,13 @@ def test_a_write_through_any_member_is_read_through_every_member(cluster: Cluste
 
 @retry_if_starved
 def test_a_new_watch_starts_after_a_write_through_another_member(cluster: Cluster) -> None:
-    leader = cluster.leader()
-    behind = []
-    for member in cluster.members:
-        with Watches(member.endpoint) as watches:
+    for writer, watched in permutations(cluster.members, 2):
+        with Watches(watched.endpoint) as watches:
             stream = watches.stream()
-            revision = cluster.client(leader).put(b"key", b"value")
-            behind.append(revision - stream.watch(b"key").header.revision)
+            for _ in range(3):  # the later watches find the gateway subscribed to commits
+                revision = cluster.client(writer).put(b"key", b"value")
 
-    with timing_checks():  # a member waits only briefly to catch up
-        assert behind == [0, 0, 0]
+                assert stream.watch(b"other").header.revision == revision
 
 
 @retry_if_starved

@@ -77,6 +77,9 @@ class Backend:
             self.later_calls.append(done)
         return self.lags
 
+    def end_lag(self, done: Callable[[], None]) -> bool:
+        return False
+
     def soon(self, callback: Callable[[], None]) -> None:
         callback()
 

@@ -196,14 +196,3 @@ def test_blocked_checkpoint_eventually_fails_the_run(harness: Harness) -> None:
 
     assert early == []
     assert caller.outcomes == [(Code.UNKNOWN, FAILED + REASONS[Vacuuming.WAITS])]
-
-
-def test_every_gateway_sees_that_sizes_have_changed(harness: Harness) -> None:
-    harness.ask(0)
-    before = [gateway.have_ended() for gateway in harness.gateways]
-
-    harness.answer(Vacuuming.DONE, Vacuuming.DONE)
-
-    assert before == [False, False]
-    assert [gateway.have_ended() for gateway in harness.gateways] == [True, True]
-    assert [gateway.have_ended() for gateway in harness.gateways] == [False, False]

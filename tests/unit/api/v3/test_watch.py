@@ -471,17 +471,37 @@ def test_requests_held_for_the_token_lookup_are_bounded(
     assert harness.call.status == (TOO_MANY.code, TOO_MANY.text)
 
 
-def test_pipelined_creates_wait_once_for_a_lagging_member(harness: Harness) -> None:
+def test_each_create_waits_for_its_own_catch_up_and_requests_stay_in_order(
+    harness: Harness,
+) -> None:
     harness.backend.lags = True
     for _ in range(3):
         harness.send(create_request=pb.WatchCreateRequest(key=b"a"))
+    harness.send(cancel_request=pb.WatchCancelRequest(watch_id=0))
+    first, second, third = harness.backend.later_calls
+    assert not harness.call.responses
+
+    first()
+    third()
+    assert len(harness.call.responses) == 1
+
+    second()
+    seen = [(each.watch_id, each.canceled) for each in harness.call.responses]
+    assert seen == [(0, False), (1, False), (2, False), (0, True)]
+
+
+def test_a_create_waits_for_the_catch_up_although_its_token_is_looked_up(harness: Harness) -> None:
+    let_read(harness, 5, b"a")
+    use_annas_token(harness)
+    harness.backend.lags = True
+    harness.send(create_request=pb.WatchCreateRequest(key=b"a"))
+
+    assert len(harness.backend.reads) == 1
+    harness.backend.serve()
     assert not harness.call.responses
 
     harness.backend.later_calls.pop()()
-    assert len(harness.call.responses) == 3
-
-    harness.create()
-    assert (len(harness.call.responses), len(harness.backend.later_calls)) == (3, 1)
+    assert len(harness.bench.hub) == 1
 
 
 def test_an_anonymous_watch_ends_when_auth_is_enabled(harness: Harness) -> None:
