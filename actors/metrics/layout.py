@@ -206,6 +206,7 @@ class ArchiverMetric(IntConstants):
     FAILURES = 3
     GAPS = 4
     SEGMENT_BYTES = 5
+    SNAPSHOT_INTERVAL_MS = 6
 
 
 class MirrorMetric(IntConstants):
