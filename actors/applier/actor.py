@@ -90,14 +90,14 @@ class Applier(Actor):
         self._shared = ApplierStateWriter(self.shm)
         self._speculation = Speculation(RaftState(self.shm), self._roll_back)
         self._publisher = Publisher(self, self._shared)
-        self._maintenance = Maintenance(
-            self, self._shared, self._record_operations, self._open_rewritten
-        )
 
     def on_start(self) -> None:
         """Open or create the database. Runs on the actor's thread."""
         self._directory = self.context.data_dir / "member" / "db"
         self._disk = DiskSpace(self, self._shared, self.context.data_dir / "member")
+        self._maintenance = Maintenance(
+            self, self._shared, self._disk, self._record_operations, self._open_rewritten
+        )
         self._store = self._store_class(
             retry_while_disk_full(
                 partial(open_or_create, self._directory), self._disk.free_or_sleep
@@ -216,7 +216,7 @@ class Applier(Actor):
         for slot, count in enumerate(self._machine.v2_counts, ApplierMetric.V2_COUNTS):
             self.metric(slot, count)
         self._publisher.report_applied_index(self._applied_index)
-        self._disk.restore_ballast(self._store, entries_waiting=bool(self._waiting))
+        self._disk.tick(self._store, entries_waiting=bool(self._waiting))
 
     # --- transactions -----------------------------------------------------------------------------
 
@@ -245,7 +245,7 @@ class Applier(Actor):
             failpoints.hit("beforeStartDBTxn")
             self._store.begin()
             failpoints.hit("afterStartDBTxn")
-            batches, conf_changed, done = self._execute_entries(entries)
+            batches, conf_changed, done = self._execute_entries(self._disk.fitting(entries))
             machine.flush()
         except DISK_ERRORS as error:
             self._retry_if_disk_full(error)

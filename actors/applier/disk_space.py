@@ -1,70 +1,129 @@
-"""Keeps the applier working on a full disk, by freeing reserved space and retrying with backoff.
+"""Keeps the applier working on a small or full disk.
 
-The space is reserved by a preallocated file, the *ballast* (runtime/disk_reserve.py). While the
-ballast is missing, the `no_space` flag in shared memory is set.
+The `no_space` flag in shared memory makes gateways refuse writes. It is set while only the reserve
+of kv/volume.py is left, and while the *ballast* file (runtime/disk_reserve.py) is missing. Unlike
+the reserve, the ballast cannot be taken by other programs. It is deleted when a write fails.
 """
 
 from __future__ import annotations
 
 import time
+from itertools import accumulate, takewhile
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.disk_reserve import Ballast
 from trouped.actors.shared.applier_state import ApplierStateWriter
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.sqlite_wal_reset import LOG_BYTES_MAX
+from trouped.kv.volume import PARTS, Volume
+from trouped.raft.state import Entry
 from trouped.storage.db.store import SqliteStore
+from trouped.storage.db.volume import allocate_for_checkpoint, measure
 
 RETRY_SECONDS_MIN: Final = 0.05
 RETRY_SECONDS_MAX: Final = 1.0
+NEARLY_FULL: Final = (
+    "the disk is nearly full, so writes are refused; free some space, enlarge the volume, or run "
+    "`etcdctl compact` and `etcdctl defrag`"
+)
 
 
 class DiskSpace:
-    """Manages the ballast file, which reserves disk space, and the retries on a full disk."""
+    """Measures the volume, and manages the ballast file and the retries on a full disk."""
 
     def __init__(self, actor: Actor, shared: ApplierStateWriter, directory: Path) -> None:
         self._actor = actor
         self._shared = shared
+        self._raft = RaftState(actor.shm)
         self.ballast = Ballast(directory)
         self.retry_at = 0.0
         """No transaction begins before this time (CLOCK_MONOTONIC, in seconds)."""
         self._retry_pause = RETRY_SECONDS_MIN
+        self._has_failed = False  # whether the last transaction found the disk full
+        self._is_full = False
+        self.wal_limit_bytes = Volume().sqlite_wal_limit_bytes
+        """The length of the SQLite WAL that the volume allows."""
+        self.wal_file_bytes = 0
+        self.needs_measuring = False
+        self._measured_wal_bytes = 0
 
     def reserve(self, store: SqliteStore) -> None:
         """Create the ballast at startup, if there is enough free space for it."""
         self.ballast.keep()
         self._reserve_wal_space(store)
+        self.measure(store)
+
+    def tick(self, store: SqliteStore, *, entries_waiting: bool) -> None:
+        """Give up the ballast for a Raft log that lacks space, or try to recreate it."""
+        self._has_failed &= entries_waiting
+        if self._raft.no_space:
+            self.ballast.release()
+        elif not (self.ballast.present or self._has_failed):
+            self.ballast.keep()
+        self._reserve_wal_space(store)
         self.publish()
 
-    def restore_ballast(self, store: SqliteStore, *, entries_waiting: bool) -> None:
-        """Try to recreate a missing ballast. Called on every tick."""
-        if not self.ballast.present:
-            kept = self.ballast.keep()
-            self._shared.no_space = not kept or entries_waiting
-            self._reserve_wal_space(store)
+    def measure_if_due(self, store: SqliteStore) -> None:
+        """Measure the volume after a tick, or if much has been written since the last time."""
+        grown = abs(store.wal_bytes() - self._measured_wal_bytes)
+        if self.needs_measuring or grown >= self.wal_limit_bytes // PARTS:
+            self.measure(store)
+
+    def measure(self, store: SqliteStore) -> None:
+        """Measure the volume, and decide whether writes are refused. No transaction may be open."""
+        size, _ = store.sizes()
+        covered = self.ballast.size_bytes // 2 if self.ballast.present else 0
+        allocate_for_checkpoint(store.path, size, above_bytes=covered)
+        volume = measure(store.path, size)
+        self._measured_wal_bytes, self.needs_measuring = store.wal_bytes(), False
+        self.wal_limit_bytes = volume.sqlite_wal_limit_bytes
+        self.wal_file_bytes = volume.sqlite_wal_bytes
+        if volume.is_full != self._is_full:
+            self._is_full = volume.is_full
+            sizes = {"available_bytes": volume.available_bytes, "database_bytes": size}
+            if volume.is_full:
+                self._actor.log.error(NEARLY_FULL, needed_bytes=volume.reserve_bytes, **sizes)
+            else:
+                self._actor.log.info("the disk has space again", **sizes)
+        self.publish()
 
     def publish(self) -> None:
-        """Set `no_space` in shared memory if the ballast file is missing, or else clear it."""
-        self._shared.no_space = not self.ballast.present
+        """Tell the gateways whether to refuse writes."""
+        self._shared.no_space = self._is_full or not self.ballast.present
+
+    def fitting(self, entries: list[Entry]) -> list[Entry]:
+        """Return the first entries, as many as the SQLite WAL can take in one transaction."""
+        if self._has_failed:
+            return entries[:1]
+        if self.wal_limit_bytes >= LOG_BYTES_MAX:
+            return entries
+        sizes = accumulate(len(entry.data) for entry in entries)
+        fit = takewhile(lambda size: size <= self.wal_limit_bytes // 2, sizes)
+        return entries[: max(1, len(list(fit)))]
 
     def free_or_sleep(self, error: Exception) -> None:
         """Handle a full disk during work that cannot be postponed, before the caller retries.
 
         Deletes the ballast file to free its space. If the file is already gone, sleeps instead.
         """
-        self._shared.no_space = 1
-        freed = self.ballast.release()
-        self._log_full(freed, error)
+        freed = self._release_ballast(error)
         self._actor.note_progress()
         if not freed:
             time.sleep(RETRY_SECONDS_MAX)
 
-    def schedule_retry(self, store: SqliteStore, error: Exception) -> None:
-        """Delete the ballast file after a transaction failed on a full disk; schedule a retry."""
-        self._shared.no_space = 1
-        freed = self.ballast.release()
+    def make_room(self, store: SqliteStore, error: Exception) -> int:
+        """Delete the ballast and reset the SQLite WAL after a rollback; return the bytes freed."""
+        freed = self._release_ballast(error)
+        store.restart_wal()
         self._reserve_wal_space(store)
-        self._log_full(freed, error)
+        return freed
+
+    def schedule_retry(self, store: SqliteStore, error: Exception) -> None:
+        """Make room after a transaction failed on a full disk, and schedule a retry."""
+        self._has_failed = True
+        freed = self.make_room(store, error)
         now = time.monotonic()
         self.retry_at = now if freed else now + self._retry_pause
         self._retry_pause = min(RETRY_SECONDS_MAX, 2 * self._retry_pause)
@@ -72,7 +131,7 @@ class DiskSpace:
 
     def committed(self, store: SqliteStore) -> None:
         """Reset the backoff after a successful COMMIT."""
-        self._retry_pause = RETRY_SECONDS_MIN
+        self._retry_pause, self._has_failed = RETRY_SECONDS_MIN, False
         self._reserve_wal_space(store)
 
     def _reserve_wal_space(self, store: SqliteStore) -> None:
@@ -83,5 +142,8 @@ class DiskSpace:
         if not self.ballast.present:
             store.preallocate_wal(self.ballast.wal_reserve_bytes)
 
-    def _log_full(self, freed: int, error: Exception) -> None:
+    def _release_ballast(self, error: Exception) -> int:
+        self._shared.no_space = 1
+        freed = self.ballast.release()
         self._actor.log.error("no space left for the database", freed_bytes=freed, error=str(error))
+        return freed

@@ -6,14 +6,17 @@ short steps, called slices, so that client writes never wait long.
 - Pruning deletes compacted history. The compactor requests each slice.
 - Vacuuming defragments the database file. The compactor requests each slice.
 - A rewrite (rewriting.py) replaces the database file. Pruning and vacuuming wait for its end.
-- The SQLite WAL is reset once it is long and the snapshotter has checkpointed nearly all of it.
+- The SQLite WAL is reset once it is long and the snapshotter has checkpointed nearly all of it, or
+  sooner if the volume has little space.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from time import monotonic
 from typing import Final
 
+from trouped.actors.applier.disk_space import DiskSpace
 from trouped.actors.applier.rewriting import Rewriting
 from trouped.actors.messages import (
     Committed,
@@ -33,7 +36,7 @@ from trouped.kv.machine import Machine
 from trouped.kv.operations import Operation
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.failures import DISK_ERRORS
-from trouped.storage.maintenance.compaction import prune_slice
+from trouped.storage.maintenance.compaction import PruneProgress, prune_slice
 from trouped.storage.maintenance.vacuum import FAILURES as VACUUM_FAILURES
 from trouped.storage.maintenance.vacuum import vacuum_slice
 
@@ -52,6 +55,7 @@ class Maintenance:
         self,
         actor: Actor,
         shared: ApplierStateWriter,
+        disk: DiskSpace,
         record_operations: Callable[[int], None],
         open_rewritten: Callable[[], None],
     ) -> None:
@@ -65,13 +69,14 @@ class Maintenance:
         self._checked_revision = 0
         self._actor = actor
         self._shared = shared
+        self._disk = disk
         self._record_operations = record_operations
         self.pending_prune: Prune | None = None
         self.pending_vacuum: Vacuum | None = None
         self.compactor_is_new = False
         """Whether a compactor has connected and has not been sent the pruning state yet."""
         self._checkpointed_bytes = 0  # of the SQLite WAL, as of the last checkpoint
-        self._next_report = self._next_repeat = 0.0
+        self._next_report = self._next_repeat = self._prune_retry_at = 0.0
         self._reported = (0, 0)
         self._wal_reset = WalReset(shared, self._request_checkpoint)
 
@@ -88,6 +93,8 @@ class Maintenance:
         step of a rewrite or a defragmentation.
         """
         self._wal_reset.go_on(self._store)
+        self._disk.measure_if_due(self._store)
+        self._fit_wal()
         self._store.read_ahead()
         if self.rewriting.running:
             self.rewriting.step()
@@ -97,14 +104,20 @@ class Maintenance:
         if self.pending_vacuum is not None and not self.rewriting.running:
             self._vacuum(self.pending_vacuum)
 
+    def _fit_wal(self) -> None:
+        disk = self._disk
+        if self._wal_reset.fit(self._store, disk.wal_limit_bytes, disk.wal_file_bytes):
+            disk.measure(self._store)
+            self._request_checkpoint()  # which lets the raft node release its segments
+
     def tick(self, *, in_transaction: bool) -> None:
-        """Check the database's growth after writes, and continue a rewrite without them."""
+        """Check the volume and the database's growth, and continue a rewrite without writes."""
+        self._disk.needs_measuring = True
         if self._machine.revision != self._checked_revision:
             self._checked_revision, self._checks_growth = self._machine.revision, True
         if in_transaction:
             return
-        if self.rewriting.running or self._checks_growth:
-            self.between_transactions()
+        self.between_transactions()
         if self.pending_prune is not None:  # it may have waited for a rewrite
             self.prune()
 
@@ -135,15 +148,11 @@ class Maintenance:
             return
         request, self.pending_prune = self.pending_prune, None
         assert request is not None
-        actor, store = self._actor, self._store
+        actor = self._actor
         self._record_operations(int(Operation.COMPACT))
         failpoints.hit("compactAfterAcquiredBatchTxLock")
-        try:
-            progress = prune_slice(store, request.rows, request.revision)
-        except DISK_ERRORS as error:
-            if not store.lacks_space(error):
-                raise
-            store.rollback()
+        progress = self._prune_what_fits(request)
+        if progress is None:
             actor.send("compactor", Pruned(self._machine.compact_revision, 0, 0, False))
             return
         failpoints.hit("compactAfterCommitBatch")
@@ -155,6 +164,22 @@ class Maintenance:
             "compactor",
             Pruned(self._machine.compact_revision, progress.rows, progress.keys, progress.finished),
         )
+
+    def _prune_what_fits(self, request: Prune) -> PruneProgress | None:
+        """Prune a slice, or a shorter one on a full disk. Returns None if not one row fits."""
+        store, rows = self._store, request.rows
+        if monotonic() < self._prune_retry_at:
+            return None
+        for attempt_rows in (rows, max(1, rows // 16), 1):
+            try:
+                return prune_slice(store, attempt_rows, request.revision)
+            except DISK_ERRORS as error:
+                if not store.lacks_space(error):
+                    raise
+                store.rollback()
+                self._disk.make_room(store, error)
+        self._prune_retry_at = monotonic() + REPEAT_SECONDS
+        return None
 
     def publish_pruned_revision(self) -> None:
         """Write to shared memory the revision up to which history has been pruned."""
@@ -179,13 +204,23 @@ class Maintenance:
             self._request_checkpoint()
             return Vacuuming.WAITS
         try:
-            return Vacuuming.DONE if vacuum_slice(self._store) else Vacuuming.GOES_ON
+            return Vacuuming.DONE if self._vacuum_what_fits() else Vacuuming.GOES_ON
         except VACUUM_FAILURES as error:
             # Nothing has changed and writes do not depend on vacuuming, so this is not fatal. If
             # the disk is really broken, the next write will fail too.
             full = self._store.lacks_space(error)
             self._actor.log.error("failed to defragment", error=f"{type(error).__name__}: {error}")
             return Vacuuming.NO_SPACE if full else Vacuuming.DISK_FAILED
+
+    def _vacuum_what_fits(self) -> bool:
+        store = self._store
+        try:
+            return vacuum_slice(store)
+        except DISK_ERRORS as error:
+            if not store.lacks_space(error):
+                raise
+            self._disk.make_room(store, error)
+        return vacuum_slice(store)
 
     def _truncate_file(self) -> Vacuuming:
         """Truncate the database file to the pages in use, as the last step of defragmentation.

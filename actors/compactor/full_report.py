@@ -23,13 +23,13 @@ REPEAT_SECONDS: Final = 60.0
 PREFIXES_NAMED: Final = 5
 NAME_BYTES_MAX: Final = 400
 """The most bytes that a name takes as JSON, so that the log line stays within its limit."""
-LIVE_DATA: Final = (
-    "live data fills the quota, so writes are refused; delete keys or raise --quota-backend-bytes"
-)
+LIVE_DATA: Final = "live data fills the {}, so writes are refused; delete keys or {}"
 RECENT_HISTORY: Final = (
-    "history within --manage-space-keep fills the quota, so writes are refused until it has aged; "
-    "lower --manage-space-keep or raise --quota-backend-bytes"
+    "history within --manage-space-keep fills the {}, so writes are refused until it has aged; "
+    "lower --manage-space-keep or {}"
 )
+QUOTA: Final = ("quota", "raise --quota-backend-bytes")
+VOLUME: Final = ("volume", "enlarge the volume")
 
 
 class FullReport:
@@ -44,13 +44,15 @@ class FullReport:
         self._directory = directory
         self._process: UsageProcess | None = None
         self._output = b""
+        self._limit_bytes = 0
         self._began = -inf
         self._has_begun = False  # during the current alarm
         self._had_history = False  # when the measurement began
         self._has_blamed_live_data = False
 
-    def poll(self, now: float, facts: Facts, *, is_full: bool) -> None:
+    def poll(self, now: float, facts: Facts, limit_bytes: int, *, is_full: bool) -> None:
         """Start a measurement if one is due, or log the result of the one that has finished."""
+        self._limit_bytes = limit_bytes
         if facts.member_id not in facts.no_space:
             self._has_begun = self._has_blamed_live_data = False
         if self._process is not None:
@@ -92,15 +94,17 @@ class FullReport:
 
     def _log(self, usage: Report) -> None:
         actor, config = self._actor, self._actor.context.config
-        is_live = not self._had_history or is_full_of_live_data(usage, config.quota_backend_bytes)
+        is_live = not self._had_history or is_full_of_live_data(usage, self._limit_bytes)
         self._has_blamed_live_data = is_live
         sizes = {
             entry["name"]: entry["live_bytes"] + (0 if is_live else entry["history_bytes"])
             for entry in usage["entries"]
         }
         actor.count(CompactorMetric.SPACE_FULL)
+        cause = QUOTA if self._limit_bytes == config.quota_backend_bytes else VOLUME
         actor.log.warning(
-            LIVE_DATA if is_live else RECENT_HISTORY,
+            (LIVE_DATA if is_live else RECENT_HISTORY).format(*cause),
+            limit_bytes=self._limit_bytes,
             quota_bytes=config.quota_backend_bytes,
             live_bytes=usage["total"]["live_bytes"],
             history_bytes=usage["total"]["history_bytes"],

@@ -1,6 +1,7 @@
 """Carries out --manage-space: performs, logs and counts the actions that kv/space.py decides.
 
 The database is read only after the applier has changed it, so an idle member reads nothing.
+The volume is measured at every poll, because other programs change it too.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from math import inf
+from pathlib import Path
 from typing import Final
 
 from trouped.actors.compactor.full_report import FullReport
@@ -23,8 +25,9 @@ from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.kv.batch import Op
 from trouped.kv.follow.state import is_following
 from trouped.kv.quota import EMPTY_BYTES
-from trouped.kv.space import Facts, SpacePolicy
-from trouped.storage.db.database import exists
+from trouped.kv.space import Facts, SpacePolicy, SteadyClock
+from trouped.storage.db.database import exists, generation
+from trouped.storage.db.volume import measure
 from trouped.storage.read.reader import Reader
 
 POLL_SECONDS_MIN: Final = 0.02
@@ -50,6 +53,7 @@ class SpaceManager:
         self._may_defragment = not config.has_feature("StopGRPCServiceOnDefrag")
         self._quota = config.quota_backend_bytes
         self._directory = actor.context.data_dir / "member" / "db"
+        self._raft_log = Path(config.wal_dir or self._directory.with_name("wal"))
         self._raft = RaftState(actor.shm)
         self._applier = ApplierState(actor.shm)
         self._policy = SpacePolicy(self._quota, config.manage_space_keep_seconds)
@@ -57,6 +61,8 @@ class SpaceManager:
             actor.shm, actor.name, CompactorMetric.SPACE_NOTES, CompactorMetric.NOTES
         )
         self._policy.window.resume(self._notes.load())
+        self._clock = SteadyClock(self._policy.window.newest_time)
+        self._database_bytes = 0
         self._full = FullReport(actor, self._directory)
         self._is_alarm_injected: Callable[[], bool] = lambda: False
         if config.enable_faults:
@@ -102,8 +108,11 @@ class SpaceManager:
         if facts is None or progress != self._read_at or facts.is_pruning or facts.is_defragmenting:
             self._read_at = progress
             facts = self._read_facts(self._reader)
+        database = self._directory / generation(self._directory)
         self._facts = replaced(
             facts,
+            volume=measure(database, self._database_bytes, self._raft_log),
+            is_disk_full=bool(applier.no_space),
             is_pruning=is_pruning or applier.pruned_to < facts.compact_revision,
             is_defragmenting=is_defragmenting,
             is_leader=bool(self._raft.is_leader),
@@ -114,6 +123,7 @@ class SpaceManager:
         reader.reopen()
         with reader.view() as view:
             size, used = reader.sizes()
+            self._database_bytes = size
             alarms = view.alarms()
             return Facts(
                 used_bytes=max(0, used - EMPTY_BYTES),
@@ -128,20 +138,23 @@ class SpaceManager:
             )
 
     def _act(self, now: float, facts: Facts) -> None:
-        actor, actions = self._actor, self._policy.poll(now, facts)
+        actor, actions = self._actor, self._policy.poll(self._clock.advance(now), facts)
         self._notes.save(self._policy.window.notes())
-        sizes = {"used_bytes": facts.used_bytes, "quota_bytes": self._quota}
+        limit = self._policy.limit_bytes(facts)
+        sizes = {"used_bytes": facts.used_bytes, "quota_bytes": self._quota, "limit_bytes": limit}
         if revision := actions.compact_to:
             self._propose(Op.COMPACT, CompactionRequest(revision=revision).SerializeToString())
             actor.count(CompactorMetric.SPACE_COMPACTIONS)
-            actor.log.info("compacting history to stay below the quota", revision=revision, **sizes)
+            is_for_quota = self._policy.target_bytes(facts) == self._quota
+            reason = "to stay below the quota" if is_for_quota else "to keep room on the volume"
+            actor.log.info(f"compacting history {reason}", revision=revision, **sizes)
+        if actions.raise_alarm:
+            self._propose_alarm(AlarmRequest.ACTIVATE, facts.member_id)
+            actor.log.warning("raising the NOSPACE alarm: the database fills its volume", **sizes)
         for member in actions.clear_alarms:
             if member == facts.member_id and self._is_alarm_injected():
                 continue  # the gateway disarms it when the fault ends
-            alarm = AlarmRequest(
-                action=AlarmRequest.DEACTIVATE, memberID=member, alarm=AlarmType.NOSPACE
-            )
-            self._propose(Op.ALARM, alarm.SerializeToString())
+            self._propose_alarm(AlarmRequest.DEACTIVATE, member)
             actor.count(CompactorMetric.SPACE_ALARMS_CLEARED)
             reason = "there is room" if member == facts.member_id else "it is not in the cluster"
             actor.log.info(
@@ -151,7 +164,11 @@ class SpaceManager:
             self._defragmentation.begin(now)
             actor.count(CompactorMetric.SPACE_DEFRAGMENTATIONS)
             actor.log.info("returning free pages to the disk", free_bytes=facts.free_bytes, **sizes)
-        self._full.poll(now, facts, is_full=actions.is_full)
+        self._full.poll(now, facts, limit, is_full=actions.is_full)
+
+    def _propose_alarm(self, action: AlarmRequest.AlarmAction, member: int) -> None:
+        alarm = AlarmRequest(action=action, memberID=member, alarm=AlarmType.NOSPACE)
+        self._propose(Op.ALARM, alarm.SerializeToString())
 
     def _warn_of_foreign_alarms(self, now: float, facts: Facts) -> None:
         """Warn, once per alarm, if another member does not clear its NOSPACE alarm."""

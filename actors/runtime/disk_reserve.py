@@ -42,9 +42,14 @@ class Ballast:
         return self._present
 
     @property
+    def size_bytes(self) -> int:
+        """The full size of the ballast file."""
+        return self._size(os.statvfs(self._path.parent))
+
+    @property
     def wal_reserve_bytes(self) -> int:
         """The bytes to preallocate at the end of the SQLite WAL while there is no ballast."""
-        return min(WAL_RESERVE_BYTES_MAX, self._size(os.statvfs(self._path.parent)) // 4)
+        return min(WAL_RESERVE_BYTES_MAX, self.size_bytes // 4)
 
     def _size(self, disk: os.statvfs_result) -> int:
         return min(BALLAST_BYTES, disk.f_blocks * disk.f_frsize // SHARE_OF_DISK)

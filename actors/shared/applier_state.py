@@ -94,12 +94,12 @@ class ApplierState(SharedState):
 
     no_space = Slot(
         Cell.SHARED + 7,
-        readers="gateways",
+        readers="gateways, compactor",
         ordering=Ordering.NONE,
         if_stale="A write waits instead of being refused, or is refused a moment longer.",
         why_shared="The applier may be blocked while it is set.",
     )
-    """1 while the database lacks disk space, or the ballast (reserved disk space) is used up."""
+    """1 while the disk is nearly full, or the ballast (reserved disk space) is used up."""
 
     v2_index = Slot(
         Cell.SHARED + 8,

@@ -108,7 +108,7 @@ class RaftState(SharedState):
 
     no_space = Slot(
         Cell.SHARED + 7,
-        readers="gateways",
+        readers="gateways, applier",
         ordering=Ordering.NONE,
         if_stale="A write waits instead of being refused, or is refused a moment longer.",
         why_shared="The raft node is blocked while it is set.",

@@ -5,6 +5,8 @@ Long reads release their transactions every two seconds, but rarely all at the s
 the WAL exceeds its limit, the applier asks all long reads, through shared memory, to pause. The
 pause ends when the WAL has been reset, or after one second at most.
 
+On a volume with little space, the limit is lower, and the file is shortened as well.
+
 A directory listing in etcd's v2 API cannot pause, because it must be read in one transaction.
 Instead, no new listing starts while the applier is trying to reset the WAL. The listings in
 progress then finish, which leaves a moment without readers.
@@ -32,6 +34,7 @@ BYTES_LEFT_MAX: Final = 4 << 20
 The reset must copy those bytes into the database itself, and clients wait while it does.
 """
 PAUSE_SECONDS: Final = 1.0
+SHORT_PAUSE_SECONDS: Final = 0.02
 REST_NS: Final = 1_000_000_000
 REST_EVERY_SECONDS: Final = 4.0
 HOLD_SECONDS: Final = 15.0
@@ -49,7 +52,7 @@ class WalReset:
     def __init__(self, shared: ApplierStateWriter, ask_for_checkpoint: Callable[[], None]) -> None:
         self._ask_for_checkpoint = ask_for_checkpoint
         self._shared = shared
-        self._next = self._next_rest = 0.0
+        self._next = self._next_rest = self._next_fit = 0.0
         self.bytes_left: int | None = None
         """The bytes of SQLite WAL that the last checkpoint did not copy into the database.
 
@@ -67,12 +70,37 @@ class WalReset:
                 self._shared.long_reads_rest_until_ns = 0
                 return
             self._next = now + PAUSE_SECONDS
-        if store.wal_bytes() >= REST_BYTES and now >= self._next_rest:
-            self._next_rest = now + REST_EVERY_SECONDS
-            self._shared.long_reads_rest_until_ns = monotonic_ns() + REST_NS
-            is_paused = True
+        if store.wal_bytes() >= REST_BYTES:
+            is_paused |= self._pause_long_reads(now)
         if is_paused:
             self._ask_for_checkpoint()
+
+    def fit(self, store: SqliteStore, limit_bytes: int, file_bytes: int) -> bool:
+        """Keep the WAL, whose file has `file_bytes`, near a limit; return whether it was reset.
+
+        Writes can fill a small volume faster than the snapshotter checkpoints, so this copies the
+        remaining pages itself while clients wait. No transaction may be open.
+        """
+        is_oversized = file_bytes > 2 * limit_bytes
+        if not is_oversized and (limit_bytes >= LOG_BYTES_MAX or store.wal_bytes() < limit_bytes):
+            return False
+        if (now := monotonic()) < self._next_fit:
+            return False
+        if not store.restart_wal():
+            self._next_fit = monotonic() + SHORT_PAUSE_SECONDS
+            self._pause_long_reads(now)
+            return False
+        self._shared.long_reads_rest_until_ns = 0
+        if is_oversized:
+            store.shorten_wal(limit_bytes)
+        return True
+
+    def _pause_long_reads(self, now: float) -> bool:
+        if now < self._next_rest:
+            return False
+        self._next_rest = now + REST_EVERY_SECONDS
+        self._shared.long_reads_rest_until_ns = monotonic_ns() + REST_NS
+        return True
 
 
 def long_reads_rest(shm: SharedTable) -> Callable[[], bool]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import apsw
@@ -52,7 +53,7 @@ _PROGRESS: Final = (
 class SqliteStore(SessionTable):
     """Implements kv.store.Store on the writer's connection."""
 
-    __slots__ = ("_connection", "_frames", "_read_ahead", "executemany", "page_bytes")
+    __slots__ = ("_connection", "_frames", "_read_ahead", "executemany", "page_bytes", "path")
 
     def __init__(self, connection: apsw.Connection) -> None:
         super().__init__(connection)
@@ -60,6 +61,7 @@ class SqliteStore(SessionTable):
         self.executemany: Callable[..., Any] = connection.executemany
         self._frames = 0
         self.page_bytes: int = connection.pragma("page_size")
+        self.path = Path(os.fsdecode(self._path()))
         self._read_ahead = ReadAhead(partial(begin_reading_at, self._path() + b"-wal"))
         connection.set_wal_hook(self._committed)
 
@@ -133,6 +135,22 @@ class SqliteStore(SessionTable):
             self._connection.set_busy_timeout(BUSY_MILLISECONDS)
         self._frames = 0
         return True
+
+    def shorten_wal(self, size: int) -> None:
+        """Cut the file of an SQLite WAL that has just been reset to `size` bytes.
+
+        SQLite does that in the next commit, so this makes one that changes nothing. A truncating
+        checkpoint would give up all the file's space, which another program could then take.
+        """
+        connection = self._connection
+        connection.pragma("journal_size_limit", size)
+        try:
+            connection.pragma("user_version", connection.pragma("user_version"))
+        except DISK_ERRORS as error:
+            if not self.lacks_space(error):
+                raise
+        finally:
+            connection.pragma("journal_size_limit", -1)
 
     def sizes(self) -> tuple[int, int]:
         """Return the database's (total size, bytes in use)."""

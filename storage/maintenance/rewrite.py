@@ -97,7 +97,9 @@ def begin_rewrite(
     if is_loading_copy(store):
         return None
     size, in_use = store.sizes()
-    if files.free_bytes(directory) < in_use + in_use // 8 + 2 * SPARE_BYTES:
+    # A mere change of the page size must not take so much space that writes are refused.
+    copies = 1 if defragments else 2
+    if files.free_bytes(directory) < copies * in_use + in_use // 8 + 2 * SPARE_BYTES:
         return None
     page_bytes = choose_page_bytes(sample_history(store), in_use, store.page_bytes)
     frees_much = size - in_use >= max(FREE_BYTES_MIN, size // FREE_PART_MIN)

@@ -213,6 +213,10 @@ class Wal:
         """The names of the segments, oldest first."""
         return [segment.path.name for segment in self._segments]
 
+    def free_bytes(self) -> int:
+        """Return the free space of the Raft log's file system."""
+        return self._files.free_bytes(self._directory)
+
     def append(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
         """Write consecutive entries and a hard state as one record, replacing overlapped entries.
 

@@ -229,6 +229,11 @@ class Proposals:
     def _queued(self) -> int:
         return len(self._urgent) + len(self._queue)
 
+    @property
+    def unanswered_bytes(self) -> int:
+        """The size of the writes that are queued or in flight."""
+        return self._queue.bytes + self._outstanding_bytes
+
     def is_congested(self) -> bool:
         """Whether the queued writes total CREDIT_BYTES or more, so large requests should wait."""
         return self._queue.bytes >= CREDIT_BYTES

@@ -12,22 +12,34 @@ The rules follow etcd's quotaAlarmer:
 4. A refused client is answered only after the alarm has been applied, so that the client finds the
    alarm if it lists alarms at once.
 5. A request that adds no data is never refused.
+
+The same estimate bounds the writes in flight on a volume with little space. A write beyond that
+bound is refused with `too many requests`, and raises no alarm.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
-from trouped.actors.gateway.kv.proposals import Answer
+from trouped.actors.gateway.kv.proposals import Answer, Proposals
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType
 from trouped.kv.batch import Op
-from trouped.kv.errors import NO_SPACE, Status
+from trouped.kv.errors import NO_SPACE, REQUEST_TOO_MANY_REQUESTS, Status
 from trouped.kv.quota import EMPTY_BYTES, KV_OVERHEAD, cost
+from trouped.kv.volume import in_flight_limit_bytes
+from trouped.storage.db.volume import available_bytes
 from trouped.storage.read.reader import Reader
 
 NEAR_BYTES: Final = 1 << 20  # more than the error in the estimate for one request
 WAITING_MAX: Final = 10_000
+NO_LIMIT: Final = 1 << 60
+
+
+def in_flight_room(directory: Path, proposals: Proposals) -> int:
+    """Return how many more bytes of writes a gateway may accept before it has answered some."""
+    return in_flight_limit_bytes(available_bytes(directory)) - proposals.unanswered_bytes
 
 
 class SpaceQuota:
@@ -40,9 +52,14 @@ class SpaceQuota:
         propose: Callable[[int, bytes, Answer], None],
         *,
         member_id: int,
+        room: Callable[[], int] = lambda: NO_LIMIT,
     ) -> None:
-        """`limit` is in bytes, and negative for no quota. `propose` is used to raise the alarm."""
-        self._limit = limit
+        """`limit` is in bytes, and negative for no quota. `propose` is used to raise the alarm.
+
+        `room()` returns the result of `in_flight_room`.
+        """
+        self._limit = limit if limit >= 0 else NO_LIMIT
+        self._room = room
         self._reader = reader
         self._propose = propose
         self._member_id = member_id
@@ -52,7 +69,7 @@ class SpaceQuota:
 
     def seen(self, used: int) -> None:
         """Reset the estimate of the remaining quota, given that the database uses `used` bytes."""
-        self._free_estimate = self._limit + EMPTY_BYTES - used - NEAR_BYTES
+        self._free_estimate = min(self._limit + EMPTY_BYTES - used - NEAR_BYTES, self._room())
 
     def refuses(self, op: int, request: bytes, answer: Answer) -> bool:
         """Whether a request that adds data would exceed the quota.
@@ -60,8 +77,6 @@ class SpaceQuota:
         If so, the caller must not answer the request: this object fails it once the NOSPACE alarm
         has been raised.
         """
-        if self._limit < 0:
-            return False
         self._free_estimate -= len(request) + KV_OVERHEAD
         return self._free_estimate < 0 and self._refuses_near(op, request, answer)
 
@@ -71,9 +86,13 @@ class SpaceQuota:
             return False
         _, used = self._reader.sizes()
         self.seen(used)
-        if used + wanted < self._limit + EMPTY_BYTES:
+        if used + wanted >= self._limit + EMPTY_BYTES:
+            self._refuse(answer)
+        elif self._free_estimate < 0 and self._room() < 0:
+            answer.fail(REQUEST_TOO_MANY_REQUESTS)
+        else:
+            self._free_estimate -= wanted
             return False
-        self._refuse(answer)
         return True
 
     def _refuse(self, answer: Answer) -> None:

@@ -10,13 +10,14 @@ import subprocess
 import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.timing import check_ok, timing_checks
+from tests.support.volumes import fill, tmpfs
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, CallError, Client
 from trouped.pytest_trouped.member import Member
@@ -285,26 +286,6 @@ def needs_root() -> None:
         pytest.skip("mounting needs root")
 
 
-@contextmanager
-def tmpfs(directory: Path, size: int = TMPFS_BYTES) -> Iterator[Path]:
-    """Mount a small file system."""
-    directory.mkdir()
-    command = ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)]
-    if not shutil.which("mount") or subprocess.run(command, check=False).returncode:
-        pytest.skip("can't mount here")
-    try:
-        yield directory
-    finally:
-        subprocess.run(["umount", "-l", str(directory)], check=True)
-
-
-def fill(path: Path) -> None:
-    """Write a file until the file system is full."""
-    with path.open("wb", buffering=0) as file, suppress(OSError):
-        while True:
-            file.write(bytes(1 << 20))
-
-
 def put_until_refused(client: Client, prefix: bytes) -> tuple[dict[bytes, int], Answer]:
     """Put big values until one is refused; return the acknowledged ones and the refusal."""
     acknowledged: dict[bytes, int] = {}
@@ -325,7 +306,7 @@ def put_until_refused(client: Client, prefix: bytes) -> tuple[dict[bytes, int], 
 @pytest.mark.slow
 def test_a_full_disk_refuses_puts_serves_reads_and_heals(tmp_path: Path) -> None:
     needs_root()
-    with tmpfs(tmp_path / "disk") as disk:
+    with tmpfs(tmp_path / "disk", TMPFS_BYTES) as disk:
         member = Member(tmp_path / "m")
         member.data_dir = disk / "m1.etcd"
         with member, Client(member.endpoint) as client:
@@ -359,7 +340,7 @@ def test_a_member_restarted_on_a_full_disk_serves_reads_refuses_puts_and_heals(
     tmp_path: Path, ballast: str
 ) -> None:
     needs_root()
-    with tmpfs(tmp_path / "disk") as disk:
+    with tmpfs(tmp_path / "disk", TMPFS_BYTES) as disk:
         member = Member(tmp_path / "m")
         member.data_dir = disk / "m1.etcd"
         with member:
@@ -440,7 +421,7 @@ def test_a_member_restarted_on_a_disk_without_any_space_serves_linearizable_read
 @pytest.mark.slow
 def test_a_read_only_mount_is_refused_with_its_reason(tmp_path: Path) -> None:
     needs_root()
-    with tmpfs(tmp_path / "disk") as disk:
+    with tmpfs(tmp_path / "disk", TMPFS_BYTES) as disk:
         member = Member(tmp_path / "m")
         member.data_dir = disk / "m1.etcd"
         with member, Client(member.endpoint) as client:

@@ -1,0 +1,81 @@
+"""Divides the space on a member's volume among its database, its two logs and a reserve.
+
+A full disk is hard to leave, because compaction and defragmentation write too, and committed
+entries must be applied first. A member therefore refuses writes while it still has a *reserve*.
+Its logs are large only for speed, and shrink with the available space.
+
+Every limit follows from the space that is available now, and none from the volume's size, because
+other programs may share the volume, and it may be resized.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trouped.base.records import frozen
+
+RESERVE_BYTES_MIN: Final = 4 << 20
+RESERVE_BYTES_MAX: Final = 128 << 20
+SQLITE_WAL_BYTES_MIN: Final = 4 << 20
+"""Enough for a slice of pruning or defragmentation."""
+RAFT_LOG_BYTES_MAX: Final = 64 << 20
+"""About the most that the Raft log takes, with large values and ample space."""
+IN_FLIGHT_BYTES_MIN: Final = 1 << 20
+PARTS: Final = 8
+"""The reserve, the SQLite WAL and the writes in flight each get one part in this many."""
+
+
+@frozen(kw_only=True)
+class Volume:
+    """A measurement of the volume that holds a database. The defaults describe ample space."""
+
+    available_bytes: int = 1 << 60
+    database_bytes: int = 0
+    """The size of the database with its free pages, once the SQLite WAL is checkpointed."""
+    sqlite_wal_bytes: int = 0
+    raft_log_bytes: int = 0
+    other_bytes: int = 0
+    """All other files, including the member's temporary copies for snapshots and backups."""
+
+    @property
+    def reserve_bytes(self) -> int:
+        """The space that is kept for writes in flight, compaction and defragmentation."""
+        return min(RESERVE_BYTES_MAX, max(RESERVE_BYTES_MIN, self._capacity_bytes // PARTS))
+
+    @property
+    def is_full(self) -> bool:
+        """Whether only the reserve is left, so that the member must refuse writes."""
+        return self.available_bytes < self.reserve_bytes
+
+    @property
+    def sqlite_wal_limit_bytes(self) -> int:
+        """The length at which the SQLite WAL must be reset."""
+        return max(SQLITE_WAL_BYTES_MIN, (self.available_bytes + self.sqlite_wal_bytes) // PARTS)
+
+    @property
+    def database_limit_bytes(self) -> int:
+        """The size to which the database can grow before the volume is nearly full.
+
+        A second reserve is left for the SQLite WAL, and for writes that race with the alarm.
+        """
+        capacity = self._capacity_bytes
+        raft_log_growth = min(RAFT_LOG_BYTES_MAX, capacity // PARTS) - self.raft_log_bytes
+        return max(0, capacity - 2 * self.reserve_bytes - max(0, raft_log_growth))
+
+    @property
+    def is_mostly_own(self) -> bool:
+        """Whether the member's files take more of the volume than all others."""
+        own = self.database_bytes + self.sqlite_wal_bytes + self.raft_log_bytes
+        return own > self.other_bytes
+
+    @property
+    def _capacity_bytes(self) -> int:
+        return self.available_bytes + self.database_bytes + self.sqlite_wal_bytes
+
+
+def in_flight_limit_bytes(available_bytes: int) -> int:
+    """Return the size of the writes that a gateway may have accepted and not yet answered.
+
+    They can no longer be refused, so they must fit in both logs and in the database.
+    """
+    return max(IN_FLIGHT_BYTES_MIN, available_bytes // PARTS)

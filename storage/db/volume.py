@@ -1,0 +1,64 @@
+"""Measures the volume that holds a database, and allocates the space that a checkpoint needs."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+from pathlib import Path
+from typing import Final
+
+from trouped.kv.volume import Volume
+from trouped.storage.fs.write_behind import descriptor_of
+
+_KEEP_SIZE: Final = 1
+_libc: Final = ctypes.CDLL(None)
+
+
+def available_bytes(path: Path) -> int:
+    """Return the free space of a volume, or no limit if it reports no size, as some FUSE do."""
+    disk = os.statvfs(path)
+    return disk.f_bavail * disk.f_frsize if disk.f_blocks else Volume().available_bytes
+
+
+def measure(database: Path, database_bytes: int, raft_log: Path | None = None) -> Volume:
+    """Measure the volume of a database file whose pages total `database_bytes`.
+
+    Pages that exist only in the SQLite WAL count twice, because a checkpoint must copy them.
+    """
+    directory = database.parent
+    disk = os.statvfs(directory)
+    size, allocated = _sizes(database)
+    owed = max(0, database_bytes - max(size, allocated))
+    sqlite_wal, _ = _sizes(database.with_name(f"{database.name}-wal"))
+    segments = 0
+    if raft_log is not None and raft_log.stat().st_dev == directory.stat().st_dev:
+        segments = sum(_sizes(path)[0] for path in raft_log.iterdir())
+    used = (disk.f_blocks - disk.f_bfree) * disk.f_frsize
+    return Volume(
+        available_bytes=available_bytes(directory) - owed,
+        database_bytes=max(size, database_bytes),
+        sqlite_wal_bytes=sqlite_wal,
+        raft_log_bytes=segments,
+        other_bytes=max(0, used - allocated - sqlite_wal - segments),
+    )
+
+
+def allocate_for_checkpoint(database: Path, database_bytes: int, *, above_bytes: int) -> None:
+    """Allocate the space by which a checkpoint will extend a file that this process has open.
+
+    Otherwise another program could take that space, and the SQLite WAL could never be reset. Growth
+    up to `above_bytes` is left alone. A failure is harmless, and `measure` accounts for it.
+    """
+    size, _ = _sizes(database)
+    if database_bytes - size > above_bytes:
+        start, length = ctypes.c_int64(size), ctypes.c_int64(database_bytes - size)
+        _libc.fallocate(descriptor_of(database), _KEEP_SIZE, start, length)
+
+
+def _sizes(path: Path) -> tuple[int, int]:
+    """Return a file's length and its allocated bytes; zeros if it has just been removed."""
+    try:
+        status = path.stat()
+    except FileNotFoundError:
+        return 0, 0
+    return status.st_size, status.st_blocks * 512
