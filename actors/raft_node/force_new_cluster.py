@@ -2,17 +2,27 @@
 
 Before any actor starts, the removal of all other members is written to the Raft log as committed.
 All existing entries are kept. Some of them may never have been acknowledged, but they include every
-acknowledged write that reached this member.
+acknowledged write that reached this member. kv/join/survey.py decides whether to do this.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import msgpack
 
-from trouped.kv.cluster import Member, MemberChange, encode_member_change
+from trouped.base.records import frozen, replaced
+from trouped.kv.cluster import (
+    Member,
+    MemberChange,
+    Past,
+    change_members,
+    decode_member_change,
+    encode_member_change,
+)
+from trouped.kv.join.survey import Survivor
 from trouped.raft.conf_change import ConfChange, ConfChangeType, as_v2, decode, encode
 from trouped.raft.state import ConfState, Entry, EntryType, HardState
 from trouped.storage.db.database import exists
@@ -20,49 +30,92 @@ from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.files import scaled
 from trouped.storage.read.reader import Reader
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
+from trouped.storage.wal.replay import Replay
 
 
-class NotAMemberError(Exception):
-    """The member's own data shows that it was removed from its cluster, or has not joined yet."""
+@frozen
+class AppliedMembership:
+    """The membership in a member's database, at its applied `index`."""
 
-    def __init__(self, member_id: int) -> None:
-        super().__init__(f"member {member_id:x} is not in the cluster that its data describes")
+    index: int
+    conf_state: ConfState
+    members: tuple[Member, ...]
+    past: Past
 
 
-def force_new_cluster(log: Path, database: Path) -> list[int]:
-    """Remove all other members from the cluster, and return their ids.
+class StoppedMember:
+    """The Raft log and the database of a member whose actors do not run."""
 
-    No other process may have the Raft log open. Raises NotAMemberError, or any error from opening
-    the Raft log or the database; nothing has been written in that case.
-    """
-    applied_index, conf_state = 0, ConfState()
-    if exists(database):
-        reader = Reader(database)
-        with reader.view() as view:
-            applied_index, conf_state = view.applied_index, view.conf_state
-        reader.close()
-    wal, replay = Wal.open(log, default_files(), segment_bytes=scaled(SEGMENT_BYTES))
-    try:
-        if replay.snapshot.index > applied_index:  # the snapshot is not installed yet
-            applied_index, conf_state = replay.snapshot.index, replay.snapshot.conf_state
-        own, _ = msgpack.unpackb(replay.metadata)
-        later = wal.entries(applied_index + 1, wal.last_index + 1)
-        voters, learners = members_after(conf_state, later)
-        if own not in voters | learners:  # removing the others would leave no member
-            raise NotAMemberError(own)
-        state = wal.hard_state
-        changes = changes_to(own, voters, learners)
-        first = wal.last_index + 1
+    def __init__(self, wal: Wal, replay: Replay, applied: AppliedMembership) -> None:
+        self._wal = wal
+        self._applied = applied
+        self._member_id, self._cluster_id = msgpack.unpackb(replay.metadata)
+        index, conf_state, snapshot = applied.index, applied.conf_state, replay.snapshot
+        if snapshot.index > index:  # the snapshot is not installed yet
+            index, conf_state = snapshot.index, snapshot.conf_state
+        self._later = wal.entries(index + 1, wal.last_index + 1)
+        self._voters, self._learners = members_after(conf_state, self._later)
+        last = replay.entries[-1] if replay.entries else snapshot
+        self._log_end = last.term, last.index
+
+    def survivor(self, name: str, token_digest: str) -> Survivor:
+        """Return what a survey needs to know of this member."""
+        applied = self._applied
+        known = _described(applied.members, self._later)
+        return Survivor(
+            member_id=self._member_id,
+            cluster_id=self._cluster_id,
+            name=name,
+            token_digest=token_digest,
+            applied_index=applied.index,
+            applied_members=applied.members,
+            past=applied.past,
+            log_end=self._log_end,
+            members={
+                one: replaced(known.get(one, Member(one)), is_learner=one in self._learners)
+                for one in sorted(self._voters | self._learners)
+            },
+        )
+
+    def force_new_cluster(self) -> list[int]:
+        """Remove all other members from the cluster, and return their ids."""
+        assert self._member_id in self._voters | self._learners, "no member would be left"
+        wal, state = self._wal, self._wal.hard_state
+        changes = changes_to(self._member_id, self._voters, self._learners)
         entries = [
             Entry(term=state.term, index=index, data=data, type=kind)
-            for index, (kind, data) in enumerate(map(_encoded, changes), start=first)
+            for index, (kind, data) in enumerate(map(_encoded, changes), start=wal.last_index + 1)
         ]
-        if entries:
-            commit = entries[-1].index
-            wal.append(entries, HardState(term=state.term, vote=state.vote, commit=commit))
-        return sorted((voters | learners) - {own})
-    finally:
-        wal.close()
+        # Without new entries, the last removal may already be in the log, but uncommitted.
+        commit = wal.last_index + len(entries)
+        wal.append(entries, HardState(term=state.term, vote=state.vote, commit=commit))
+        return sorted((self._voters | self._learners) - {self._member_id})
+
+
+@contextmanager
+def stopped_member(log: Path, database: Path) -> Iterator[StoppedMember]:
+    """Open a member's files. No other process may have the Raft log open.
+
+    Raises any error from opening the Raft log or the database. Leaving the block syncs the log.
+    """
+    applied = AppliedMembership(0, ConfState(), (), Past({}))
+    if exists(database):
+        with closing(Reader(database)) as reader, reader.view() as view:
+            members = tuple(view.members())
+            applied = AppliedMembership(view.applied_index, view.conf_state, members, view.past())
+    wal, replay = Wal.open(log, default_files(), segment_bytes=scaled(SEGMENT_BYTES))
+    with closing(wal):
+        yield StoppedMember(wal, replay, applied)
+
+
+def _described(applied: Iterable[Member], entries: Sequence[Entry]) -> dict[int, Member]:
+    """Return the members' names and URLs after the configuration changes among `entries`."""
+    members = {member.id: member for member in applied}
+    for entry in entries:
+        is_change = entry.type != EntryType.NORMAL
+        if is_change and (change := decode_member_change(decode(entry.type, entry.data).context)):
+            change_members(members, change)
+    return members
 
 
 def members_after(conf_state: ConfState, entries: Sequence[Entry]) -> tuple[set[int], set[int]]:

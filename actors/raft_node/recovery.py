@@ -7,6 +7,9 @@ Rules:
    the HardState's commit index, but never ahead of the Raft log's last entry.
 3. If the Raft log begins after the database's applied index, the file of the snapshot that it
    begins with must exist. Otherwise the member refuses to start.
+4. A Raft log that lacks entries which this member has acknowledged is an earlier copy, such as a
+   restored volume snapshot. Its vote could elect a leader without acknowledged writes. Only the
+   leader that got the acknowledgement can tell, so a marker file keeps the member from restarting.
 """
 
 from __future__ import annotations
@@ -21,17 +24,19 @@ import msgpack
 
 from trouped.actors.peering.admission import MemberRemovedError
 from trouped.actors.peering.joining import delete_join_info, log_directory, read_join_info
+from trouped.actors.peering.plaintext_fallback import is_marked, mark
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.kv.identity import cluster_id as cluster_id_of
 from trouped.kv.identity import member_id as member_id_of
 from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
+from trouped.raft.messages import Message, MsgHeartbeat
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 from trouped.raft.storage import MemoryStorage
 from trouped.storage.db.database import exists, snapshot_name
 from trouped.storage.fs.factory import default_files
-from trouped.storage.fs.failures import LogMismatchError, retry_while_disk_full
+from trouped.storage.fs.failures import LogMismatchError, LostDataError, retry_while_disk_full
 from trouped.storage.fs.files import Files, scaled, sync_ancestors
 from trouped.storage.read.reader import Reader
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
@@ -43,6 +48,8 @@ NEW: Final = "new"
 """The subdirectory in which a new Raft log is built before it is moved into place."""
 SPACE_SECONDS: Final = 0.1
 """The pause between attempts to open the Raft log or the database while the disk is full."""
+ROLLED_BACK: Final = Path("member", "rolled-back")
+"""Marks a data directory whose Raft log lacks acknowledged entries (rule 4)."""
 
 
 @slotted
@@ -69,6 +76,8 @@ def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered
 
     Raises MemberRemovedError if the database shows that this member was removed.
     """
+    if is_marked(context.data_dir, ROLLED_BACK):
+        raise _rolled_back(context)
     directory = log_directory(context)
     files = default_files()
     is_new = not Wal.exists(directory, files)
@@ -117,6 +126,25 @@ def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered
         replay.snapshot,
         conf_state,
         is_first=replay.hard_state.term <= 1 and not replay.hard_state.vote,
+    )
+
+
+def check_not_rolled_back(context: ActorContext, received: Message, last_index: int) -> None:
+    """Raise LostDataError if a message shows that the Raft log has lost acknowledged entries.
+
+    A heartbeat's commit index is never beyond what its receiver has acknowledged.
+    """
+    is_behind = isinstance(received, MsgHeartbeat) and received.commit > last_index
+    if is_behind and not context.config.unsafe_rejoin:
+        mark(context.data_dir, ROLLED_BACK)
+        raise _rolled_back(context)
+
+
+def _rolled_back(context: ActorContext) -> LostDataError:
+    return LostDataError(
+        "the Raft log lacks entries that this member has acknowledged, so the data directory is an "
+        "earlier copy. Start with the current one, or move this one away and replace the member. "
+        f"If no other data is left, delete {context.data_dir / ROLLED_BACK}"
     )
 
 

@@ -10,7 +10,7 @@ Sends     PeerReceived to those four actors, one per batch and actor. PeerLinks 
 Answers   debug queries from peers, and relays those of local processes (debug_service.py).
 Crashes   on any other message, on an address that it cannot bind, and on unreadable keys. Links
           recover within milliseconds, because the supervisor holds the listening socket and Raft
-          retries.
+          retries. It stops the member if the peers show that the data directory is the wrong one.
 
 The member and cluster ids come from the raft node's shared memory, and the member list from the
 database. Until both are available, nothing is dialled and outgoing payloads are dropped. A joining
@@ -202,6 +202,12 @@ class Transport(Actor):
             self.actor_inbox.wake_at(self._ticked_at + self._timing.heartbeat_seconds)
         if self._peers is None:
             return
+        if self._peers.is_replaced:
+            raise LostDataError(
+                "this data directory belongs to a member that has been replaced, and the cluster "
+                "expects its successor at this address. Start with the successor's data directory, "
+                "or move this one away and replace the member again"
+            )
         received = self._peers.take()
         if received.payloads:
             self._deliver(received)

@@ -12,6 +12,7 @@ import time
 from typing import Final
 
 from trouped.actors.metrics.layout import TransportMetric
+from trouped.actors.peering.cluster_token import recorded_digest
 from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.raft_state import RaftState
@@ -48,6 +49,7 @@ class Joins:
         self._peers = peers
         self._reader = reader
         self._raft = RaftState(actor.shm)
+        self._token_digest = recorded_digest(actor.context.data_dir)
         self._is_founder = join_info is None
         self._awaits_promotion = config.manage_members and bool(
             join_info and join_info.promotes_itself
@@ -136,6 +138,7 @@ class Joins:
                 release=view.release(),
                 auth_enabled=bool((view.auth or 0) & 1),
                 authenticates_peers=self._authenticates_peers(),
+                token_digest=self._token_digest,
             )
         self._settle(state)
         return state

@@ -11,22 +11,24 @@ Rules:
    reported too, and none of them hears from the predecessor.
 5. A joiner takes an ID other than its own random one in a single case: an operator has added a
    member at its URLs, and that member has never started. This is how members join without the flag.
+6. Only the joiner's own cluster counts in these rules (recognition.py). A member list that arrives
+   unasked may not show whose it is. It delays the founding until one of its members has reported.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
-from trouped.base.records import frozen
+from trouped.base.records import frozen, replaced
 from trouped.kv.cluster import Member
-from trouped.kv.join.protocol import JoinReport, JoinRequest, Obstacle, Step
+from trouped.kv.join.protocol import CONTACTS_MAX, JoinReport, JoinRequest, Obstacle, Step
+from trouped.kv.join.recognition import JoinFlags, is_unused, mismatch
 
 LISTEN_ELECTIONS: Final = 2
 """The election timeouts for which a joiner listens for a running cluster (rule 2)."""
 FRESH_ELECTIONS: Final = 4
 """A report counts for this many election timeouts after its request was sent."""
-CONTACTS_MAX: Final = 64
 
 
 @frozen
@@ -63,44 +65,72 @@ class Joiner:
     """The state of a process without data. Times are monotonic seconds.
 
     The caller repeats a round until the decision is Found, Joined or a final Obstacle: it calls
-    `decide`, sends `request` to all `contacts`, and passes the answers to `receive`.
+    `decide`, sends the `requests`, and passes the answers to `receive`.
     """
 
     def __init__(
         self,
-        name: str,
-        peer_urls: tuple[str, ...],
-        seeds: Mapping[str, Iterable[str]],
+        flags: JoinFlags,
         founding: Founding | None,
         *,
         new_id: Callable[[], int],
         election_seconds: float,
         now: float,
     ) -> None:
-        """`seeds` maps names to the peer URLs to ask first. Without `founding`, it never founds."""
-        self.name = name
+        """Without `founding`, the joiner never founds a cluster."""
+        self.name = flags.name
         self.member_id = new_id()
-        self.contacts: dict[str, str] = {}
-        """The peer URLs to send requests to, each with its member's name."""
-        self.knows_other_cluster = False
-        """Whether it has heard of a cluster that its fellow founders cannot just have started."""
-        self._peer_urls = peer_urls
+        self._flags = flags
         self._founding = founding
         self._new_id = new_id
         self._fresh_seconds = FRESH_ELECTIONS * election_seconds
         self._listens_until = now + LISTEN_ELECTIONS * election_seconds
-        self._reports: dict[tuple[int, str], JoinReport] = {}  # the newest of each sender
+        self._contacts: dict[str, str] = {}
+        self._reports: dict[tuple[int, int, str], JoinReport] = {}  # the newest of each sender
+        self._mismatches: dict[int, str] = {}  # by cluster ID; "" for the joiner's own cluster
+        self._unproven: dict[int, tuple[Member, ...]] = {}  # the lists of rule 6, by cluster ID
+        self._cluster_id = 0  # of the cluster whose reports led to the last decision
         self._consent: Step | None = None
+        self._leader_urls: tuple[str, ...] = ()
         self._has_heard_of_data = False
+        self._knows_later_cluster = False
         self._is_founded = False
-        self._learn(Member(0, seed, tuple(urls)) for seed, urls in seeds.items())
+        self._learn(self._contacts, flags.seeds)
 
-    def request(self, now: float) -> JoinRequest:
-        """Return the request to send to every contact in this round."""
-        return JoinRequest(self.member_id, self.name, self._peer_urls, now, self._consent)
+    @property
+    def contacts(self) -> dict[str, str]:
+        """The peer URLs to send requests to, each with its member's name."""
+        contacts = dict(self._contacts)
+        for members in self._unproven.values():
+            self._learn(contacts, members)
+        return contacts
+
+    @property
+    def knows_other_cluster(self) -> bool:
+        """Whether it has heard of a cluster that its fellow founders cannot just have started."""
+        return self._knows_later_cluster or bool(self._unproven)
+
+    def recognises(self, cluster_id: int) -> bool:
+        """Return whether a cluster has proved to be the one that the joiner's flags describe."""
+        return self._mismatches.get(cluster_id) == ""
+
+    def requests(self, now: float) -> Iterator[tuple[str, JoinRequest]]:
+        """Yield each contact's URL with the request to send there in this round.
+
+        Only the leader gets the consent, because a leader of release 0.3 in another cluster could
+        take it for consent to its own step.
+        """
+        urls = self._flags.peer_urls
+        request = JoinRequest(self.member_id, self.name, urls, now, None, self._cluster_id)
+        for url in self.contacts:
+            is_leader = url in self._leader_urls
+            yield url, replaced(request, consent=self._consent) if is_leader else request
 
     def answer(self, request: JoinRequest, now: float) -> JoinReport:
-        """Return the report for another joiner."""
+        """Return the report for another joiner, or for a member in a survey."""
+        if request.has_data and request.cluster_id:
+            sender = Member(request.member_id, request.name, request.peer_urls)
+            self.hear_of(request.cluster_id, [sender])
         return JoinReport(
             joiner_id=request.member_id,
             sent_at=request.sent_at,
@@ -111,33 +141,60 @@ class Joiner:
 
     def receive(self, report: JoinReport) -> None:
         """Record a report, unless it is for another process or older than its sender's last."""
-        sender = report.member_id, report.name
+        sender = report.cluster_id if report.member_id else 0, report.member_id, report.name
         known = self._reports.get(sender)
         if report.joiner_id != self.member_id or (known and known.sent_at > report.sent_at):
             return
         if known or len(self._reports) < CONTACTS_MAX:
             self._reports[sender] = report
-        if report.member_id:
-            self.hear_of(report.cluster_id, report.members)
+        if not report.member_id:
+            return
+        cluster_id = report.cluster_id
+        reason = self._mismatch(cluster_id, report.members, report.removed, report.token_digest)
+        if not reason:
+            self._hear_of_own(cluster_id, report.members)
             self._has_heard_of_data |= not report.may_found
+        elif report.members and len(self._mismatches) < CONTACTS_MAX:
+            self._mismatches[cluster_id] = reason
+            self._unproven.pop(cluster_id, None)
 
-    def hear_of(self, cluster_id: int, members: Iterable[Member]) -> None:
-        """Record a cluster's member list, such as one that a member has sent unasked."""
-        members, founding = tuple(members), self._founding
-        self._learn(members)
-        self.knows_other_cluster |= (
+    def hear_of(self, cluster_id: int, members: Iterable[Member], sender: int = 0) -> None:
+        """Record a member list that is not part of a report, such as one that came unasked."""
+        del sender
+        members = tuple(members)
+        if not self._mismatch(cluster_id, members):
+            self._hear_of_own(cluster_id, members)
+        elif cluster_id not in self._mismatches and len(self._unproven) < CONTACTS_MAX:
+            self._unproven[cluster_id] = members
+
+    def _mismatch(
+        self,
+        cluster_id: int,
+        members: tuple[Member, ...],
+        removed: tuple[Member, ...] = (),
+        digest: str = "",
+    ) -> str:
+        if self.recognises(cluster_id):
+            return ""
+        return mismatch(self._flags, cluster_id, members, removed, digest)
+
+    def _hear_of_own(self, cluster_id: int, members: tuple[Member, ...]) -> None:
+        founding = self._founding
+        self._mismatches[cluster_id] = ""
+        self._learn(self._contacts, (*members, *self._unproven.pop(cluster_id, ())))
+        self._knows_later_cluster |= (
             founding is None
             or cluster_id != founding.cluster_id
             or any(member.id not in founding.ids_by_name.values() for member in members)
         )
-        self._has_heard_of_data |= self.knows_other_cluster or any(m.client_urls for m in members)
+        self._has_heard_of_data |= self._knows_later_cluster or any(m.client_urls for m in members)
 
-    def _learn(self, members: Iterable[Member]) -> None:
+    def _learn(self, contacts: dict[str, str], members: Iterable[Member]) -> None:
         for member in members:
             for url in member.peer_urls:
-                has_room = url in self.contacts or len(self.contacts) < CONTACTS_MAX
-                if has_room and url not in self._peer_urls:
-                    self.contacts[url] = member.name or self.contacts.get(url, "")
+                has_room = url in contacts or len(contacts) < CONTACTS_MAX
+                if has_room and url not in self._flags.peer_urls:
+                    contacts[url] = member.name or contacts.get(url, "")
 
     def decide(self, now: float) -> Decision:
         """Return what to do next, given the recent reports."""
@@ -146,16 +203,42 @@ class Joiner:
             for sender, report in self._reports.items()
             if now - report.sent_at < self._fresh_seconds
         }
-        if self._founding is not None and not self._has_heard_of_data:
+        of_members = [one for one in self._reports.values() if one.member_id]
+        own = [one for one in of_members if self.recognises(one.cluster_id)]
+        if self._founding is not None and not (self._has_heard_of_data or self._unproven):
             decision: Decision = self._found(self._founding, now)
         else:
-            decision = self._join([one for one in self._reports.values() if one.member_id], now)
+            decision = self._join(own, now)
+        if isinstance(decision, Obstacle) and not own and now >= self._listens_until:
+            decision = self._other_cluster(of_members) or decision
+        clusters = {one.cluster_id for one in own}
+        self._cluster_id = clusters.pop() if len(clusters) == 1 else 0
         self._is_founded = isinstance(decision, Found)
         self._consent = decision if isinstance(decision, Step) else None
         return decision
 
+    def _other_cluster(self, reports: list[JoinReport]) -> Obstacle | None:
+        """Describe the reports of other clusters. They are final if no other seed is left."""
+        reports = [one for one in reports if one.cluster_id in self._mismatches]
+        if not reports:
+            return None
+        urls = {
+            url
+            for report in reports
+            for member in report.members
+            if member.id == report.member_id
+            for url in member.peer_urls
+        }
+        first = min(reports, key=lambda report: (report.cluster_id, report.name))
+        seeds = self._flags.seeds
+        return Obstacle(
+            f"member {first.name} answers for cluster {first.cluster_id:x}, which "
+            f"{self._mismatches[first.cluster_id]}: check the token and the addresses",
+            is_final=bool(seeds) and all(urls.intersection(seed.peer_urls) for seed in seeds),
+        )
+
     def _may_found(self, now: float) -> bool:
-        is_founder = self._founding is not None and not self._has_heard_of_data
+        is_founder = self._founding is not None and not (self._has_heard_of_data or self._unproven)
         return is_founder and now >= self._listens_until
 
     def _found(self, founding: Founding, now: float) -> Found | Obstacle:
@@ -212,8 +295,7 @@ class Joiner:
         """Return the member that `etcdctl member add` has created for this process, if any."""
         founders = self._founding.ids_by_name.values() if self._founding else ()
         for member in report.members:
-            is_unused = not (member.name or member.client_urls or member.id in founders)
-            if is_unused and sorted(member.peer_urls) == sorted(self._peer_urls):
+            if member.id not in founders and is_unused(member, self._flags.peer_urls):
                 return member
         return None
 
@@ -226,6 +308,8 @@ class Joiner:
                 return Obstacle(f"{report.name} still hears from the member that has this name")
         answered = {report.member_id for report in reports}
         for member in leader.members:
+            if member.id == leader.member_id:
+                self._leader_urls = member.peer_urls
             if member.id in leader.responding and member.id not in answered:
                 return Obstacle(f"member {member.name or format(member.id, 'x')} does not answer")
         return leader.step

@@ -8,8 +8,13 @@ delayed or repeated, or that reaches a later leader, cannot cause a second chang
 
 from __future__ import annotations
 
+from typing import Final
+
 from trouped.base.records import frozen
-from trouped.kv.cluster import Kind, Member
+from trouped.kv.cluster import Kind, Member, Past
+
+CONTACTS_MAX: Final = 64
+"""The limit on the peer URLs that a process asks, and on the reports that it keeps."""
 
 
 @frozen
@@ -41,6 +46,10 @@ class JoinRequest:
     peer_urls: tuple[str, ...]
     sent_at: float
     consent: Step | None = None
+    cluster_id: int | None = 0
+    """The cluster that the sender has recognised as its own, or 0. Release 0.3 sends None."""
+    has_data: bool = False
+    """Whether the sender is no joiner, but the member `member_id` in a survey (survey.py)."""
 
 
 @frozen(kw_only=True)
@@ -71,3 +80,14 @@ class JoinReport:
     """The change that the leader would propose next. Followers report none."""
     obstacle: Obstacle | None = None
     """Why the leader would propose no change."""
+    removed: tuple[Member, ...] = ()
+    """The IDs and peer URLs of former members, which can prove the token (recognition.py)."""
+    token_digest: str = ""
+    """The digest of the sender's cluster token, or "" if the sender does not know the token."""
+    log_end: tuple[int, int] | None = None
+    """The term and index of the sender's last Raft entry, if the sender is itself in a survey."""
+
+
+def removed_members(past: Past) -> tuple[Member, ...]:
+    """Return a cluster's former members in the form of JoinReport.removed."""
+    return tuple(Member(member_id, "", urls) for member_id, urls in past.removed.items())

@@ -11,6 +11,8 @@ Rules:
 4. The predecessor is removed only after it has been silent for a while. The wait is longer if the
    joiner has another address, because the predecessor may then merely be restarting.
 5. One joiner is served at a time, until it has been promoted.
+6. A joiner's consent counts only if it names this cluster, which the joiner has then recognised as
+   its own. Joiners of release 0.3 check nothing, and are served only while a member runs 0.3.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from typing import Final
 
 from trouped.base.records import frozen, replaced
 from trouped.kv.cluster import Member, MemberChange, Past, voters
-from trouped.kv.join.protocol import JoinReport, JoinRequest, Obstacle, Step
+from trouped.kv.join.protocol import JoinReport, JoinRequest, Obstacle, Step, removed_members
 from trouped.kv.reconfiguration import quorum
 
 JOIN_RELEASE: Final = 3
@@ -59,6 +61,7 @@ class LocalState:
     """The lowest release of any member, as last recorded in the database."""
     auth_enabled: bool = False
     authenticates_peers: bool = False
+    token_digest: str = ""
 
 
 def older_release(name: str) -> Obstacle:
@@ -111,6 +114,7 @@ class JoinSteps:
         self._election_seconds = election_seconds
         self._learners_max = learners_max
         self._turn = ("", 0.0)  # the name of the joiner that is being served, and until when
+        self._served_id = 0  # the ID that this joiner wants to have
         self._proposed: tuple[Step, MemberChange] | None = None
 
     def answer(
@@ -138,7 +142,11 @@ class JoinSteps:
             ),
             hears_predecessor=old is not None and self._hears(old, request, state),
             is_id_removed=request.member_id in state.past.removed,
+            removed=removed_members(state.past),
+            token_digest=state.token_digest,
         )
+        if request.has_data:
+            return report, None
         if not report.is_leader or report.is_id_removed or request.member_id in state.members:
             return report, None
         if not owns_name:
@@ -149,8 +157,9 @@ class JoinSteps:
             return replaced(report, obstacle=obstacle), None
         member = old or Member(request.member_id, request.name, request.peer_urls, is_learner=True)
         step = Step("remove" if old else "add", member.id, state.past.newest)
-        if request.consent != step:
+        if request.consent != step or request.cluster_id not in (state.cluster_id, None):
             return replaced(report, step=step), None
+        self._served_id = request.member_id
         self._turn = (request.name, now + TURN_ELECTIONS * self._election_seconds)
         return replaced(report, step=step), self._change(step, member)
 
@@ -196,6 +205,11 @@ class JoinSteps:
         reason = ""
         if not self._is_enabled:
             reason = f"the leader, {self._name}, runs without --manage-members: set it everywhere"
+        elif request.cluster_id is None and not self._serves_unchecked(request, state):
+            reason = (
+                "this member runs trouped 0.3, which does not check the cluster token, and the "
+                "cluster has been upgraded: upgrade this member too"
+            )
         elif state.auth_enabled and not state.authenticates_peers:
             reason = (
                 "authentication is enabled, but the cluster does not authenticate its peers: use "
@@ -209,6 +223,14 @@ class JoinSteps:
         elif old and not _shares_url(old, request) and any(m.name == old.name for m in others):
             reason = f"several members are named {old.name}: give each member its own --name"
         return Obstacle(reason, is_final=True) if reason else None
+
+    def _serves_unchecked(self, request: JoinRequest, state: LocalState) -> bool:
+        """Return whether a joiner of release 0.3 is served (rule 6).
+
+        A replacement that has begun may finish, although it has removed the last member of 0.3.
+        """
+        releases = {state.release, *(peer.release for peer in state.peers.values())}
+        return JOIN_RELEASE in releases or request.member_id == self._served_id
 
     def _delay(
         self, request: JoinRequest, old: Member | None, state: LocalState, now: float

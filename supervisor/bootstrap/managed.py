@@ -16,9 +16,10 @@ from typing import Final
 
 from trouped.actors.peering.joining import has_join_info, read_join_info, write_join_info
 from trouped.base.records import replaced
-from trouped.kv.identity import cluster_id, member_id
+from trouped.kv.identity import cluster_id
 from trouped.kv.join.joiner import Found, Founding, Joined, Joiner
 from trouped.kv.join.protocol import Obstacle, Step
+from trouped.kv.join.recognition import JoinFlags
 from trouped.kv.join.steps import older_release
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
@@ -87,16 +88,14 @@ def _make_joiner(config: Config) -> Joiner:
     if not fits_request(config.name, urls):
         limits = f"a --name and 1 to {REPLY_URLS_MAX} peer URLs, of at most 2 KiB together"
         raise StartError(f"--manage-members needs {limits}", REFUSED)
+    flags = JoinFlags(config.name, urls, cluster, config.initial_cluster_token)
     founding = None
     # Join information without a Raft log is left by a join that was interrupted.
     if is_founder and not has_join_info(data_dir):
-        token = config.initial_cluster_token
-        ids = {name: member_id(peer_urls, token) for name, peer_urls in cluster.items()}
+        ids = flags.initial_ids()
         founding = Founding(cluster_id(ids.values()), ids)
     joiner = Joiner(
-        config.name,
-        urls,
-        cluster,
+        flags,
         founding,
         new_id=lambda: random.SystemRandom().randrange(IDS.start, IDS.stop),
         election_seconds=config.election_timeout_ms / 1000,

@@ -31,6 +31,7 @@ from trouped.supervisor.startup.data_directory import (
 )
 from trouped.supervisor.startup.listen import BoundSocket, bind_urls
 from trouped.supervisor.startup.member import serve
+from trouped.supervisor.startup.remembered_flags import remember_flags
 from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
 
 if TYPE_CHECKING:
@@ -119,6 +120,7 @@ def start(config: Config, sink: LogSink) -> int:
     else:
         config = _find_cluster(config, sink, bound.get("peer", ()))
         _rule_out_fallback(config)
+    remember_flags(config, sink, initialized=initialized)
     run_dir = run_directory(config, os.environ)
     try:
         return serve(config, sink, lock_fd, bound, run_dir, initialized=initialized, audit=audit)
@@ -205,14 +207,9 @@ def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) ->
     """
     database = config.member_dir / "db"
     if config.force_new_cluster:
-        from trouped.actors.raft_node.force_new_cluster import NotAMemberError, force_new_cluster
+        from trouped.supervisor.bootstrap.force import force_if_needed
 
-        try:
-            removed = force_new_cluster(config.wal_directory, database)
-        except NotAMemberError as error:
-            raise StartError(f"--force-new-cluster: {error}") from None
-        names = [f"{member:x}" for member in removed]
-        sink.log("warn", "forcing a new cluster of this member alone", removed=names)
+        force_if_needed(config, peer, sink)
     if config.bootstrap_defrag_threshold_megabytes:
         from trouped.supervisor.startup.defrag import defragment_at_start
 

@@ -65,6 +65,7 @@ class Cluster:
 
     raft_node: Callable[[Any], Any] = SimRaftNode
     applier: Callable[[Any], Any] = Applier
+    member_class: type[Member] = Member
     sizes: tuple[int, ...] = (1, 3, 3, 3, 5)
     faults: tuple[str, ...] = ()
     """The faults that the nemesis may choose from. If empty, each seed picks its own."""
@@ -73,8 +74,9 @@ class Cluster:
     direct_links: bool | None = None
     """Whether raft nodes use direct connections. None means that they do in odd seeds."""
 
-    def __init__(self, seed: int, *, tracing: bool = False) -> None:
-        self.world = World(seed, tracing=tracing)
+    def __init__(self, seed: int, *, tracing: bool = False, world: World | None = None) -> None:
+        """`world` is given to a cluster that runs beside another one."""
+        self.world = world or World(seed, tracing=tracing)
         self.has_direct_links = bool(seed % 2) if self.direct_links is None else self.direct_links
         chance = self.world.chance
         self.invariants = Invariants(self.world)
@@ -112,7 +114,7 @@ class Cluster:
 
     def add_member(self, id_: int, founders: list[int]) -> Member:
         """Make a member and start it."""
-        member = self.members[id_] = Member(self, id_)
+        member = self.members[id_] = self.member_class(self, id_)
         member.create(founders)
         member.start_all()
         return member

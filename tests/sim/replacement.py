@@ -8,7 +8,7 @@ loses, delays and repeats. A wiped member stays in the cluster's table, and neve
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -16,26 +16,31 @@ from tests.sim.cluster import Cluster, Report
 from tests.sim.invariants import require
 from tests.sim.member import Member
 from tests.sim.nemesis import Nemesis
+from tests.sim.world import World
 from trouped.actors.peering.member_proposals import proposal_for
 from trouped.base.records import replaced
 from trouped.kv.cluster import Member as Facts
 from trouped.kv.cluster import MemberChange
+from trouped.kv.identity import cluster_id
 from trouped.kv.join.joiner import Found, Founding, Joined, Joiner
 from trouped.kv.join.protocol import JoinReport, JoinRequest, Obstacle
-from trouped.kv.join.steps import JOIN_RELEASE, JoinSteps, LocalState, Peer
+from trouped.kv.join.recognition import JoinFlags, token_digest
+from trouped.kv.join.steps import JoinSteps, LocalState, Peer
+from trouped.kv.join.survey import Survey
 from trouped.kv.reconfiguration import quorum
+from trouped.kv.version import RELEASE
 
 ELECTION_SECONDS: Final = 1.0
 ROUND_SECONDS: Final = 0.2
 PING_SECONDS: Final = 0.25
-CLUSTER_ID: Final = 1
 FIRST_JOINER_ID: Final = 100
 
 
-@dataclass
+@dataclass(eq=False)
 class Host:
     """A name and an address. It runs a member, or a joiner, or neither while it restarts."""
 
+    cluster: Replacing
     name: str
     url: str
     member: Member | None = None
@@ -43,6 +48,21 @@ class Host:
     place: int = 0
     """The member whose network faults apply to the joiner."""
     is_duplicate: bool = False
+    survey: Survey | None = None
+    """The member's survey, while it starts with --force-new-cluster."""
+    mistyped: Mapping[str, Sequence[str]] | None = None
+    """A wrong --initial-cluster, until the operator corrects it."""
+    clock_step: float = 0.0
+
+    @property
+    def asker(self) -> Joiner | Survey | None:
+        """What listens at the peer port while no actor runs."""
+        return self.joiner or self.survey
+
+    @property
+    def now(self) -> float:
+        """The time on the clock of the host's supervisor."""
+        return self.cluster.world.now + self.clock_step
 
 
 @dataclass
@@ -78,26 +98,36 @@ class Replacing(Cluster):
     sizes: tuple[int, ...] = (3, 3, 5)
     fault_seconds = (8.0, 16.0)
     recovery_seconds_max = 80.0
+    token = "live"
+    url_prefix = "u"
 
-    def __init__(self, seed: int, *, tracing: bool = False) -> None:
+    def __init__(self, seed: int, *, tracing: bool = False, world: World | None = None) -> None:
         self.hosts: dict[str, Host] = {}
         self._names: dict[int, str] = {}
         self._transports: dict[int, Transport] = {}
         self._published: set[int] = set()
         self._ids = itertools.count(FIRST_JOINER_ID)
-        super().__init__(seed, tracing=tracing)
+        super().__init__(seed, tracing=tracing, world=world)
         self.nemesis = WipingNemesis(self)
         for id_, member in self.members.items():
             facts = self.initial_member(id_)
             self._names[id_] = facts.name
-            self.hosts[facts.peer_urls[0]] = Host(facts.name, facts.peer_urls[0], member, place=id_)
-        self._founding = Founding(CLUSTER_ID, {name: id_ for id_, name in self._names.items()})
-        self._seeds = {host.name: (host.url,) for host in self.hosts.values()}
+            (url,) = facts.peer_urls
+            self.hosts[url] = Host(self, facts.name, url, member, place=id_)
+        self.seeds = {host.name: (host.url,) for host in self.hosts.values()}
+        self.id = cluster_id(JoinFlags("", (), self.seeds, self.token).initial_ids().values())
+        self.is_new = True
+        """False for --initial-cluster-state=existing."""
+        self._founders = {name: id_ for id_, name in self._names.items()}
         self.world.after(PING_SECONDS, self._ping)
 
     def initial_member(self, id_: int) -> Facts:
         """Give the initial members names and addresses."""
-        return Facts(id_, f"n{id_}", (f"u{id_}",))
+        return Facts(id_, f"n{id_}", (f"{self.url_prefix}{id_}",))
+
+    def host_at(self, url: str) -> Host | None:
+        """Return the host that a connection to `url` reaches."""
+        return self.hosts.get(url)
 
     def serving(self) -> list[int]:
         """Return the members that a client may call."""
@@ -144,7 +174,7 @@ class Replacing(Cluster):
         member, host.member = host.member, None
         assert member is not None
         self.world.fault("disk lost", f"{member}")
-        member.is_wiped, host.place = True, member.id
+        member.is_wiped, host.place, host.survey = True, member.id, None
         if member.power:
             member.kill(power=True)
         self.world.after(self.world.chance.uniform(0.0, 1.0), self._start_joiner, host)
@@ -160,7 +190,8 @@ class Replacing(Cluster):
         number = len(self.hosts) - len(self._duplicates()) + 1
         if number <= 5:
             self.world.fault("new member", f"n{number}")
-            host = self.hosts[f"u{number}"] = Host(f"n{number}", f"u{number}")
+            url = f"{self.url_prefix}{number}"
+            host = self.hosts[url] = Host(self, f"n{number}", url)
             self._start_joiner(host)
 
     def duplicate(self) -> None:
@@ -168,7 +199,8 @@ class Replacing(Cluster):
         original = self.world.chance.choice(list(self.hosts.values()))
         if original.member is not None and not self._duplicates() and self._can_lose(original):
             self.world.fault("duplicate name", original.name)
-            host = self.hosts["elsewhere"] = Host(original.name, "elsewhere", is_duplicate=True)
+            host = self.hosts["elsewhere"] = Host(self, original.name, "elsewhere")
+            host.is_duplicate = True
             self._start_joiner(host)
             self.world.after(self.world.chance.uniform(1.0, 4.0), self._end_duplicate, host)
 
@@ -182,15 +214,17 @@ class Replacing(Cluster):
     # --- joiners ----------------------------------------------------------------------------------
 
     def _start_joiner(self, host: Host) -> None:
-        is_founder = host.name in self._seeds and not host.is_duplicate
+        if host.member is not None or host.joiner is not None:
+            return
+        flags = JoinFlags(host.name, (host.url,), host.mistyped or self.seeds, self.token)
+        is_founder = self.is_new and host.name in flags.initial_cluster and not host.is_duplicate
+        founding = Founding(cluster_id(flags.initial_ids().values()), self._founders)
         host.joiner = Joiner(
-            host.name,
-            (host.url,),
-            self._seeds,
-            self._founding if is_founder else None,
+            flags,
+            founding if is_founder else None,
             new_id=lambda: next(self._ids),
             election_seconds=ELECTION_SECONDS,
-            now=self.world.now,
+            now=host.now,
         )
         self._round(host, host.joiner)
 
@@ -202,12 +236,13 @@ class Replacing(Cluster):
     def _round(self, host: Host, joiner: Joiner) -> None:
         if host.joiner is not joiner:
             return
-        decision = joiner.decide(self.world.now)
+        decision = joiner.decide(host.now)
         self.world.trace(f"joiner {host.name} at {host.url}: {decision}")
+        is_astray = isinstance(decision, Joined) and decision.cluster_id != self.id
+        require(not is_astray, f"{host.name} at {host.url} joins another cluster")
         if isinstance(decision, Found):
             self.world.point("cluster founded")
-            founders = sorted(self._founding.ids_by_name.values())
-            self._start_member(host, self._founding.ids_by_name[host.name], founders)
+            self._start_member(host, self._founders[host.name], sorted(self._founders.values()))
         elif host.is_duplicate and isinstance(decision, Joined):
             return
         elif isinstance(decision, Joined) and (self._final or self.world.often(0.8)):
@@ -216,9 +251,7 @@ class Replacing(Cluster):
             if not host.is_duplicate:
                 self._restart_joiner(host)
         else:
-            request = joiner.request(self.world.now)
-            for url in joiner.contacts:
-                self._send(host.url, url, self._on_request, request)
+            self.ask(host, joiner)
             self.world.after(ROUND_SECONDS, self._round, host, joiner)
 
     def _start_member(self, host: Host, id_: int, founders: list[int]) -> None:
@@ -227,35 +260,38 @@ class Replacing(Cluster):
         host.joiner, host.place = None, id_
         host.member = self.add_member(id_, founders)
 
-    def _send(self, from_url: str, url: str, handle: Callable[..., None], message: Any) -> None:
-        """Send a request or a report to whatever runs at `url` when it arrives."""
-        source, target, chance = self.hosts.get(from_url), self.hosts.get(url), self.world.chance
-        if source and target and self.network.passes(source.place, target.place):
-            self.world.after(self.network.delay(), handle, url, message)
+    # --- requests and reports ---------------------------------------------------------------------
+
+    def ask(self, host: Host, asker: Joiner | Survey) -> None:
+        """Send the requests of one round."""
+        for url, request in asker.requests(host.now):
+            self._send(host, url, Replacing._on_request, (host, request))
+
+    def _send(self, source: Host, url: str, handle: Callable[..., None], message: Any) -> None:
+        """Send a request or a report to whatever runs at the host that `url` leads to."""
+        target, chance = self.host_at(url), self.world.chance
+        if target and self.network.passes(source.place, target.place):
+            self.world.after(self.network.delay(), handle, target.cluster, target, message)
             if self.world.often(0.1):
-                self.world.after(chance.uniform(0.0, 8.0), handle, url, message)
+                self.world.after(chance.uniform(0.0, 8.0), handle, target.cluster, target, message)
 
-    def _on_report(self, url: str, report: JoinReport) -> None:
-        host = self.hosts.get(url)
-        if host is not None and host.joiner is not None:
-            host.joiner.receive(report)
+    def _on_report(self, host: Host, report: JoinReport) -> None:
+        if host.asker is not None:
+            host.asker.receive(report)
 
-    def _on_request(self, url: str, request: JoinRequest) -> None:
-        host = self.hosts.get(url)
-        if host is not None and host.joiner is not None:
-            report = host.joiner.answer(request, self.world.now)
-        elif (
-            host
-            and host.member
-            and host.member.node
-            and (transport := self._transport(host.member))
-        ):
+    def _on_request(self, host: Host, message: tuple[Host, JoinRequest]) -> None:
+        source, request = message
+        if host.asker is not None:
+            report = host.asker.answer(request, host.now)
+        elif host.member and host.member.node and (transport := self._transport(host.member)):
             state = self._local_state(host.member, transport)
             report, change = transport.steps.answer(request, state, self.world.now)
+            text = f"{host.member} acts for {source.url}, which belongs to another cluster"
+            require(change is None or source.cluster is self, text)
             self._propose(host.member, transport, change)
         else:
             return
-        self._send(url, request.peer_urls[0], self._on_report, report)
+        self._send(host, request.peer_urls[0], Replacing._on_report, report)
 
     # --- members ----------------------------------------------------------------------------------
 
@@ -287,7 +323,7 @@ class Replacing(Cluster):
                 self._published.add(member.id)
             for id_, facts in listed.items():
                 transport.heard.setdefault(id_, now)
-                peer, host = self.members.get(id_), self.hosts.get(facts.peer_urls[0])
+                peer, host = self.members.get(id_), self.host_at(facts.peer_urls[0])
                 passes = self.network.passes(member.id, id_)
                 if (
                     peer
@@ -299,8 +335,8 @@ class Replacing(Cluster):
                     transport.responding_since.setdefault(id_, now)
                 elif now - transport.heard[id_] > ELECTION_SECONDS:
                     transport.responding_since.pop(id_, None)
-                    if host is not None and host.joiner is not None and passes:
-                        host.joiner.hear_of(CLUSTER_ID, self._listed(member).values())
+                    if host is not None and host.asker is not None and passes:
+                        host.asker.hear_of(self.id, self._listed(member).values(), member.id)
             if member.id in listed and listed[member.id].is_learner:
                 change = transport.steps.promotion(self._local_state(member, transport))
                 self._propose(member, transport, change)
@@ -320,17 +356,18 @@ class Replacing(Cluster):
             since, peer = transport.responding_since.get(id_), self.members.get(id_)
             index = _state(peer).progress.applied_index if peer else 0
             responding = None if since is None else now - since
-            peers[id_] = Peer(responding, now - transport.heard[id_], JOIN_RELEASE, index)
+            peers[id_] = Peer(responding, now - transport.heard[id_], RELEASE, index)
         return LocalState(
             member_id=member.id,
-            cluster_id=CLUSTER_ID,
+            cluster_id=self.id,
             leader=node.core.raft.lead if node else 0,
             index=state.progress.applied_index,
             members=self._listed(member),
             past=state.past,
             peers=peers,
             is_pristine=node is not None and node.core.raft.term == 1,
-            release=JOIN_RELEASE,
+            release=RELEASE,
+            token_digest=token_digest(self.token),
         )
 
     def _propose(self, member: Member, transport: Transport, change: MemberChange | None) -> None:

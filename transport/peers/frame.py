@@ -44,7 +44,7 @@ CONNECTION_OF_LANE: Final = dict.fromkeys((0, 3, 4, INTRODUCE, PING, PONG), 0) |
 ASK is absent because it does not belong to a link: every sender gets the same reply.
 """
 _LENGTH_BYTES: Final = 4
-_PROBE: Final = struct.Struct("<QIIIQIIII")
+_PROBE: Final = struct.Struct("<QIIIQIIIII")
 _PROBE_BYTES_MIN: Final = 16  # the fields before `membership_status`
 
 
@@ -102,6 +102,8 @@ class Probe(NamedTuple):
     `pack_version`. `release` is the number of its trouped release (kv.version). `takes_direct` is 1
     if its raft node accepts direct connections (tcp/connection.py). `tls_only` is 1 if it listens
     only with TLS. `takes_debug` is 1 if it accepts the DEBUG lane.
+
+    In a notice of removal, `has_successor` is 1 if another member now has the receiver's peer URL.
     """
 
     sent_ns: int
@@ -113,6 +115,7 @@ class Probe(NamedTuple):
     takes_direct: int = 0
     tls_only: int = 0
     takes_debug: int = 0
+    has_successor: int = 0
 
     def encode(self) -> bytes:
         """Serialise the probe."""

@@ -128,6 +128,8 @@ class Peers:
 
         The status is NEW only if no peer reports that this member has run before.
         """
+        self.is_replaced = False
+        """Whether this member has been removed, and the cluster expects another at its address."""
         self.heard_directly: Callable[[int], float] = lambda _: 0.0
         """Returns when the raft node last heard from a peer on a direct connection."""
         self.answer_join: Callable[[MemberListRequest, bytes], bytes] | None = None
@@ -516,7 +518,7 @@ class Peers:
         if header.lane == PONG:
             probe = decode_probe(payloads[0])
             if probe is not None and probe.membership_status == MembershipStatus.REMOVED:
-                self.membership_status = MembershipStatus.REMOVED
+                self._note_removal(probe)
                 return True
         elif header.lane == INTRODUCE:
             with suppress(ValueError):
@@ -587,7 +589,7 @@ class Peers:
                 self._reject(Reason.MALFORMED, f"probe of member {link.member.id:x}")
                 continue
             if probe.membership_status == MembershipStatus.REMOVED:
-                self.membership_status = MembershipStatus.REMOVED
+                self._note_removal(probe)
                 continue
             link.version, link.cluster_version = probe.version, probe.cluster_version
             link.applied_index, link.release = probe.applied_index, probe.release
@@ -598,6 +600,12 @@ class Peers:
             else:
                 link.answer(now, max(0.0, (time.monotonic_ns() - probe.sent_ns) / 1e9))
                 link.membership_status = probe.membership_status
+
+    def _note_removal(self, notice: Probe) -> None:
+        if notice.has_successor:
+            self.is_replaced = True
+        elif not self.is_replaced:
+            self.membership_status = MembershipStatus.REMOVED
 
     def _derive_membership_status(self, now: float) -> None:
         """Decide from the peers' reports whether this member is NEW or has run before.
@@ -672,9 +680,11 @@ class Peers:
         `key` is the CURVE key that the former member presented. The key cannot be looked up by
         name, because the name may belong to another member by now.
         """
-        body = Probe(0, self._version, 0, MembershipStatus.REMOVED).encode()
+        urls = self._removed[member_id]
+        is_taken = any(set(urls).intersection(link.member.urls) for link in self.links.values())
+        body = Probe(0, self._version, 0, MembershipStatus.REMOVED, has_successor=is_taken).encode()
         message = OneShotMessage(self._route(member_id), PONG, lambda: body)
-        self._one_shots.begin(member_id, self._removed[member_id], key, message)
+        self._one_shots.begin(member_id, urls, key, message)
 
     def _answer_query(self, header: Header, frame: bytes, key: bytes) -> bool:
         """Reply to an ASK with an up-to-date member list; return False if the ASK is malformed."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import time
 from collections import deque
 from collections.abc import Collection
@@ -25,6 +26,11 @@ A lower sample gets the smaller FALLING_WEIGHT, so the estimate rises faster tha
 estimate that is too low would make a Raft candidate stop waiting for votes too early.
 """
 ROUND_TRIPS_KEPT: Final = 64
+UNANSWERED_SECONDS: Final = (2.0, 6.0)
+"""The range of the time after which an address that answers no ping is left for the peer's next.
+
+The time is random, because an answer needs the right address on both sides at once.
+"""
 GAP_MAX: Final = 1 << 20
 """The most lost frames counted for one gap, so that a forged frame cannot overflow a counter."""
 
@@ -95,6 +101,7 @@ class Link:
         self.created = time.monotonic()
         self.heard = 0.0
         self.answered = 0.0
+        self._patience_seconds = random.uniform(*UNANSWERED_SECONDS)
         self.active_since: float | None = None
         self.closed_at: float | None = None
         self.unreachable = False
@@ -201,16 +208,25 @@ class Link:
     ) -> None:
         """Dial the peer's current address on each connection that is not already working.
 
+        Only an answered ping shows that the peer is at an address, and only the control connection
+        carries pings. The other connections therefore use the address of the control connection.
+
         A connection that was authenticated with a key that is no longer the peer's is closed.
         """
-        targets = self.targets(resolver, keys, names, now)
         valid = self._valid_keys(keys, names)
         for connection in self.connections:
             if connection.target and connection.target.server_key not in valid:
                 connection.hang_up()
-            target = next_target(targets, connection)
-            answers = connection.up and self.active_since is not None
-            if target is not None and connection.needs(target) and not answers:
+        control = self.connections[0]
+        if control.up and self.active_since is not None:
+            control.tries, target = 0, control.target
+        else:
+            if self.answered < now - self._patience_seconds:
+                control.doubt(now - self._patience_seconds)
+            target = next_target(self.targets(resolver, keys, names, now), control)
+        for connection in self.connections:
+            if target is not None and connection.needs(target):
+                self._patience_seconds = random.uniform(*UNANSWERED_SECONDS)
                 connection.dial(target)
 
     def close(self) -> None:

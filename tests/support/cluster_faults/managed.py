@@ -25,10 +25,10 @@ def wipe(member: ClusterMember) -> None:
 
 
 def newcomer(cluster: Cluster, name: str, seed: ClusterMember, folder: str = "") -> ClusterMember:
-    """Return a member that knows only the peer URL of `seed`. It is not started or listed."""
+    """Return a member that knows the token and only the peer URL of `seed`. It is not started."""
     member = ClusterMember(cluster.folder / (folder or name), name, flags=seed.flags)
     member.client_port, member.peer_port = free_port(), free_port()
-    member.initial_cluster = f"seed={seed.peer_url}"
+    member.initial_cluster, member.token = f"seed={seed.peer_url}", seed.token
     return member
 
 

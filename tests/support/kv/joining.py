@@ -6,9 +6,13 @@ from itertools import count
 from typing import Any
 
 from trouped.kv.cluster import Member, Past
+from trouped.kv.identity import cluster_id
+from trouped.kv.join.recognition import JoinFlags
 from trouped.kv.join.steps import JOIN_RELEASE, JoinSteps, LocalState, Peer
 
-CLUSTER_ID = 7
+TOKEN = "live"
+INITIAL_CLUSTER = {f"m{number}": [f"u{number}"] for number in (1, 2, 3)}
+CLUSTER_ID = cluster_id(JoinFlags("", (), INITIAL_CLUSTER, TOKEN).initial_ids().values())
 HEALTHY = Peer(60.0, 0.0, JOIN_RELEASE, 100)
 DEAD = Peer(None, 60.0)
 

@@ -1,5 +1,7 @@
 """Connects a joiner, a process without data (kv/join/), to the peer ports of other processes.
 
+A member that surveys its peers before it obeys --force-new-cluster uses the same channel.
+
 Peer connections are one-way, so a member answers by dialling the joiner's advertised peer URLs. An
 answer therefore also proves that those URLs reach the joiner. The channel passes no Raft message
 on, and answers no ping: a member that had the joiner's address before stays silent.
@@ -10,13 +12,16 @@ from __future__ import annotations
 import os
 import random
 import time
+from functools import partial
 from typing import Final
 
 import zmq
 
 from trouped.base.records import replaced
-from trouped.kv.join.joiner import CONTACTS_MAX, Joiner
+from trouped.kv.join.joiner import Joiner
+from trouped.kv.join.protocol import CONTACTS_MAX
 from trouped.kv.join.steps import JOIN_RELEASE
+from trouped.kv.join.survey import Survey
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.frame import (
     ASK,
@@ -46,15 +51,15 @@ DELIVERIES_MAX: Final = 2 * CONTACTS_MAX
 
 
 class JoinChannel:
-    """Sends a Joiner's requests, and passes it what arrives at the peer port."""
+    """Sends the requests of a Joiner or a Survey, and passes it what arrives at the peer port."""
 
-    def __init__(self, settings: PeerSettings, joiner: Joiner, log: Logger) -> None:
+    def __init__(self, settings: PeerSettings, joiner: Joiner | Survey, log: Logger) -> None:
         """Start listening. Raises PeerUrlError or PeerBindError.
 
         The listening sockets in `settings` stay open after `close`.
         """
         self.older_member = 0
-        """The ID of a member that has shown itself to run a release without joiners, or 0."""
+        """The ID of a member of the joiner's cluster whose release has no joiners, or 0."""
         self._settings = replaced(settings, descriptors=tuple(map(os.dup, settings.descriptors)))
         self._joiner = joiner
         self._log = log
@@ -84,11 +89,11 @@ class JoinChannel:
 
     def ask(self) -> None:
         """Send the joiner's current request to all of its contacts."""
-        body = encode_request(self._joiner.request(time.monotonic()))
-        for url, name in self._joiner.contacts.items():
-            for key in self._keys_of(name):
+        names = self._joiner.contacts
+        for url, request in self._joiner.requests(time.monotonic()):
+            for key in self._keys_of(names[url]):
                 session = self._sessions.setdefault((url, key), random.getrandbits(64))
-                message = OneShotMessage((0, 0, 0, session), ASK, lambda: body)
+                message = OneShotMessage((0, 0, 0, session), ASK, partial(encode_request, request))
                 self._sender.repeat(session, [url], key, message)
 
     def listen(self, seconds: float) -> None:
@@ -118,7 +123,7 @@ class JoinChannel:
             elif header.lane == PING:
                 probe = decode_probe(payloads[0])
                 if probe is not None and probe.release < JOIN_RELEASE:
-                    self.older_member = header.sender
+                    self._note_older(header)
         except ValueError:
             self._listener.reject(Reason.MALFORMED, f"member {header.sender:x}")
 
@@ -133,6 +138,10 @@ class JoinChannel:
         if announcement.join:
             self._joiner.receive(decode_report(announcement))
         elif announcement.members:
-            self._joiner.hear_of(header.cluster_id, to_members(announcement.members))
+            self._joiner.hear_of(header.cluster_id, to_members(announcement.members), header.sender)
             if not header.receiver and header.session in self._sessions.values():
-                self.older_member = header.sender
+                self._note_older(header)
+
+    def _note_older(self, header: Header) -> None:
+        if self._joiner.recognises(header.cluster_id):
+            self.older_member = header.sender

@@ -2,7 +2,8 @@
 
 Each travels as an extra field of a message that every release knows: a JoinRequest in a request for
 the member list, and a JoinReport in the reply. An older member ignores the field and replies with
-its plain member list, from which the joiner can tell that the member is older.
+its plain member list, from which the joiner can tell that the member is older. Fields that a
+release has added come last, and are ignored by the releases before it.
 """
 
 from __future__ import annotations
@@ -45,7 +46,10 @@ def to_members(members: Iterable[PeerMember]) -> tuple[Member, ...]:
 
 def encode_request(request: JoinRequest) -> bytes:
     """Return the payload of an ASK frame that carries a JoinRequest."""
-    fields = (request.member_id, request.name, request.sent_at, _step_fields(request.consent))
+    fields = (
+        *(request.member_id, request.name, request.sent_at, _step_fields(request.consent)),
+        *(request.cluster_id, request.has_data),
+    )
     return MemberListRequest(request.peer_urls, msgpack.packb(fields)).encode()
 
 
@@ -54,11 +58,16 @@ def decode_request(asked: MemberListRequest) -> JoinRequest:
     try:
         if len(asked.join) + sum(map(len, asked.urls)) > REQUEST_BYTES_MAX:
             raise ValueError("too long")
-        member_id, name, sent_at, consent, *_ = msgpack.unpackb(asked.join)
+        member_id, name, sent_at, consent, *added = msgpack.unpackb(asked.join)
+        cluster_id, has_data, *_ = added or (None, False)
         urls = tuple(sorted(str(parse_url(url)) for url in asked.urls))
         if _typed(member_id, int) not in IDS or not _typed(name, str) or not urls:
             raise ValueError("no ID, name or URL")
-        return JoinRequest(member_id, name, urls, _time(sent_at), _step(consent))
+        if cluster_id is not None:
+            _typed(cluster_id, int)
+        return JoinRequest(
+            member_id, name, urls, _time(sent_at), _step(consent), cluster_id, bool(has_data)
+        )
     except _MALFORMED as error:
         raise ValueError("malformed join request") from error
 
@@ -78,6 +87,9 @@ def encode_report(report: JoinReport) -> bytes:
         report.responding,
         _step_fields(report.step),
         obstacle,
+        [(one.id, one.peer_urls) for one in report.removed],
+        report.token_digest,
+        report.log_end,
     )
     members = to_peer_members(report.members)
     return MemberAnnouncement(report.index, members, 0, msgpack.packb(fields)).encode()
@@ -86,7 +98,8 @@ def encode_report(report: JoinReport) -> bytes:
 def decode_report(announcement: MemberAnnouncement) -> JoinReport:
     """Return the JoinReport in a member list. Raises ValueError."""
     try:
-        sender, flags, responding, step, obstacle, *_ = msgpack.unpackb(announcement.join)
+        sender, flags, responding, step, obstacle, *added = msgpack.unpackb(announcement.join)
+        removed, digest, log_end, *_ = added or ((), "", None)
         joiner_id, sent_at, name, member_id, cluster_id, *_ = sender
         may_found, is_leader, hears_predecessor, is_id_removed, *_ = flags
         if obstacle is not None:
@@ -107,9 +120,20 @@ def decode_report(announcement: MemberAnnouncement) -> JoinReport:
             is_id_removed=_typed(is_id_removed, bool),
             step=_step(step),
             obstacle=obstacle,
+            removed=tuple(_removed(*one) for one in removed),
+            token_digest=_typed(digest, str),
+            log_end=None if log_end is None else _log_end(*log_end),
         )
     except _MALFORMED as error:
         raise ValueError("malformed join report") from error
+
+
+def _removed(member_id: object, urls: object) -> Member:
+    return Member(_typed(member_id, int), "", tuple(_typed(url, str) for url in _typed(urls, list)))
+
+
+def _log_end(term: object, index: object) -> tuple[int, int]:
+    return _typed(term, int), _typed(index, int)
 
 
 def _step_fields(step: Step | None) -> tuple[str, int, int] | None:

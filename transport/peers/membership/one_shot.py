@@ -5,6 +5,10 @@ the member list, and the requests and reports of --manage-members. Processes out
 trigger these messages, so the connections are limited in number and lifetime. The connections also
 have their own DNS resolver, so that a slow host name from a non-member cannot delay the lookup of a
 peer.
+
+Connections are one-way, so an open connection does not show that the intended process is at its
+other end. A delivery therefore keeps resolving the host name, and follows it to a new address. If
+there are several addresses, a delivery that is repeated moves on to the next one from time to time.
 """
 
 from __future__ import annotations
@@ -147,16 +151,17 @@ class _Delivery:
         self._message, self._sent, self.until = message, False, until
 
     def advance(self, resolver: Resolver, now: float) -> None:
-        """Send the message if the connection is up; otherwise dial the next target."""
+        """Dial the next target if that is due, and send the message if the connection is up."""
         connection = self.connection
-        if connection.up:
-            self.connection_up(connection)
-            return
+        connection.doubt(now - DELIVERY_SECONDS)
         if connection.target is not None:  # a restarted container may have a new address
             resolver.refresh(connection.target.host, now)
         target = next_target(targets_of(self._urls, [self._key], resolver, now), connection)
         if target is not None and connection.needs(target):
+            self._sent = False
             connection.dial(target)
+        elif connection.up:
+            self.connection_up(connection)
 
     def connection_up(self, connection: Connection) -> None:
         """Send the message, unless it has already been sent on this connection."""

@@ -172,6 +172,15 @@ class Connection:
         """Return whether `dial` is needed: the target has changed, or its socket setup failed."""
         return target != self.target or self._socket is None
 
+    def doubt(self, up_before: float) -> None:
+        """Count the target as failed if it has been connected since before `up_before`.
+
+        For a target that accepts connections, but may be another process than the intended one.
+        `next_target` then selects another target, if there is one.
+        """
+        if self.up and self._up_since < up_before:
+            self.tries = TRIES_PER_TARGET
+
     def _dial(self, target: Target) -> None:
         has_tls = self._tunnel is not None or self._keys is not None
         self._dial_error = _NO_TLS if target.is_secure and not has_tls else ""

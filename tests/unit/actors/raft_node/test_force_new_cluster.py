@@ -7,12 +7,8 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from trouped.actors.raft_node.force_new_cluster import (
-    NotAMemberError,
-    changes_to,
-    force_new_cluster,
-    members_after,
-)
+from trouped.actors.raft_node.force_new_cluster import changes_to, members_after, stopped_member
+from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
 from trouped.raft.state import ConfState, Entry, EntryType, HardState
 from trouped.storage.fs.files import OsFiles
@@ -21,15 +17,19 @@ from trouped.storage.wal.log import Wal
 ADD, REMOVE = ConfChangeType.ADD_NODE, ConfChangeType.REMOVE_NODE
 
 
-def make_log(folder: Path, own: int, changes: list[tuple[ConfChangeType, int]]) -> None:
+def make_log(
+    folder: Path, own: int, changes: list[tuple[ConfChangeType, int]], uncommitted: int = 0
+) -> None:
     """Write a member's Raft log, none of which has been applied yet."""
     entries = []
     for index, (kind, member) in enumerate(changes, start=1):
-        entry_type, data = encode(ConfChange(kind, member))
+        facts = Member(member, f"m{member}", (f"u{member}",))
+        context = encode_member_change(MemberChange("add" if kind == ADD else "remove", facts))
+        entry_type, data = encode(ConfChange(kind, member, context))
         entries.append(Entry(term=1, index=index, data=data, type=entry_type))
     wal = Wal.create(folder, msgpack.packb((own, 0xC1)), OsFiles())
     if entries:
-        wal.append(entries, HardState(term=1, vote=0, commit=len(entries)))
+        wal.append(entries, HardState(term=1, vote=0, commit=len(entries) - uncommitted))
     wal.close()
 
 
@@ -66,13 +66,13 @@ def test_all_others_are_removed_and_a_learner_is_promoted_first() -> None:
         pytest.param([], id="invited"),
     ],
 )
-def test_a_non_member_is_refused_and_its_log_is_unchanged(
+def test_a_non_member_is_recognised_and_its_log_is_unchanged(
     tmp_path: Path, changes: list[tuple[ConfChangeType, int]]
 ) -> None:
     make_log(tmp_path / "wal", 1, changes)
 
-    with pytest.raises(NotAMemberError, match="member 1 is not in the cluster"):
-        force_new_cluster(tmp_path / "wal", tmp_path / "db")
+    with stopped_member(tmp_path / "wal", tmp_path / "db") as member:
+        assert not member.survivor("m1", "").is_member
 
     wal, _ = Wal.open(tmp_path / "wal", OsFiles())
     assert wal.last_index == len(changes)
@@ -82,9 +82,23 @@ def test_a_non_member_is_refused_and_its_log_is_unchanged(
 def test_a_member_writes_the_removal_of_the_others(tmp_path: Path) -> None:
     make_log(tmp_path / "wal", 1, [(ADD, 1), (ADD, 2), (ADD, 3)])
 
-    assert force_new_cluster(tmp_path / "wal", tmp_path / "db") == [2, 3]
+    with stopped_member(tmp_path / "wal", tmp_path / "db") as member:
+        survivor = member.survivor("m1", "")
+        assert member.force_new_cluster() == [2, 3]
 
+    assert (survivor.log_end, survivor.members[3].peer_urls) == ((1, 3), ("u3",))
     wal, _ = Wal.open(tmp_path / "wal", OsFiles())
     assert members_after(ConfState(), wal.entries(1, wal.last_index + 1)) == ({1}, set())
     assert wal.hard_state.commit == wal.last_index == 5
+    wal.close()
+
+
+def test_an_uncommitted_removal_of_the_last_peer_is_committed(tmp_path: Path) -> None:
+    make_log(tmp_path / "wal", 1, [(ADD, 1), (ADD, 2), (REMOVE, 2)], uncommitted=1)
+
+    with stopped_member(tmp_path / "wal", tmp_path / "db") as member:
+        member.force_new_cluster()
+
+    wal, _ = Wal.open(tmp_path / "wal", OsFiles())
+    assert wal.hard_state.commit == 3
     wal.close()

@@ -7,10 +7,19 @@ from typing import Any
 
 import pytest
 
-from tests.support.kv.joining import CLUSTER_ID, HEALTHY, member, state, steps
+from tests.support.kv.joining import (
+    CLUSTER_ID,
+    HEALTHY,
+    INITIAL_CLUSTER,
+    TOKEN,
+    member,
+    state,
+    steps,
+)
 from trouped.kv.cluster import Member, Past
-from trouped.kv.join.joiner import CONTACTS_MAX, Found, Founding, Joined, Joiner
-from trouped.kv.join.protocol import Obstacle, Step
+from trouped.kv.join.joiner import Found, Founding, Joined, Joiner
+from trouped.kv.join.protocol import CONTACTS_MAX, JoinRequest, Obstacle, Step
+from trouped.kv.join.recognition import JoinFlags, token_digest
 from trouped.kv.join.steps import LocalState
 
 FOUNDING = Founding(CLUSTER_ID, {"m1": 1, "m2": 2, "m3": 3})
@@ -21,14 +30,18 @@ _IDS = count(100)
 
 
 def start(number: int = 3, founding: Founding | None = FOUNDING, now: float = 0.0) -> Joiner:
-    seeds = {f"m{seed}": [f"u{seed}"] for seed in (1, 2, 3)}
+    flags = JoinFlags(f"m{number}", (f"u{number}",), INITIAL_CLUSTER, TOKEN)
     options: dict[str, Any] = {"new_id": _IDS.__next__, "election_seconds": 1.0, "now": now}
-    return Joiner(f"m{number}", (f"u{number}",), seeds, founding, **options)
+    return Joiner(flags, founding, **options)
+
+
+def request_of(joiner: Joiner, url: str = "u1", now: float = NOW) -> JoinRequest:
+    return dict(joiner.requests(now))[url]
 
 
 def ask(joiner: Joiner, *others: Joiner | LocalState, now: float = NOW) -> Any:
     """Run one round with other joiners and with members, and return the decision."""
-    request = joiner.request(now)
+    _, request = next(joiner.requests(now))
     for other in others:
         if isinstance(other, Joiner):
             joiner.receive(other.answer(request, now))
@@ -65,7 +78,7 @@ def test_an_old_confirmation_does_not_count() -> None:
 
 
 def test_a_confirmation_for_an_earlier_process_does_not_count() -> None:
-    joiner, request = start(), start().request(NOW)
+    joiner, request = start(), request_of(start())
     for number in (1, 2):
         joiner.receive(start(number).answer(request, NOW))
 
@@ -89,8 +102,10 @@ def test_a_step_needs_the_agreement_of_every_member_that_the_leader_reaches() ->
 
     assert ask(joiner, state()).reason == "member m2 does not answer"
     assert "m2 still hears" in ask(joiner, state(), state(2, peers={3: HEALTHY})).reason
-    assert joiner.request(NOW).consent is None
-    assert ask(joiner, state(), state(2)) == joiner.request(NOW).consent == Step("remove", 3, 0)
+    assert request_of(joiner).consent is None
+    assert ask(joiner, state(), state(2)) == request_of(joiner).consent == Step("remove", 3, 0)
+    assert request_of(joiner).cluster_id == CLUSTER_ID
+    assert request_of(joiner, "u2").consent is None, "only the leader gets the consent"
 
 
 def test_a_joiner_starts_once_any_member_lists_its_own_id() -> None:
@@ -119,7 +134,47 @@ def test_a_member_that_an_operator_has_added_keeps_that_id_and_role() -> None:
 
 
 def test_a_joiner_does_not_choose_between_two_clusters() -> None:
-    assert "several clusters" in ask(start(), state(), state(2, cluster_id=8)).reason
+    twin = state(2, cluster_id=8, token_digest=token_digest(TOKEN))
+
+    assert "several clusters" in ask(start(), state(), twin).reason
+
+
+def stranger(number: int = 1) -> LocalState:
+    """Return a member of a cluster with the same names and URLs, but with another token."""
+    return state(number, cluster_id=8, token_digest=token_digest("trial"))
+
+
+def test_another_cluster_gets_no_consent_and_is_named_as_the_obstacle() -> None:
+    joiner = start()
+
+    waits, ends = ask(joiner, stranger()), ask(joiner, stranger(), stranger(2))
+
+    assert "cluster 8, which was not created with this member's --initial" in waits.reason
+    assert (waits.is_final, ends.is_final) == (False, True)
+    assert (request_of(joiner).consent, request_of(joiner).cluster_id) == (None, 0)
+
+
+def test_another_cluster_at_one_address_does_not_keep_a_joiner_from_its_own() -> None:
+    assert ask(start(), stranger(), state(), state(2)) == Step("remove", 3, 0)
+
+
+def test_a_list_that_came_unasked_delays_the_founding_until_its_cluster_has_reported() -> None:
+    joiner = start()
+    joiner.hear_of(8, [member(3), member(9)])
+
+    assert "no member with data answers at u1, u2, u9" in ask(joiner, start(1), start(2)).reason
+    assert ask(joiner, start(1), start(2), stranger(9)) == Found()
+    joiner.hear_of(8, [member(3), member(9)])
+    assert list(joiner.contacts) == ["u1", "u2"]
+    assert not joiner.knows_other_cluster
+
+
+def test_the_survey_of_a_later_member_stops_the_founding() -> None:
+    joiner = start()
+
+    joiner.answer(JoinRequest(4, "m4", ("u4",), NOW, None, CLUSTER_ID, has_data=True), NOW)
+
+    assert "no member with data answers at u1, u2, u4" in ask(joiner, start(1), start(2)).reason
 
 
 def test_the_contacts_are_bounded() -> None:

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from tests.support.kv.joining import DEAD, HEALTHY, member, state, steps
+from tests.support.kv.joining import CLUSTER_ID, DEAD, HEALTHY, member, state, steps
 from trouped.base.records import replaced
 from trouped.kv.cluster import Member, MemberChange, Past
 from trouped.kv.join.protocol import JoinRequest, Step
 from trouped.kv.join.steps import LocalState, Peer
 
-WIPED = JoinRequest(99, "m3", ("u3",), 0.0)
+WIPED = JoinRequest(99, "m3", ("u3",), 0.0, None, CLUSTER_ID)
 REMOVAL = replaced(WIPED, consent=Step("remove", 3, 0))
 THREE = (member(1), member(2), member(3))
 
@@ -29,6 +29,23 @@ def test_a_step_is_proposed_only_after_the_joiner_has_consented_to_it() -> None:
     assert (report.step, change) == (Step("add", 99, 1001), None)
     change = leader.answer(replaced(WIPED, consent=report.step), removed, 0.0)[1]
     assert change == MemberChange("add", Member(99, "m3", ("u3",), is_learner=True), 1002, 1001)
+
+
+@pytest.mark.parametrize("change", [{"cluster_id": 8}, {"cluster_id": 0}, {"has_data": True}])
+def test_consent_counts_only_from_a_joiner_that_names_this_cluster(change: dict[str, Any]) -> None:
+    assert steps().answer(replaced(REMOVAL, **change), state(), 0.0)[1] is None
+
+
+def test_a_joiner_of_release_0_3_is_served_only_until_the_cluster_is_upgraded() -> None:
+    unchecked, leader = replaced(REMOVAL, cluster_id=None), steps()
+    upgraded = state(release=4, peers={2: replaced(HEALTHY, release=4)})
+
+    report, change = leader.answer(unchecked, upgraded, 0.0)
+    assert report.obstacle is not None
+    assert (report.obstacle.is_final, change) == (True, None)
+    assert "upgrade this member too" in report.obstacle.reason
+    assert leader.answer(unchecked, state(), 0.0)[1] is not None
+    assert leader.answer(unchecked, upgraded, 0.0)[1] is not None, "what has begun may finish"
 
 
 def test_a_repeated_request_repeats_the_same_change() -> None:
@@ -105,7 +122,7 @@ def test_a_predecessor_at_another_address_must_be_silent_for_longer() -> None:
 
 def test_two_wiped_members_of_five_are_served_one_at_a_time() -> None:
     leader, five = steps(), state(1, *THREE, member(4), member(5), peers={4: DEAD})
-    second = JoinRequest(98, "m4", ("u4",), 0.0, Step("remove", 4, 0))
+    second = JoinRequest(98, "m4", ("u4",), 0.0, Step("remove", 4, 0), CLUSTER_ID)
 
     assert leader.answer(REMOVAL, five, 0.0)[1] is not None
     assert leader.answer(second, five, 1.0)[1] is None

@@ -6,10 +6,13 @@ from types import SimpleNamespace
 import pytest
 
 from trouped.kv.cluster import Member
+from trouped.kv.identity import cluster_id
 from trouped.kv.join.joiner import Found, Founding, Joiner
+from trouped.kv.join.recognition import JoinFlags
 from trouped.supervisor.bootstrap.managed import LINGER_SECONDS, _run_rounds
 
-CLUSTER_ID = 7
+FLAGS = JoinFlags("m1", ("u1",), {"m1": ["u1"]}, "token")
+CLUSTER_ID = cluster_id(FLAGS.initial_ids().values())
 ITSELF = Member(1, "m1", ("u1",), ("c1",))
 
 
@@ -36,7 +39,7 @@ class Channel:
 
 def run(*members):
     options = {"new_id": count(100).__next__, "election_seconds": 0.0, "now": 0.0}
-    joiner = Joiner("m1", ("u1",), {"m1": ["u1"]}, Founding(CLUSTER_ID, {"m1": 1}), **options)
+    joiner = Joiner(FLAGS, Founding(CLUSTER_ID, {"m1": 1}), **options)
     sink = SimpleNamespace(log=lambda *_, **__: None)
     return _run_rounds(joiner, Channel(joiner, members), sink)
 

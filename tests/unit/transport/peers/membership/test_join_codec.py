@@ -19,7 +19,7 @@ from trouped.transport.peers.membership.join_codec import (
     encode_request,
 )
 
-REQUEST = JoinRequest(2**64 - 1, "m3", ("http://m3:2380",), 1.5, Step("remove", 3, 9))
+REQUEST = JoinRequest(2**64 - 1, "m3", ("http://m3:2380",), 1.5, Step("remove", 3, 9), 7, True)
 REPORT = JoinReport(
     joiner_id=5,
     sent_at=1.5,
@@ -33,6 +33,9 @@ REPORT = JoinReport(
     is_id_removed=True,
     step=Step("add", 5, 0),
     obstacle=Obstacle("why", is_final=True),
+    removed=(Member(3, "", ("http://m3:2380",)),),
+    token_digest="ab",
+    log_end=(2, 11),
 )
 
 
@@ -41,12 +44,23 @@ def test_messages_are_decoded_as_they_were_encoded() -> None:
     assert decode_report(MemberAnnouncement.decode(encode_report(REPORT))) == REPORT
 
 
+def test_messages_of_release_0_3_lack_the_proofs_of_identity() -> None:
+    asked = MemberListRequest(("http://m3:2380",), msgpack.packb((5, "m3", 1.5, None)))
+    fields = ((5, 1.5, "m1", 1, 7), (False,) * 4, (), None, None)
+
+    report = decode_report(MemberAnnouncement(9, (), 0, msgpack.packb(fields)))
+
+    assert decode_request(asked).cluster_id is None
+    assert (report.removed, report.token_digest, report.log_end) == ((), "", None)
+
+
 @pytest.mark.parametrize(
     "change",
     [
         {"member_id": 0},
         {"member_id": -1},
         {"member_id": "1"},
+        {"cluster_id": "7"},
         {"name": ""},
         {"name": "n" * 5000},
         {"peer_urls": ()},

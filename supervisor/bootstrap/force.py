@@ -1,0 +1,76 @@
+"""Starts a member that has data under `--force-new-cluster`: surveys its peers, and obeys or not.
+
+kv/join/survey.py makes the decision. This module runs its rounds before any actor starts.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+
+from trouped.actors.peering.cluster_token import recorded_digest
+from trouped.actors.peering.plaintext_fallback import is_marked
+from trouped.actors.raft_node.force_new_cluster import stopped_member
+from trouped.kv.join.survey import Survey, Survivor, Verdict
+from trouped.supervisor.bootstrap.join import SupervisorLogger, peer_settings
+from trouped.supervisor.bootstrap.managed import ROUND_SECONDS
+from trouped.supervisor.config.config import Config
+from trouped.supervisor.config.errors import StartError
+from trouped.supervisor.logs.sink import LogSink
+from trouped.supervisor.startup.listen import BoundSocket
+from trouped.supervisor.startup.remembered_flags import FORCE_WAS_SET
+from trouped.transport.peers.membership.join_channel import JoinChannel
+
+
+def force_if_needed(config: Config, listeners: Sequence[BoundSocket], sink: LogSink) -> None:
+    """Make this member the only one of its cluster, if the quorum is lost. Raises StartError.
+
+    `listeners` are this member's listening sockets for peers.
+    """
+    data_dir = Path(config.data_dir)
+    is_left_on = is_marked(data_dir, FORCE_WAS_SET)
+    with stopped_member(config.wal_directory, config.member_dir / "db") as member:
+        survivor = member.survivor(config.name, recorded_digest(data_dir))
+        if not (survivor.is_member or is_left_on):
+            raise StartError(
+                f"--force-new-cluster: member {survivor.member_id:x} is not in the cluster that "
+                "its data describes"
+            )
+        verdict = _survey(config, listeners, sink, survivor, is_left_on=is_left_on)
+        removed = member.force_new_cluster() if verdict.forces else []
+    if verdict.forces:
+        text, names = "forcing a new cluster of this member alone", [f"{one:x}" for one in removed]
+        sink.log("warn", text, removed=names, reason=verdict.reason)
+        return
+    advice = (
+        "remove the flag. To force a new cluster all the same, stop the other members, and start "
+        "this one with the flag after one start without it, or after deleting "
+        f"{data_dir / FORCE_WAS_SET}"
+    )
+    sink.log("warn", "--force-new-cluster has no effect", reason=verdict.reason, advice=advice)
+
+
+def _survey(
+    config: Config,
+    listeners: Sequence[BoundSocket],
+    sink: LogSink,
+    survivor: Survivor,
+    *,
+    is_left_on: bool,
+) -> Verdict:
+    election_seconds, now = config.election_timeout_ms / 1000, time.monotonic()
+    survey = Survey(survivor, is_left_on=is_left_on, election_seconds=election_seconds, now=now)
+    if verdict := survey.decide(now):
+        return verdict
+    sink.log("info", "--force-new-cluster is set: asking the peers whether the quorum is lost")
+    log = SupervisorLogger(sink)
+    with (
+        peer_settings(config, listeners, log) as settings,
+        closing(JoinChannel(settings, survey, log)) as channel,
+    ):
+        while not (verdict := survey.decide(time.monotonic())):
+            channel.ask()
+            channel.listen(ROUND_SECONDS)
+    return verdict
