@@ -329,6 +329,16 @@ FOLLOW_NEEDS_TOKEN: Final = _error(
     "trouped: a certificate cannot be forwarded to the source; log in with a password, "
     "or write to the source until this cluster is promoted",
 )
+FOLLOW_ENDED: Final = _error(
+    78,
+    Code.UNAVAILABLE,
+    "trouped: this cluster no longer follows its source; see troupectl follow status",
+)
+FOLLOW_FENCED: Final = _error(
+    79,
+    Code.UNAVAILABLE,
+    "trouped: the source is corrupt, or another cluster has fenced it; see troupectl follow status",
+)
 
 TIMEOUTS: Final = frozenset(
     {

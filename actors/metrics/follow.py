@@ -28,5 +28,5 @@ def follow_families(shm: SharedTable) -> Iterator[Metric]:
     yield GaugeMetricFamily(
         "trouped_follow_lag_seconds",
         "Time since the copy was last up to date, or since another member was last copying.",
-        max(0.0, time.time() - complete_ms / 1000) if copies else 0.0,
+        max(0.0, time.monotonic() - complete_ms / 1000) if copies else 0.0,
     )

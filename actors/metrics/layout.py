@@ -213,7 +213,7 @@ class MirrorMetric(IntConstants):
     """The offsets of the mirror's metrics counters in shared memory."""
 
     PHASE = 0
-    COMPLETE_MS = 1  # Unix time at which the copy was last up to date, or another member copying
+    COMPLETE_MS = 1  # CLOCK_MONOTONIC when the copy was last up to date, or another was copying
 
 
 class SnapshotterMetric(IntConstants):

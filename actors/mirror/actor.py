@@ -14,26 +14,23 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Any, Final
 
 from trouped.actors.messages import Propose
 from trouped.actors.metrics.layout import MirrorMetric
-from trouped.actors.mirror.copier import Copier
-from trouped.actors.mirror.promotion import Promotion
-from trouped.actors.mirror.steps import Steps, SupersededError
+from trouped.actors.mirror.jobs import Jobs
 from trouped.actors.runtime.base import handles, run
 from trouped.actors.runtime.loop_actor import LoopActor
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
 from trouped.actors.shared.transport_state import TransportState
-from trouped.actors.source.client import Source, SourceError
+from trouped.actors.source.client import Source, upstream_of
+from trouped.actors.source.connection import credentials_problem
 from trouped.actors.source.replica import Replica
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import FOLLOW_HAS_DATA, FOLLOW_OLD_MEMBERS
-from trouped.kv.follow.state import FOLLOW_RELEASE, Phase, Verb
+from trouped.kv.follow.state import FOLLOW_RELEASE, Phase
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext
@@ -41,11 +38,6 @@ from trouped.transport.local.streams import Welcome
 from trouped.transport.shm.table import Cell
 
 TICK_SECONDS: Final = 0.05
-POLL_SECONDS: Final = 0.5
-RETRY_SECONDS: Final = 0.2
-SETTLE_SECONDS: Final = 2.0
-"""A job that has run for this long without an error no longer counts as failing."""
-PROBLEM_CHARACTERS_MAX: Final = 500
 
 
 class Mirror(LoopActor):
@@ -58,12 +50,12 @@ class Mirror(LoopActor):
         self._transport = TransportState(self.shm)
         self._directory = context.data_dir / "member" / "db"
         self._download = context.data_dir / "member" / "source-snapshot"
-        self._source = Source(context.config)
+        self._source: Source | None = None
         self._replica: Replica | None = None
         self._generation = 0
         self._term = 0
         self._task: asyncio.Task[None] | None = None
-        self._problems: dict[str, str] = {}
+        self._jobs: Jobs | None = None
         self._refusal = ""
         self._phase = 0
 
@@ -71,7 +63,7 @@ class Mirror(LoopActor):
         """Remove a download that a crash has left. The lag from before a crash keeps growing."""
         self._download.unlink(missing_ok=True)
         if not self.shm.get(self.name, Cell.METRICS + MirrorMetric.COMPLETE_MS):
-            self._note_complete(time.time())
+            self._note_complete()
 
     def flush_iteration(self) -> float:
         """Do nothing: steps are sent at once."""
@@ -95,9 +87,12 @@ class Mirror(LoopActor):
             self._phase = state.phase
             self.metric(MirrorMetric.PHASE, state.phase)
             self.log.info("migration phase", phase=Phase(state.phase).name.lower())
+            is_following = state.phase == Phase.FOLLOWING
+            if is_following and (problem := credentials_problem(self.context.config)):
+                self.log.warning("this member cannot reach the source", error=problem)
         raft = self._raft
         if raft.leader and not raft.is_leader and state.owner_term >= raft.term:  # another copies
-            self._note_complete(time.time())
+            self._note_complete()
         if self._task is not None and self._task.done():
             task, self._task = self._task, None
             if not task.cancelled():
@@ -141,72 +136,28 @@ class Mirror(LoopActor):
         self.send("raft-node", Propose(session=0, first_id=0, count=1, batch=batch), 1)
 
     async def _run(self, replica: Replica) -> None:
-        steps = Steps(replica, self._propose)
-        copier = Copier(self._source, replica, steps, self._download)
-        quota = self.context.config.quota_backend_bytes
-        promotion = Promotion(self._source, replica, steps, copier, self.log, quota_bytes=quota)
-        self._problems = {}
-        try:
-            await steps.claim(self._term)
-            async with asyncio.TaskGroup() as jobs:
-                jobs.create_task(self._repeat(copier.follow_keys, RETRY_SECONDS))
-                jobs.create_task(self._report(replica, steps))
-                await replica.until(lambda: replica.state.phase != Phase.COPYING)
-                jobs.create_task(self._measure_lag(copier))
-                jobs.create_task(self._repeat(promotion.serve, TICK_SECONDS))
-                jobs.create_task(self._repeat(copier.sync_users, RETRY_SECONDS))
-                for poll in (copier.sync_leases, copier.sync_compaction, promotion.unfence):
-                    jobs.create_task(self._repeat(poll, POLL_SECONDS))
-        except* SupersededError:
-            self.log.debug("the claim on the migration has ended")
+        config = self.context.config
+        self._source = self._source or Source(config, upstream_of(config), replica)
+        self._jobs = Jobs(
+            self._source,
+            replica,
+            self._propose,
+            self._note_complete,
+            log=self.log,
+            download=self._download,
+            quota_bytes=config.quota_backend_bytes,
+        )
+        await self._jobs.run(self._term)
 
-    async def _repeat(self, job: Callable[[], Awaitable[None]], pause: float) -> None:
-        """Run a job again and again, and keep track of whether it is failing."""
-        name = job.__name__
-        while True:
-            settled = self.loop.call_later(SETTLE_SECONDS, self._note, name, "")
-            try:
-                await job()
-                self._note(name, "")
-            except (SourceError, TimeoutError) as error:
-                self._note(name, str(error) or "the source did not answer in time")
-            finally:
-                settled.cancel()
-            await asyncio.sleep(pause)
-
-    def _note(self, job: str, problem: str) -> None:
-        self._problems[job] = problem[:PROBLEM_CHARACTERS_MAX]
-
-    async def _measure_lag(self, copier: Copier) -> None:
-        """Keep asking the source for its position, and note when the copy has reached that."""
-        while True:
-            asked_at = time.time()
-            with suppress(SourceError):  # the other jobs report it
-                await copier.reach_position(await copier.position())
-                self._note_complete(asked_at)
-            await asyncio.sleep(POLL_SECONDS)
-
-    def _note_complete(self, unix_time: float) -> None:
-        self.metric(MirrorMetric.COMPLETE_MS, int(1000 * unix_time))
-
-    async def _report(self, replica: Replica, steps: Steps) -> None:
-        """Log the first problem and put it into the state, where every member can show it."""
-        while True:
-            await asyncio.sleep(POLL_SECONDS)
-            steps.check()
-            problems = (self._problems[job] for job in sorted(self._problems))
-            problem = next(filter(None, problems), "")
-            if problem != replica.state.problem:
-                if problem:
-                    self.log.warning("cannot follow the source", error=problem)
-                await steps.take(Verb.REPORT, problem)
+    def _note_complete(self, ago: float = 0.0) -> None:
+        self.metric(MirrorMetric.COMPLETE_MS, int(1000 * (time.monotonic() - ago)))
 
     def stats(self) -> dict[str, Any]:
         """Return the migration's phase, and the jobs that are failing."""
         return {
             "phase": Phase(self._phase).name.lower() if self._phase else "",
             "running": self._task is not None,
-            "problems": {job: text for job, text in dict(self._problems).items() if text},
+            "problems": self._jobs.failing() if self._jobs else {},
         }
 
 

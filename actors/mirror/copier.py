@@ -7,24 +7,26 @@ Every method raises SourceError if the source fails, and can then be called agai
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.mirror.snapshot import History, downloaded
 from trouped.actors.mirror.steps import Steps
-from trouped.actors.source.client import (
+from trouped.actors.source.client import Source
+from trouped.actors.source.connection import (
     BUFFER_BYTES,
     CALL_SECONDS,
     PROBE_KEY,
-    Position,
     Responses,
-    Source,
     SourceError,
     parse,
 )
 from trouped.actors.source.replica import Replica
+from trouped.actors.source.users import SourceUsers
+from trouped.actors.source.verification import check_cluster, overtaken
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.state import USERS_AND_ROLES
 from trouped.kv.errors import COMPACTED, Code
@@ -41,15 +43,17 @@ LEASES_AT_ONCE: Final = 256
 EVENTS_AT_ONCE: Final = 8192
 GONE_TTL: Final = 5
 """The TTL recorded for a lease that the source has already revoked, while its keys remain here."""
-START_AGAIN: Final = "start this cluster again with empty data directories"
 
 
 class Copier:
     """The mirror's operations on the source's data."""
 
-    def __init__(self, source: Source, replica: Replica, steps: Steps, file: Path) -> None:
+    def __init__(
+        self, source: Source, users: SourceUsers, replica: Replica, steps: Steps, file: Path
+    ) -> None:
         """Snapshots of the source are stored in `file` while they are read."""
         self._source = source
+        self._users = users
         self._replica = replica
         self._steps = steps
         self._file = file
@@ -58,31 +62,22 @@ class Copier:
         self.compaction_lock = asyncio.Lock()
         """While this is held, the copy does not follow the source's compactions."""
 
-    async def position(self) -> Position:
-        """Return the source's position, and check that it is still the same source."""
-        before = self._replica.revision
-        position = await self._source.position()
-        self._replica.check_source(position.cluster_id)
-        if position.revision < before:
-            raise SourceError(
-                f"the source went back from revision {before} to {position.revision}; {START_AGAIN}"
-            )
-        return position
-
     # --- keys -------------------------------------------------------------------------------------
 
-    async def follow_keys(self) -> None:
+    async def follow_keys(self, before_replay: Callable[[], Awaitable[None]]) -> None:
         """Copy the source if that is not done yet, and then replay its revisions forever."""
         replica = self._replica
-        position = await self.position()
+        start = await self._source.read()
         is_copied = replica.refresh().phase != Phase.COPYING
-        after = replica.revision if is_copied else position.revision
+        after = replica.revision if is_copied else start.revision
         limit = BUFFER_BYTES if is_copied else SPOOL_BYTES
         with closing(await self._watch(after + 1, b"\0", limit)) as watch:
             if not is_copied:
-                await self._copy(position)
+                await self._copy(start)
             while True:
                 for rows in batches(await self._next_rows(watch), whole_revisions=True):
+                    await self._source.confirm(watch)
+                    await before_replay()
                     await self._replay(rows)
 
     async def _watch(self, start: int, range_end: bytes, limit: int) -> Responses:
@@ -90,16 +85,16 @@ class Copier:
         create = pb.WatchCreateRequest(key=PROBE_KEY, range_end=range_end, start_revision=start)
         return await self._source.open("Watch/Watch", pb.WatchRequest(create_request=create), limit)
 
-    async def _copy(self, position: Position) -> None:
+    async def _copy(self, start: pb.ResponseHeader) -> None:
         async with downloaded(self._source, self._file) as file:
-            await self._steps.take(Verb.BEGIN_COPY, position.cluster_id)
+            await self._steps.take(Verb.BEGIN_COPY, start.cluster_id)
             await self._copy_users(file)  # first, so that the keys are never unprotected
             leases = decode_leases(file)
             await self._update([(0, EventKind.LEASE_GRANTED, one.id, one.ttl) for one in leases])
             history = History(file)
             for rows in batches(history.rows(), whole_revisions=False):
                 await self._steps.take(Verb.COPY, rows)
-        if history.revision < position.revision:
+        if history.revision < start.revision:
             raise SourceError("the source's snapshot came from a member that lags")
         await self._steps.take(
             Verb.END_COPY, history.revision, history.compact_revision, history.blanks
@@ -112,15 +107,14 @@ class Copier:
         while not size or (len(watch) and size < BATCH_BYTES):
             data = await watch.next()
             response = parse(pb.WatchResponse, data)
-            self._replica.check_source(response.header.cluster_id or self._replica.state.source_id)
+            state = self._replica.state
+            check_cluster(state, response.header.cluster_id or state.source_id)
             if rows and (response.compact_revision or response.canceled):
                 watch.on_end(Code.UNAVAILABLE, "the source cancelled the watch")
                 break
             if response.compact_revision:
-                raise SourceError(
-                    f"the source has compacted up to revision {response.compact_revision}, but "
-                    f"this copy ends at revision {self._replica.revision}; {START_AGAIN}"
-                )
+                self._source.distrust()
+                raise SourceError(overtaken(self._replica.revision))
             if response.canceled:
                 raise SourceError(f"the source cancelled the watch: {response.cancel_reason}")
             rows += rows_of(response.events, self._replica.revision)
@@ -140,16 +134,11 @@ class Copier:
         """Wait until `follow_keys` has replayed a revision."""
         await self._replica.until(lambda: self._replica.revision >= revision)
 
-    async def reach_position(self, position: Position) -> None:
-        """Wait until the copy has the keys and the users of a position."""
-        await self.reach(position.revision)
-        await self._replica.until(lambda: self._replica.auth >= position.auth)
-
     async def sync_compaction(self) -> None:
         """Compact as far as the source has. A watch from a compacted revision tells how far."""
         oldest = max(1, self._replica.compact_revision)
         try:
-            await self._source.revision(at=oldest)
+            await self._source.read(at=oldest)
             return
         except SourceError as error:
             if error.text != COMPACTED.text:
@@ -160,7 +149,7 @@ class Copier:
                 data = await asyncio.wait_for(watch.next(), CALL_SECONDS)
                 response = parse(pb.WatchResponse, data)
                 revision = response.compact_revision
-        self._replica.check_source(response.header.cluster_id)
+            await self._source.confirm(watch)
         async with self.compaction_lock:
             if revision <= self._replica.revision:
                 await self._steps.take(Verb.COMPACT, revision)
@@ -176,13 +165,10 @@ class Copier:
             with self._replica.reader.view() as view:
                 known = {lease.id: lease.ttl for lease in view.leases()}
             # LeaseLeases is a local read, so its member must first have served a linearizable one.
-            fresh = await self._source.revision()
-            self._replica.check_source(fresh.cluster_id)
-            listed = await self._source.request(
-                "Lease/LeaseLeases", pb.LeaseLeasesRequest(), pb.LeaseLeasesResponse
+            fresh = await self._source.read()
+            listed = await self._source.local_read(
+                fresh, "Lease/LeaseLeases", pb.LeaseLeasesRequest(), pb.LeaseLeasesResponse
             )
-            if listed.header.member_id != fresh.member_id:
-                raise SourceError("the source failed over while it listed its leases")
             ids = {lease.ID for lease in listed.leases}
             ttls = await self._granted_ttls(ids if checks_ttls else ids - known.keys())
             events: list[Event] = [
@@ -195,13 +181,14 @@ class Copier:
 
     async def _granted_ttls(self, lease_ids: Iterable[int]) -> dict[int, int]:
         """Return the TTL with which each lease was granted; 0 for one that has been revoked."""
-        method, kind = "Lease/LeaseTimeToLive", pb.LeaseTimeToLiveResponse
+        ask = partial(self._source.request, "Lease/LeaseTimeToLive", needs_history=False)
+        kind = pb.LeaseTimeToLiveResponse
         ids = list(lease_ids)
         ttls: dict[int, int] = {}
         for first in range(0, len(ids), LEASES_AT_ONCE):
             some = ids[first : first + LEASES_AT_ONCE]
             requests = (pb.LeaseTimeToLiveRequest(ID=one) for one in some)
-            found = await asyncio.gather(*(self._source.request(method, r, kind) for r in requests))
+            found = await asyncio.gather(*(ask(request, kind) for request in requests))
             ttls |= {one: answer.grantedTTL for one, answer in zip(some, found, strict=True)}
         return ttls
 
@@ -211,10 +198,17 @@ class Copier:
 
     # --- users ------------------------------------------------------------------------------------
 
+    async def poll_users(self) -> None:
+        """Copy users and roles if the source is known to have changed them."""
+        await self._copy_users_up_to(await self._users.poll())
+
     async def sync_users(self) -> None:
-        """Copy users and roles if they have changed. Only a snapshot has the password hashes."""
+        """Copy the source's present users and roles."""
+        await self._copy_users_up_to(await self._users.ask(await self._source.position()))
+
+    async def _copy_users_up_to(self, wanted: int) -> None:
+        """Download a snapshot if necessary, because only that has the password hashes."""
         async with self._users_lock:
-            wanted = (await self.position()).auth
             if wanted > self._replica.auth:
                 async with downloaded(self._source, self._file) as file:
                     await self._copy_users(file)

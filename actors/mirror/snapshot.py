@@ -8,7 +8,8 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Final
 
-from trouped.actors.source.client import Source, SourceError, parse
+from trouped.actors.source.client import Source
+from trouped.actors.source.connection import SourceError, parse
 from trouped.etcdpb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from trouped.kv.replay import Row
 from trouped.kv.store import SUB_BITS
@@ -25,7 +26,7 @@ SILENCE_SECONDS: Final = 120.0
 async def downloaded(source: Source, path: Path) -> AsyncIterator[BoltFile]:
     """Provide a verified snapshot, stored at `path` in the meantime. Raises SourceError."""
     try:
-        parts = await source.open("Maintenance/Snapshot", SnapshotRequest())
+        parts = await source.open("Maintenance/Snapshot", SnapshotRequest(), needs_history=False)
         with closing(parts), path.open("wb") as out:
             while part := await asyncio.wait_for(parts.next(), SILENCE_SECONDS):
                 out.write(parse(SnapshotResponse, part).blob)

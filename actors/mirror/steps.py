@@ -8,14 +8,18 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from trouped.actors.source.client import SourceError
+from trouped.actors.source.connection import SourceError
 from trouped.actors.source.replica import Replica
-from trouped.kv.follow.state import Step, Verb, encode_step
+from trouped.kv.follow.state import ENDED, Step, Verb, encode_step, has_ended, may_propose
 
 RETRY_SECONDS: Final = 0.5
 RETRY_BYTES_PER_SECOND: Final = 1 << 20
 STEP_BYTES_MAX: Final = 256 << 20
 """Half of the largest frame between peers."""
+AFTER_THE_END: Final = (
+    "either move the clients back and start this cluster again without its data, "
+    "or stop the source and keep this cluster's data with troupectl follow promote --force"
+)
 
 
 class SupersededError(Exception):
@@ -45,24 +49,34 @@ class Steps:
     def check(self) -> None:
         """Raise SupersededError if this claim has ended."""
         self._replica.refresh()
-        if self._has_ended():
+        if self._is_superseded():
             raise SupersededError
 
-    def _has_ended(self) -> bool:
+    def _is_superseded(self) -> bool:
         return self._replica.state.owner != self._owner or self._replica.is_promoted
 
     async def take(self, verb: Verb, *arguments: Any) -> None:
         """Commit a step. Raises SupersededError, or SourceError if the step was rejected."""
         replica = self._replica
         async with self._lock:
+            if not may_propose(replica.refresh(), verb):
+                raise SourceError(replica.state.problem)
             self._number += 1
             await self._repeat(
                 Step(verb, arguments, self._owner, self._number),
-                lambda: replica.state.number == self._number or self._has_ended(),
+                lambda: replica.state.number == self._number or self._is_superseded(),
             )
             self.check()
             if replica.state.rejected:
                 raise SourceError(replica.state.rejected)
+
+    async def end(self, reason: str) -> None:
+        """End following for good. Raises SupersededError."""
+        try:
+            await self.take(Verb.REPORT, f"{ENDED}{reason}; {AFTER_THE_END}")
+        except SourceError:
+            if not has_ended(self._replica.state):
+                raise
 
     async def _repeat(self, step: Step, is_done: Callable[[], bool]) -> None:
         data = encode_step(step)

@@ -1,246 +1,291 @@
-"""The client of a source cluster.
+"""The client of a source cluster. It sends nothing on a connection that it has not verified.
 
 It makes two kinds of calls. `request` and `open` use the migration's own credentials. `forward`
 never does: it carries a client's token, or none.
+
+Only the cluster id can be verified if the source has compacted all the revisions of the copy, or
+refuses the migration's credentials. That is enough for calls that pass `needs_history=False`. They
+keep logins and users working, so that an operator can find out what is wrong.
 """
 
 from __future__ import annotations
 
 import asyncio
-import ssl
-from collections import deque
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Awaitable, Callable
 from functools import partial
-from pathlib import Path
-from typing import Final, TypeVar
+from math import inf
+from typing import Any, Final
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
-from trouped.base.actor_config import ActorConfig
-from trouped.base.records import frozen
-from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv import errors
-from trouped.kv.errors import Code
-from trouped.net.grpc.client import GrpcClientConnection, Header
-from trouped.net.grpc.failover_client import Endpoint, Upstream
-from trouped.net.tls.certificates import CertificateError, make_client_context
-
-M = TypeVar("M", bound=Message)
-
-CALL_SECONDS: Final = 5.0
-DIAL_SECONDS: Final = 2.0
-BUFFER_BYTES: Final = 8 << 20
-PROBE_KEY: Final = b"\0"
-PROXIED: Final = (b"grpcgateway-accept", b"*/*")
-"""The header with which a source does not take our certificate's Common Name for the caller."""
-NEEDS_LEADER: Final = (b"hasleader", b"true")
-_NEEDS_LOGIN: Final = frozenset(
-    status.text
-    for status in (
-        errors.USER_EMPTY,
-        errors.INVALID_AUTH_TOKEN,
-        errors.AUTH_OLD_REVISION,
-        errors.PERMISSION_DENIED,
-        errors.USER_NOT_FOUND,
-    )
+from trouped.actors.source.connection import (
+    BUFFER_BYTES,
+    CALL_SECONDS,
+    NEEDS_LEADER,
+    PROXIED,
+    Connection,
+    DivergedError,
+    M,
+    Responses,
+    SourceError,
+    UnreachableError,
+    parse,
+    probe,
+    tls_context,
 )
+from trouped.actors.source.replica import Replica
+from trouped.actors.source.verification import check_cluster, check_history, check_identity
+from trouped.base.actor_config import ActorConfig
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import Code, EtcdError
+from trouped.kv.follow.fences import alarmed
+from trouped.kv.follow.identity import Position, Trust
+from trouped.kv.follow.state import Phase, has_ended
+from trouped.net.grpc.client import GrpcClientConnection
+from trouped.net.grpc.failover_client import Endpoint, Upstream
+
+DIAL_SECONDS: Final = 2.0
+REFUSAL_SECONDS: Final = 0.2
+"""The pause before a server that has failed its verification is asked again."""
+SAME_MEMBER_TRIES: Final = 64
 
 
-class SourceError(Exception):
-    """A call to the source failed, or its answer cannot be used."""
-
-    def __init__(self, text: str, code: int = Code.FAILED_PRECONDITION) -> None:
-        super().__init__(text)
-        self.text = text
-        self.code = code
-
-
-class UnreachableError(SourceError):
-    """No member of the source could be reached, so the request was not sent."""
-
-
-@frozen
-class Position:
-    """The source's state at some moment during a call. `auth` is `AuthState.packed`."""
-
-    revision: int
-    auth: int
-    member_id: int
-    cluster_id: int
+def upstream_of(config: ActorConfig) -> Upstream:
+    """Return a connection to the --follow addresses, with failover between them."""
+    secure = bool(config.follow_cacert or config.follow_cert)
+    return Upstream(
+        [Endpoint.parse(text, secure=secure) for text in config.follow],
+        lambda *_, **__: None,  # every caller gets the reason, and retries are frequent
+        partial(tls_context, config),
+        dial_seconds=DIAL_SECONDS,
+        keepalive=(10.0, CALL_SECONDS),
+    )
 
 
-class Responses:
-    """The responses of one call. The source is paused while more than `limit` bytes are unread."""
-
-    def __init__(
-        self, connection: GrpcClientConnection, method: str, headers: Sequence[Header], limit: int
-    ) -> None:
-        self._messages: deque[bytes] = deque()
-        self._bytes = 0
-        self._limit = limit
-        self._status: tuple[int, str] | None = None
-        self._arrived = asyncio.Event()
-        self.call = connection.call(f"/etcdserverpb.{method}".encode(), self, headers)
-
-    def __len__(self) -> int:
-        return len(self._messages)
-
-    def on_message(self, message: bytes) -> None:
-        """Queue a response."""
-        self._messages.append(message)
-        self._bytes += len(message)
-        self.call.reading = self._bytes < self._limit
-        self._arrived.set()
-
-    def on_end(self, code: int, text: str) -> None:
-        """Note the call's final status."""
-        self._status = code, text
-        self._arrived.set()
-
-    async def next(self) -> bytes | None:
-        """Return the next response, or None after the last. Raises SourceError."""
-        while not self._messages:
-            if self._status is not None:
-                code, text = self._status
-                if code != Code.OK:
-                    raise SourceError(text, code)
-                return None
-            self._arrived.clear()
-            await self._arrived.wait()
-        message = self._messages.popleft()
-        self._bytes -= len(message)
-        self.call.reading = self._bytes < self._limit
-        return message
-
-    def close(self) -> None:
-        """Cancel the call, unless it has ended."""
-        self.call.cancel()
-
-
-def parse(kind: type[M], data: bytes | None) -> M:
-    """Parse a response of the source. Raises SourceError."""
-    if data is None:
-        raise SourceError("the source ended a call without a response", Code.UNAVAILABLE)
-    try:
-        return kind.FromString(data)
-    except DecodeError:
-        raise SourceError(f"the source sent a malformed {kind.__name__}", Code.INTERNAL) from None
-
-
-def read_password(path: str) -> str:
-    """Return the content of --follow-password-file. Raises SourceError."""
-    try:
-        return Path(path).read_text(encoding="utf-8").rstrip("\r\n")
-    except OSError as error:
-        raise SourceError(f"cannot read --follow-password-file {path}: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise SourceError(f"--follow-password-file {path} is not valid UTF-8") from None
-
-
-def tls_context(config: ActorConfig) -> ssl.SSLContext:
-    """Return the TLS settings for connections to the source. Raises OSError."""
-    try:
-        return make_client_context(
-            "h2", authority=config.follow_cacert, cert=config.follow_cert, key=config.follow_key
-        )
-    except CertificateError as error:
-        raise OSError(f"--follow-cacert, --follow-cert or --follow-key: {error}") from None
+def _now() -> float:
+    return asyncio.get_running_loop().time()
 
 
 class Source:
-    """One process's connection to the source, with failover between its members."""
+    """One process's client of the source. Every coroutine raises SourceError."""
 
-    def __init__(self, config: ActorConfig) -> None:
+    def __init__(
+        self,
+        config: ActorConfig,
+        upstream: Upstream,
+        replica: Replica,
+        catch_up: Callable[[], Awaitable[Any]] | None = None,
+    ) -> None:
+        """`catch_up()` brings `replica` up to date with its own cluster, unless it always is."""
         self._config = config
-        self._token = ""
-        self._login_lock = asyncio.Lock()
-        secure = bool(config.follow_cacert or config.follow_cert)
-        self._upstream = Upstream(
-            [Endpoint.parse(text, secure=secure) for text in config.follow],
-            lambda *_, **__: None,  # every caller gets the reason, and retries are frequent
-            partial(tls_context, config),
-            dial_seconds=DIAL_SECONDS,
-            keepalive=(10.0, CALL_SECONDS),
-        )
+        self._upstream = upstream
+        self._replica = replica
+        self._catch_up = catch_up
+        self._connection: Connection | None = None
+        self._trust = Trust()
+        self._doubt = ""  # why the history could not be verified
+        self._was_copying = True
+        self._verifying: asyncio.Task[Connection | SourceError] | None = None
+        self._refused_until = -inf
+        self.verifications = 0
+        """How often the source's history has been verified."""
 
-    async def _start(
-        self, method: str, headers: Sequence[Header], limit: int = BUFFER_BYTES
-    ) -> Responses:
+    # --- verification -----------------------------------------------------------------------------
+
+    async def verified(self, *, needs_history: bool = True) -> Connection:
+        """Return a connection to the source. Raises UnreachableError."""
+        if has_ended(state := self._replica.refresh()):
+            raise UnreachableError(state.problem)
+        if self._was_copying and state.phase != Phase.COPYING:  # any cluster has passed until now
+            self._trust.revoke()
+        grpc, connection = await self._dial(), self._connection
+        if connection is None or connection.grpc is not grpc or not self._trust.holds(_now()):
+            connection = await self._verification()
+        if needs_history and self._doubt:
+            raise UnreachableError(self._doubt)
+        return connection
+
+    async def _verification(self) -> Connection:
+        """Share one verification among all callers. It outlives those that give up."""
+        if self._verifying is None or (self._verifying.done() and _now() >= self._refused_until):
+            self._verifying = asyncio.create_task(self._verify_any())
+        outcome = await asyncio.shield(self._verifying)
+        if isinstance(outcome, SourceError):
+            kind = DivergedError if isinstance(outcome, DivergedError) else UnreachableError
+            raise kind(outcome.text, outcome.code)
+        return outcome
+
+    async def _verify_any(self) -> Connection | SourceError:
+        """Verify a connection. After a failure it is closed, so that the next address is tried."""
+        self._trust.revoke()
+        failure = SourceError("--follow is not set")
+        for _ in self._upstream.endpoints:
+            try:
+                grpc = await self._dial()
+            except UnreachableError as error:
+                return error
+            if self._connection is None or self._connection.grpc is not grpc:
+                self._connection = Connection(grpc, self._config)
+            try:
+                return await self._verify(self._connection)
+            except SourceError as error:
+                failure = error
+            if isinstance(failure, DivergedError) or failure.code == Code.UNAVAILABLE:
+                grpc.close()
+            if failure.code != Code.UNAVAILABLE:
+                break
+        self._refused_until = _now() + REFUSAL_SECONDS
+        return failure
+
+    async def _verify(self, connection: Connection) -> Connection:
+        try:
+            async with asyncio.timeout(CALL_SECONDS):
+                if self._catch_up is not None:
+                    await self._catch_up()
+                state = self._replica.refresh()
+                await check_identity(connection, state)
+                term, self._doubt = await check_history(connection, self._replica)
+        except EtcdError as error:
+            raise SourceError(error.status.text) from None
+        except TimeoutError:
+            text = f"the source did not answer within {CALL_SECONDS:g} s"
+            raise SourceError(text, Code.UNAVAILABLE) from None
+        self._trust.grant(term, _now())
+        self._was_copying = state.phase == Phase.COPYING
+        self.verifications += not self._doubt
+        return connection
+
+    async def _dial(self) -> GrpcClientConnection:
         found: asyncio.Future[GrpcClientConnection | None] = asyncio.Future()
         self._upstream.connected(lambda one: None if found.done() else found.set_result(one))
-        connection = await found
-        if connection is None:
+        grpc = await found
+        if grpc is None:
             text = f"the source is unreachable: {self._upstream.error}"
             raise UnreachableError(text, Code.UNAVAILABLE)
-        return Responses(connection, method, headers, limit)
+        return grpc
 
-    async def _unary(self, method: str, data: bytes, headers: Sequence[Header]) -> bytes:
-        with closing(await self._start(method, headers)) as responses:
-            responses.call.send(data, last=True)
-            message = await responses.next()
-            if message is None:
-                raise SourceError("the source ended a call without a response", Code.UNAVAILABLE)
-            await responses.next()  # the status
-            return message
+    def distrust(self) -> None:
+        """Verify the source again before the next call."""
+        self._trust.revoke()
 
-    async def forward(self, method: str, data: bytes, token: str = "") -> bytes:
-        """Send a client's request with the client's token. Raises SourceError."""
+    async def _checked(self, call: Awaitable[M], *, is_linearizable: bool = False) -> M:
+        """Await a call that has not been sent yet, and check the header of its response."""
+        sent_at, state, floor = _now(), self._replica.state, self._replica.revision
+        try:
+            response = await call
+            header: pb.ResponseHeader = response.header  # type: ignore[attr-defined]
+            check_cluster(state, header.cluster_id or state.source_id)  # a proxy may omit it
+            if is_linearizable and header.revision < floor and state.phase != Phase.COPYING:
+                text = f"the source answered at revision {header.revision}, after {floor}"
+                raise SourceError(text, Code.UNAVAILABLE)
+        except SourceError as error:
+            if error.code == Code.UNAVAILABLE:
+                self._trust.revoke()
+            raise
+        if not self._doubt:  # otherwise the trust must run out, for another try
+            self._trust.answered(header.raft_term, sent_at)
+        return response
+
+    async def confirm(self, stream: Responses) -> None:
+        """Raise SourceError unless what has arrived on a stream is known to be from the source."""
+        if (await self.verified(needs_history=False)).grpc is not stream.connection:
+            raise SourceError("the connection to the source has changed", Code.UNAVAILABLE)
+
+    async def answers(self, seconds: float) -> bool:
+        """Return whether a server that may be the source is running, whatever its history."""
+        try:
+            grpc = await self._dial()
+        except UnreachableError:
+            return False
+        try:
+            async with asyncio.timeout(seconds):
+                await check_identity(Connection(grpc, self._config), self._replica.state)
+        except (SourceError, TimeoutError) as error:
+            if isinstance(error, TimeoutError) or error.code == Code.UNAVAILABLE:
+                grpc.close()
+                return False
+        return True
+
+    # --- with a client's credentials --------------------------------------------------------------
+
+    async def forward(
+        self, connection: Connection, method: str, data: bytes, token: str = ""
+    ) -> pb.CompactionResponse:
+        """Send a client's request on a connection that `verified` has just returned.
+
+        The response's type has no field but the header, and keeps the others as unknown fields.
+        """
         headers = (PROXIED, (b"token", token.encode())) if token else (PROXIED,)
-        return await self._unary(method, data, headers)
+
+        async def call() -> pb.CompactionResponse:
+            return parse(pb.CompactionResponse, await connection.unary(method, data, headers))
+
+        return await self._checked(call(), is_linearizable=method.startswith("KV/"))
 
     # --- with the migration's credentials ---------------------------------------------------------
 
-    def _credentials(self) -> tuple[Header, ...]:
-        return ((b"token", self._token.encode()),) if self._token else ()
-
-    async def _log_in(self, stale: str) -> None:
-        async with self._login_lock:
-            if self._token != stale:
-                return
-            password = read_password(self._config.follow_password_file)
-            login = pb.AuthenticateRequest(name=self._config.follow_user, password=password)
-            try:
-                data = await self._unary("Auth/Authenticate", login.SerializeToString(), ())
-                self._token = parse(pb.AuthenticateResponse, data).token
-            except SourceError as error:
-                if error.text != errors.AUTH_NOT_ENABLED.text:
-                    raise
-                self._token = ""
-
     async def request(
-        self, method: str, request: Message, kind: type[M], seconds: float = CALL_SECONDS
+        self,
+        method: str,
+        request: Message,
+        kind: type[M],
+        seconds: float = CALL_SECONDS,
+        *,
+        needs_history: bool = True,
     ) -> M:
-        """Make a unary call, and log in if the source asks for it. Raises SourceError."""
-        data, token = request.SerializeToString(), self._token
-        try:
-            async with asyncio.timeout(seconds):
-                try:
-                    return parse(kind, await self._unary(method, data, self._credentials()))
-                except SourceError as error:
-                    if not (self._config.follow_user and error.text in _NEEDS_LOGIN):
-                        raise
-                await self._log_in(token)
-                return parse(kind, await self._unary(method, data, self._credentials()))
-        except TimeoutError:
-            text = f"the source did not answer {method} within {seconds:g} s"
-            raise SourceError(text, Code.UNAVAILABLE) from None
+        """Make a unary call."""
+        connection = await self.verified(needs_history=needs_history)
+        call = connection.request(method, request, kind, seconds)
+        return await self._checked(call, is_linearizable=method == "KV/Range")
 
-    async def open(self, method: str, request: Message, limit: int = BUFFER_BYTES) -> Responses:
-        """Start a streaming call, which ends if its member loses the leader. Raises SourceError."""
-        await self.revision()  # logs in if necessary
-        responses = await self._start(method, (NEEDS_LEADER, *self._credentials()), limit)
-        responses.call.send(request.SerializeToString(), last=method != "Watch/Watch")
-        return responses
+    async def open(
+        self,
+        method: str,
+        request: Message,
+        limit: int = BUFFER_BYTES,
+        *,
+        needs_history: bool = True,
+    ) -> Responses:
+        """Start a streaming call, which ends if its member loses the leader."""
+        await self.read(needs_history=needs_history)  # logs in if necessary
+        connection = await self.verified(needs_history=needs_history)
+        headers = (NEEDS_LEADER, *connection.credentials())
+        return connection.start(method, request.SerializeToString(), headers, limit)
 
-    async def revision(self, at: int = 0) -> pb.ResponseHeader:
-        """Return the header of a linearizable read at the revision `at`. Raises SourceError."""
-        request = pb.RangeRequest(key=PROBE_KEY, count_only=True, revision=at)
-        return (await self.request("KV/Range", request, pb.RangeResponse)).header
+    async def read(self, at: int = 0, *, needs_history: bool = True) -> pb.ResponseHeader:
+        """Return the header of a linearizable read at the revision `at`."""
+        kind = pb.RangeResponse
+        return (await self.request("KV/Range", probe(at), kind, needs_history=needs_history)).header
 
-    async def position(self, seconds: float = CALL_SECONDS) -> Position:
-        """Return the source's revision and auth state, linearizably. Raises SourceError."""
-        kind = pb.AuthStatusResponse
-        status = await self.request("Auth/AuthStatus", pb.AuthStatusRequest(), kind, seconds)
-        header, auth = status.header, 2 * status.authRevision + status.enabled
-        return Position(header.revision, auth, header.member_id, header.cluster_id)
+    async def local_read(
+        self, fresh: pb.ResponseHeader, method: str, request: Message, kind: type[M], **options: Any
+    ) -> M:
+        """Make a call that a member answers by itself, at the member whose read had header `fresh`.
+
+        A proxy sends each call to another member, so the call is repeated until it gets there.
+        """
+        for _ in range(SAME_MEMBER_TRIES):
+            response = await self.request(method, request, kind, **options)
+            if response.header.member_id == fresh.member_id:  # type: ignore[attr-defined]
+                return response
+        raise SourceError(f"the source failed over before it answered {method}", Code.UNAVAILABLE)
+
+    async def position(
+        self, fresh: pb.ResponseHeader | None = None, *, needs_history: bool = True
+    ) -> Position:
+        """Return the source's position after a linearizable read, or after the read `fresh`.
+
+        Unlike AuthStatus and the list of alarms, this adds no entry to etcd's Raft log.
+        """
+        fresh = fresh or await self.read(needs_history=needs_history)
+        request, kind = pb.StatusRequest(), pb.StatusResponse
+        status = await self.local_read(
+            fresh, "Maintenance/Status", request, kind, needs_history=needs_history
+        )
+        return Position(
+            fresh.revision,
+            status.raftTerm,
+            status.raftAppliedIndex,
+            alarmed(status.errors, "CORRUPT"),
+            bool(alarmed(status.errors, "NOSPACE")),
+        )

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.source.client import SourceError
+from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.kv.auth.state import FRESH
 from trouped.kv.follow.state import FollowState, Phase
 from trouped.storage.read.reader import Reader
@@ -57,13 +57,12 @@ class Replica:
         """Whether the migration is over, as of the last `refresh`."""
         return self.state.phase == Phase.PROMOTED
 
-    def check_source(self, cluster_id: int) -> None:
-        """Raise SourceError if a response came from another cluster than the one copied."""
-        if self.state.phase != Phase.COPYING and cluster_id != self.state.source_id:
-            raise SourceError(
-                f"--follow leads to cluster {cluster_id:x}, "
-                f"but this is a copy of cluster {self.state.source_id:x}"
-            )
+    def range(self, request: RangeRequest) -> RangeResponse | None:
+        """Read one key at a revision that has been copied; None if that has been compacted."""
+        with self.reader.view() as view:
+            if request.revision < view.compact_revision:
+                return None
+            return RangeResponse.FromString(view.range(request))
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Wait until `condition()`, which may depend only on this object, is true."""

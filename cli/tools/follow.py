@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
@@ -26,6 +27,12 @@ from trouped.proxy.options import Option
 Report = dict[str, Any]
 
 POLL_SECONDS: Final = 0.1
+UNFENCE_SECONDS: Final = 10.0
+"""How long the command waits to see that a failed promotion has left no fence."""
+MAY_BE_FENCED: Final = (
+    "the source may still be fenced. This cluster removes its fence once it reaches the source. "
+    "If it cannot, run etcdctl alarm list and etcdctl alarm disarm against a member of the source"
+)
 WAIT: Final = Option("wait", "duration", 600 * SECOND, "how long to wait for the outcome")
 FORCE: Final = Option("force", "bool", False, "promote although the source is gone")
 COMPARE: Final = Option("compare", "bool", True, "compare HashKV, which reads all keys")
@@ -80,8 +87,14 @@ def _lines(report: Report) -> list[str]:
         verdict = "DIFFERENT" if compared["problem"] else f"equal ({compared['hash']})"
         lines.append(f"HashKV:    {verdict} at revision {compared['revision']}")
     if report["failure"]:
-        lines.append(f"Promotion: rolled back: {quote(report['failure'])}")
+        outcome = "rolled back" if _is_unfenced(report) else "failed, and the source may be fenced"
+        lines.append(f"Promotion: {outcome}: {quote(report['failure'])}")
     return lines
+
+
+def _is_unfenced(report: Report) -> bool:
+    """Whether the source was seen without this cluster's fences. Release 0.3 does not tell."""
+    return report.get("source_fenced") is False
 
 
 def _promote(arguments: Arguments) -> None:
@@ -93,7 +106,10 @@ def _promote(arguments: Arguments) -> None:
         warn("Warning: this does not cancel a promotion; see troupectl follow status")
         raise
     if report["phase"] != "promoted":
-        raise CommandError(f"the promotion was rolled back: {report['failure']}")
+        if _is_unfenced(report):
+            raise CommandError(f"the promotion was rolled back: {report['failure']}")
+        caution = "" if report["forced"] and report["attempt"] == 1 else f"; {MAY_BE_FENCED}"
+        raise CommandError(f"the promotion failed: {report['failure']}{caution}")
     if flags["write-out"] == "json":
         print(json.dumps(report))
     elif report["forced"]:
@@ -117,7 +133,13 @@ async def _run_promotion(client: Client, *, force: bool, seconds: float) -> Repo
     def is_done(report: Report) -> bool:
         return report["attempt"] >= attempt and report["phase"] in ("following", "promoted")
 
-    return await _poll(client, is_done, seconds)
+    def is_settled(report: Report) -> bool:
+        is_over = _is_unfenced(report) or report["forced"] or time.monotonic() > deadline
+        return is_done(report) and (is_over or report["phase"] == "promoted")
+
+    report = await _poll(client, is_done, seconds)
+    deadline = time.monotonic() + UNFENCE_SECONDS
+    return report if is_settled(report) else await _poll(client, is_settled, seconds)
 
 
 def _flags(arguments: Arguments) -> dict[str, Any]:

@@ -12,14 +12,17 @@ accepting writes at the same time, whatever crashes or is delayed:
 2. Each attempt to promote has its own *fence*, a CORRUPT alarm in the source. A fence is removed
    only after its attempt has been rolled back, and that attempt can then never succeed. A late
    removal therefore cannot unfence the source for a later attempt.
+
+Following can also *end*, in any phase, if the source's history is no longer the one that was
+copied. The owner records that as a `problem` that begins with ENDED, and no owner replaces it. It
+is not a phase, because members of release 0.3 must be able to apply every step.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from enum import IntEnum
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import msgpack
 
@@ -27,9 +30,13 @@ from trouped.base.records import field_names, frozen, replaced
 
 FOLLOW_RELEASE: Final = 3
 """The first `kv.version.RELEASE` whose members can apply the steps."""
+NOTE_RELEASE: Final = 4
+"""The first release that stores an AuthNote. Older ones ignore it."""
+ENDED: Final = "following has ended for good: "
+"""This and OVERTAKEN begin a stored `problem` that other members recognise. Never change them."""
+OVERTAKEN: Final = "the source has compacted revisions that this copy needs: "
 FORCE_BUMP: Final = 1_000_000_000
 """How far a forced promotion raises the revision, to pass all that clients may have seen."""
-_ATTEMPT_BITS: Final = 24
 
 
 class Phase(IntEnum):
@@ -89,6 +96,8 @@ _FROM: Final = {
     Verb.ROLL_BACK: (Phase.CHECKING, Phase.FENCING),
 }
 """The phases in which a step is allowed, unless that is all of them before PROMOTED."""
+AuthNote: TypeAlias = tuple[int, ...]
+"""The source's Raft term, Raft index and revision at some moment, and its `AuthState.packed`."""
 
 
 @frozen
@@ -99,6 +108,7 @@ class Step:
     arguments: tuple[Any, ...] = ()
     owner: int = 0
     number: int = 0
+    note: AuthNote = ()
 
 
 @frozen
@@ -153,6 +163,13 @@ class FollowState:
     """The Raft term of the owner's claim. It is old while the present leader runs no mirror."""
     comparisons_wanted: int = 0
     comparison: Comparison = Comparison()
+    note: AuthNote = ()
+    """The latest answer to AuthStatus, which saves the other processes the question."""
+
+
+def note_step(note: AuthNote) -> Step:
+    """Return a step that only stores a note: comparison 0 never has to be made."""
+    return Step(Verb.COMPARE, (0,), note=note)
 
 
 def encode_step(step: Step) -> bytes:
@@ -163,12 +180,13 @@ def encode_step(step: Step) -> bytes:
 
 def decode_step(data: bytes) -> Step:
     """Decode the body of a FOLLOW request."""
-    return Step(*msgpack.unpackb(data, use_list=False)[:4])
+    return Step(*msgpack.unpackb(data, use_list=False)[: len(field_names(Step))])
 
 
 def encode_state(state: FollowState) -> bytes:
-    """Encode the state for the store."""
-    data: bytes = msgpack.packb(_values(state), default=_values)
+    """Encode the state for the store. Without a note, the bytes are those of release 0.3."""
+    values = _values(state)
+    data: bytes = msgpack.packb(values if state.note else values[:-1], default=_values)
     return data
 
 
@@ -176,8 +194,11 @@ def decode_state(data: bytes) -> FollowState | None:
     """Decode the stored state. It is empty, and the result None, if the cluster never followed."""
     if not data:
         return None
-    *values, comparison = msgpack.unpackb(data)[: len(field_names(FollowState))]
-    return replaced(FollowState(*values), comparison=Comparison(*comparison))
+    stored = dict(
+        zip(field_names(FollowState), msgpack.unpackb(data, use_list=False), strict=False)
+    )
+    stored["comparison"] = Comparison(*stored["comparison"])
+    return FollowState(**stored)
 
 
 def _values(record: Any) -> list[Any]:
@@ -187,6 +208,18 @@ def _values(record: Any) -> list[Any]:
 def is_following(state: FollowState | None) -> bool:
     """Whether the cluster must not change keys, leases or users by itself."""
     return state is not None and state.phase != Phase.PROMOTED
+
+
+def has_ended(state: FollowState) -> bool:
+    """Whether the cluster will never follow its source again."""
+    return state.problem.startswith(ENDED)
+
+
+def may_propose(state: FollowState, verb: Verb) -> bool:
+    """Whether the owner may take a step. After the end, only a forced promotion is left."""
+    if not has_ended(state):
+        return True
+    return verb in (Verb.ROLL_BACK, Verb.COMPARED) or (verb == Verb.TAKE_OVER and state.is_forced)
 
 
 def older_releases_from(state: FollowState | None) -> float:
@@ -233,6 +266,7 @@ def advance(state: FollowState, step: Step, revision: int, index: int) -> Follow
             changes["failure"] = ""
         case Verb.COMPARE, (number,):
             changes = {"comparisons_wanted": max(number, state.comparisons_wanted)}
+            changes["note"] = step.note or state.note
         case Verb.BEGIN_COPY, (source_id,):
             changes = {"source_id": source_id}
         case Verb.END_COPY, _:
@@ -249,18 +283,3 @@ def advance(state: FollowState, step: Step, revision: int, index: int) -> Follow
             changes = {"phase": Phase.PROMOTED, "final_revision": revision, "problem": ""}
             changes["final_index"] = index
     return replaced(state, **changes)
-
-
-def fence_id(state: FollowState) -> int:
-    """Return the member id under which the latest attempt raises its alarm in the source."""
-    return state.migration_id >> _ATTEMPT_BITS << _ATTEMPT_BITS | state.attempt
-
-
-def abandoned_fences(state: FollowState, alarmed: Iterable[int]) -> list[int]:
-    """Return those `alarmed` member ids that are the fences of attempts that were rolled back.
-
-    The answer is safe even if `state` is out of date.
-    """
-    latest = fence_id(state)
-    last = latest if state.phase == Phase.FOLLOWING else latest - 1
-    return [one for one in alarmed if latest - state.attempt < one <= last]

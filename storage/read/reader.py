@@ -24,7 +24,7 @@ from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.cluster import Member, Past
 from trouped.kv.follow.state import FollowState, decode_state
 from trouped.kv.range import is_small, range_response
-from trouped.kv.store import Lease, Result
+from trouped.kv.store import SUB_BITS, Lease, Result, row_id
 from trouped.kv.txn import check_in_order, read_txn
 from trouped.raft.state import ConfState
 from trouped.storage.db.database import generation, open_current
@@ -221,6 +221,12 @@ class View:
     def follow(self) -> FollowState | None:
         """Return the state of a live migration; None if there never was one."""
         return decode_state(load_follow(self._queries))
+
+    def changed_key(self, revision: int) -> tuple[int, bytes] | None:
+        """Return the revision and key of the last change up to `revision` that is still stored."""
+        statement = "SELECT id, key FROM history WHERE id < ? ORDER BY id DESC LIMIT 1"
+        rows = self._execute(statement, (row_id(revision + 1),)).fetchall()
+        return (rows[0][0] >> SUB_BITS, rows[0][1]) if rows else None
 
     def alarms(self) -> list[tuple[int, int]]:
         """Return (member id, alarm type) of every raised alarm."""

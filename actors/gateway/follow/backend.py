@@ -17,14 +17,23 @@ from trouped.actors.gateway.backend import GatewayBackend
 from trouped.actors.gateway.follow.relay import Relay
 from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS
 from trouped.actors.gateway.resources import Resources
+from trouped.actors.source.client import Source, upstream_of
 from trouped.actors.source.replica import Replica
+from trouped.actors.source.users import SourceUsers
 from trouped.api.backend import Changed, Found, Serve
 from trouped.api.v3.lease import RENEW
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op
 from trouped.kv.cluster import Kind, Member
-from trouped.kv.errors import FOLLOWING, REQUEST_TOO_MANY_REQUESTS, TIMEOUT, EtcdError, Status
-from trouped.kv.follow.state import FollowState, Phase, Step, Verb, encode_step
+from trouped.kv.errors import (
+    FOLLOW_ENDED,
+    FOLLOWING,
+    REQUEST_TOO_MANY_REQUESTS,
+    TIMEOUT,
+    EtcdError,
+    Status,
+)
+from trouped.kv.follow.state import FollowState, Phase, Step, Verb, encode_step, has_ended
 from trouped.net.containment import fail_request
 from trouped.net.grpc.connection import Call
 from trouped.storage.read.reader import Reader
@@ -57,7 +66,17 @@ class FollowingBackend(GatewayBackend):
         super().__init__(resources, reader)
         config, status = resources.actor.context.config, resources.status
         self.replica = Replica(reader, status.applier)
-        self.relay = Relay(config, self.replica, lambda: status.lowest_release, self._subscribe)
+        source = Source(config, upstream_of(config), self.replica, self.current_state)
+        self.relay = Relay(
+            config,
+            source,
+            SourceUsers(source, self.replica, self._send_step),
+            self.replica,
+            lowest_release=lambda: status.lowest_release,
+            subscribe=self._subscribe,
+        )
+        self.watch_calls: set[Call] = set()
+        """The watch streams, which must not stay open and silent if following breaks down."""
         self._timeout = config.request_timeout_seconds
         self._tasks: set[asyncio.Task[None]] = set()
         self._bytes = 0
@@ -67,8 +86,11 @@ class FollowingBackend(GatewayBackend):
         self._actor.schedule_flush()
 
     def misses_migration(self) -> bool:
-        """Return False. The call also notices a promotion for which no request is waiting."""
-        self.replica.refresh()
+        """Return False. This periodic call also notices a promotion or a breakdown."""
+        if status := self.relay.breakdown():
+            for call in self.watch_calls:
+                call.cut_off(status)
+        self.watch_calls = {call for call in self.watch_calls if not call.closed}
         return False
 
     def start(self, answer: Any, work: Callable[[], Awaitable[None]], size: int = 0) -> None:
@@ -144,6 +166,9 @@ class FollowingBackend(GatewayBackend):
         super().propose(Op.FOLLOW, encode_step(Step(verb, arguments)), outcome)
         await outcome.future
 
+    def _send_step(self, step: Step) -> None:
+        super().propose(Op.FOLLOW, encode_step(step), _Ignored())
+
     def ask_lessor(self, kind: int, lease: int, answer: Any, token: Any = None) -> None:
         """Forward a keep-alive to the source."""
         if self.replica.is_promoted or kind != RENEW:
@@ -191,8 +216,17 @@ class FollowingBackend(GatewayBackend):
             self._read_after_source(super().read, call, serve)
         elif status := self.relay.refusal():
             call.fail(status)
+        elif has_ended(self.replica.state):
+            super().read(call, partial(self._serve_root, serve), serializable=True)
         else:
             super().read(call, serve, serializable=True)
+
+    def _serve_root(self, serve: Serve, view: Any, call: Call) -> None:
+        """Serve only the root role, because revoked permissions are no longer copied."""
+        guard = self.guard
+        if guard.on and not guard.state.is_root(guard.caller(call, view)[0]):
+            raise EtcdError(FOLLOW_ENDED)
+        serve(view, call)
 
     def probe_health(self, call: Any, serve: Serve, *, serializable: bool) -> None:
         """Queue a health check's read. Only a linearizable one depends on the source."""
@@ -240,6 +274,18 @@ class _Outcome:
     def fail(self, status: Status) -> None:
         if not self.closed:
             self.future.set_exception(EtcdError(status))
+
+
+class _Ignored:
+    """Stands in for the call of a proposal that is only a hint, and so may fail."""
+
+    closed = False
+
+    def answered(self, revision: int, body: bytes) -> None:
+        """Do nothing."""
+
+    def fail(self, status: Status) -> None:
+        """Do nothing."""
 
 
 class _Refusal:

@@ -7,46 +7,48 @@ They have no timeout of their own.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from math import inf
 from typing import Any, Final
 
 from trouped.actors.gateway.backend import DROPPED
-from trouped.actors.source.client import (
-    PROBE_KEY,
-    Source,
-    SourceError,
-    UnreachableError,
-    parse,
-)
+from trouped.actors.source.client import Source
+from trouped.actors.source.connection import SourceError, UnreachableError
 from trouped.actors.source.replica import Replica
+from trouped.actors.source.users import SourceUsers
 from trouped.api.v3.kv import SMALL_RESPONSE_BYTES
 from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv import errors
 from trouped.kv.errors import Code, EtcdError
-from trouped.kv.follow.state import FOLLOW_RELEASE, Phase
+from trouped.kv.follow import fences
+from trouped.kv.follow.identity import first_put, shows_put
+from trouped.kv.follow.state import ENDED, FOLLOW_RELEASE, OVERTAKEN, Phase
 
 RETRY_SECONDS: Final = 0.05
 PROBE_SECONDS: Final = 2.0
 HELD_BYTES_MAX: Final = 128 << 20
 """While this many bytes of responses wait for the copy, further large ones are dropped."""
-_PROBE: Final = pb.RangeRequest(key=PROBE_KEY, count_only=True).SerializeToString()
+FENCED_METHODS: Final = ("KV/", "Lease/LeaseGrant", "Lease/LeaseRevoke")
+"""The forwarded methods that a fenced source refuses by itself."""
 
 
 class Relay:
-    """One gateway's connection to the source."""
+    """Serves one gateway's requests with the help of the source."""
 
     def __init__(
         self,
         config: ActorConfig,
+        source: Source,
+        users: SourceUsers,
         replica: Replica,
+        *,
         lowest_release: Callable[[], int],
         subscribe: Callable[[], None],
     ) -> None:
         """`subscribe()` asks for commits to be applied on this member without delay."""
-        self.source = Source(config)
+        self.source = source
+        self._users = users
         self._config = config
         self._replica = replica
         self._lowest_release = lowest_release
@@ -59,7 +61,7 @@ class Relay:
     @property
     def is_source_down(self) -> bool:
         """Whether the source has recently failed to answer a read's question."""
-        return time.monotonic() < self._probe_failed_at + PROBE_SECONDS
+        return asyncio.get_running_loop().time() < self._probe_failed_at + PROBE_SECONDS
 
     @property
     def has_old_member(self) -> bool:
@@ -75,6 +77,13 @@ class Relay:
             return errors.FOLLOW_OLD_MEMBERS if self.has_old_member else errors.FOLLOW_COPYING
         return None if self._config.follow or replica.is_promoted else errors.FOLLOW_NO_FLAG
 
+    def breakdown(self) -> errors.Status | None:
+        """Return why the copy is no longer kept up to date, unless that is a mere outage."""
+        problem = self._replica.refresh().problem
+        if problem.startswith((ENDED, OVERTAKEN)):
+            return errors.FOLLOW_ENDED
+        return errors.FOLLOW_FENCED if problem == fences.SUPERSEDED else None
+
     def check_serving(self) -> None:
         """Raise EtcdError if clients cannot be served."""
         if status := self.refusal():
@@ -89,26 +98,39 @@ class Relay:
 
     async def catch_up(self) -> None:
         """Wait until the database has all that the source had when this call began."""
-        self.check_serving()
         replica = self._replica
-        waiter: asyncio.Future[tuple[int, int]] = asyncio.Future()
-        self._waiting.append(waiter)
-        if self._prober is None or self._prober.done():
-            self._prober = asyncio.create_task(self._probe_for_waiters())
-        revision, auth = await waiter
+        revision, auth = await self._ask_source()
         self._subscribe()
         await replica.until(
             lambda: replica.is_promoted or (replica.revision >= revision and replica.auth >= auth)
         )
+
+    async def catch_up_with_users(self) -> None:
+        """Wait for the source's users only. Raises SourceError."""
+        replica = self._replica
+        auth = await self._users.at(await self.source.position(needs_history=False))
+        self._subscribe()
+        await replica.until(lambda: replica.is_promoted or replica.auth >= auth)
+
+    async def _ask_source(self) -> tuple[int, int]:
+        """Return the source's revision and auth state, once no other cluster has fenced it."""
+        if status := self.refusal() or self.breakdown():
+            raise EtcdError(status)
+        waiter: asyncio.Future[tuple[int, int]] = asyncio.Future()
+        self._waiting.append(waiter)
+        if self._prober is None or self._prober.done():
+            self._prober = asyncio.create_task(self._probe_for_waiters())
+        return await waiter
 
     async def _probe_for_waiters(self) -> None:
         """Ask the source once for all reads that arrived before the question."""
         while self._waiting:
             due, self._waiting = self._waiting, []
             try:
-                needed = await self._probe()
+                async with asyncio.timeout(PROBE_SECONDS):
+                    needed = await self._probe()
             except (SourceError, TimeoutError):  # the mirror reports why, and the reads time out
-                self._probe_failed_at = time.monotonic()
+                self._probe_failed_at = asyncio.get_running_loop().time()
                 await asyncio.sleep(RETRY_SECONDS)
                 self._waiting += [waiter for waiter in due if not waiter.done()]
                 continue
@@ -122,21 +144,15 @@ class Relay:
         replica = self._replica
         if replica.refresh().phase == Phase.PROMOTED:
             return 0, 0
+        anonymous = None
         if not (replica.auth & 1 or self._config.follow_cert):
-            # Cheaper than AuthStatus, which etcd sends through its Raft log. That the source
-            # answers an anonymous read shows that its users do not matter.
-            try:
-                async with asyncio.timeout(PROBE_SECONDS):
-                    data = await self.source.forward("KV/Range", _PROBE)
-                header = parse(pb.RangeResponse, data).header
-                replica.check_source(header.cluster_id)
-                return header.revision, 0
-            except SourceError as error:
-                if error.text != errors.USER_EMPTY.text:
-                    raise
-        position = await self.source.position(PROBE_SECONDS)
-        replica.check_source(position.cluster_id)
-        return position.revision, position.auth if (position.auth | replica.auth) & 1 else 0
+            # That the source answers an anonymous read shows that its users do not matter.
+            anonymous = await self._users.anonymous_read()
+        position = await self.source.position(anonymous)
+        if problem := fences.alarm_problem(replica.refresh(), position.corrupt):
+            raise SourceError(problem)
+        auth = 0 if anonymous is not None else await self._users.at(position)
+        return position.revision, auth if (auth | replica.auth) & 1 else 0
 
     # --- writes -----------------------------------------------------------------------------------
 
@@ -149,22 +165,26 @@ class Relay:
         been promoted and must run the request itself. A write is sent again only if it is certain
         that it was not applied.
         """
-        self.check_serving()
         replica = self._replica
         while True:
+            if status := self.refusal() or self.breakdown():
+                raise EtcdError(status)
             token = await self._token_of(caller)
             self._subscribe()
             if is_write:
                 await replica.until(lambda: replica.state.phase != Phase.FENCING)
             if replica.refresh().phase == Phase.PROMOTED:
                 return None
-            if caller.closed:  # its client may have gone on to write something newer
-                raise EtcdError(errors.TIMEOUT)
             try:
-                response = await self.source.forward(method, data, token)
-                return await self._accept(response, is_write=is_write)
+                connection = await self.source.verified()
+                if caller.closed:  # its client may have gone on to write something newer
+                    raise EtcdError(errors.TIMEOUT)
+                response = await self.source.forward(connection, method, data, token)
+                return await self._accept(method, data, response, is_write=is_write)
             except SourceError as error:
-                is_fenced = error.text == errors.CORRUPT.text
+                is_fenced = (
+                    error.text == errors.CORRUPT.text and replica.state.problem != fences.CORRUPT
+                )
                 may_repeat = not is_write and error.code == Code.UNAVAILABLE
                 if not (is_fenced or may_repeat or isinstance(error, UnreachableError)):
                     raise EtcdError(errors.by_text(error.code, error.text)) from None
@@ -185,17 +205,32 @@ class Relay:
         has_certificate = getattr(caller, "certificate_name", "")
         raise EtcdError(errors.FOLLOW_NEEDS_TOKEN if has_certificate else errors.USER_EMPTY)
 
-    async def _accept(self, data: bytes, *, is_write: bool) -> tuple[int, bytes]:
+    async def _accept(
+        self, method: str, request: bytes, response: pb.CompactionResponse, *, is_write: bool
+    ) -> tuple[int, bytes]:
         """Split a response. A write is acknowledged only once this cluster has its revision."""
-        response = parse(pb.CompactionResponse, data)  # it knows no field but the header
         replica, revision = self._replica, response.header.revision
-        replica.check_source(response.header.cluster_id)
         response.ClearField("header")
+        body = response.SerializeToString()
+        if not method.startswith(FENCED_METHODS):
+            await self._ask_source()  # the answer counts only if no other cluster has taken over
         if is_write:
-            await self._hold(len(data), revision)
+            await self._hold(len(body), revision)
             if replica.is_promoted and revision > replica.state.final_revision:
                 raise EtcdError(errors.TIMEOUT)  # a forced promotion has left it behind
-        return revision, response.SerializeToString()
+            self._check_put(first_put(method, request, body), revision)
+        return revision, body
+
+    def _check_put(self, put: pb.PutRequest | None, revision: int) -> None:
+        """Raise EtcdError if the copy's revision is another write than the source's.
+
+        A clone of the source passes the verification for as long as neither has changed.
+        """
+        if put is not None:
+            found = self._replica.range(pb.RangeRequest(key=put.key, revision=revision))
+            if found is not None and not shows_put(found, put, revision):
+                self.source.distrust()
+                raise EtcdError(errors.TIMEOUT)
 
     async def _hold(self, size: int, revision: int) -> None:
         """Keep a response of `size` bytes until the copy has its revision. Raises EtcdError."""

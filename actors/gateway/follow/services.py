@@ -10,21 +10,32 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final
+from typing import Any, Final, cast
 
 from trouped.actors.gateway.follow.backend import FollowingBackend
-from trouped.actors.source.client import SourceError, parse
+from trouped.actors.source.connection import SourceError, parse
 from trouped.api.auth.admin_only import ADMIN_METHODS
 from trouped.api.auth.authenticator import SOURCE_TOKEN_MARK
 from trouped.api.v3.auth import CHANGES
 from trouped.etcdpb.rpc_pb2 import AuthenticateResponse
-from trouped.kv.errors import TIMEOUT, Code, EtcdError, by_text
+from trouped.kv.errors import (
+    AUTH_FAILED,
+    AUTH_NOT_ENABLED,
+    TIMEOUT,
+    Code,
+    EtcdError,
+    Status,
+    by_text,
+)
 from trouped.kv.follow.state import Phase
 from trouped.net.grpc.call import Call, Method, StreamHandler
 
 Handler = Callable[[Call, bytes], None]
 
 LOGIN_SECONDS: Final = 2.0
+IMPATIENT_SECONDS: Final = 0.5
+"""How long a login waits for a connection, or for new users, while following has a problem."""
+USERS_BEHIND: Final = "trouped: the source accepts this password, but it has not been copied yet"
 USER_CHANGES: Final = (
     *(f"Auth/{name.decode()}" for name in CHANGES),
     *("Auth/AuthDisable", "Auth/UserAdd", "Auth/UserChangePassword"),
@@ -91,29 +102,48 @@ class FollowingServices:
 
     def _authenticate(self, usual: Handler, call: Call, data: bytes) -> None:
         async def work() -> None:
-            token = await self._source_token(data)
-            if token and self._relay.refusal() is None:
-                await self._relay.catch_up()  # the user may be new
+            token = "" if self._relay.refusal() else await self._source_token(data)
             call.context = SOURCE_TOKEN_MARK + token if token else None
-            usual(call, data)
+            if not token or await self._has_users():
+                usual(call, data)
+            else:
+                usual(cast(Call, _EarlyLogin(call, self._replica.state.problem)), data)
 
         if self._replica.is_promoted:
             usual(call, data)
         else:
             self._backend.start(call, work, len(data))
 
+    def _patience(self) -> float:
+        return IMPATIENT_SECONDS if self._replica.refresh().problem else LOGIN_SECONDS
+
     async def _source_token(self, login: bytes) -> str:
         """Log in at the source. Return "" if it is gone, so that an operator can still log in."""
+        source = self._relay.source
+        try:
+            async with asyncio.timeout(self._patience()):
+                connection = await source.verified(needs_history=False)
+        except (SourceError, TimeoutError):
+            return ""
         try:
             async with asyncio.timeout(LOGIN_SECONDS):
-                data = await self._relay.source.forward("Auth/Authenticate", login)
-            return parse(AuthenticateResponse, data).token
+                response = await source.forward(connection, "Auth/Authenticate", login)
+            return parse(AuthenticateResponse, response.SerializeToString()).token
         except TimeoutError:
             return ""
         except SourceError as error:
             if error.code == Code.UNAVAILABLE or await self._backend.has_taken_over():
                 return ""
             raise EtcdError(by_text(error.code, error.text)) from None
+
+    async def _has_users(self) -> bool:
+        """Wait briefly for the source's users, because the one that logs in may be new."""
+        try:
+            async with asyncio.timeout(self._patience()):
+                await self._relay.catch_up_with_users()
+        except (SourceError, TimeoutError):
+            return False
+        return True
 
     def _once_copied(self, usual: Handler, call: Call, data: bytes) -> None:
         """Refuse a call that may need the root role: without users, every client would have it."""
@@ -125,11 +155,31 @@ class FollowingServices:
         usual(call, data)
 
     def _watch(self, usual: Callable[[Call], StreamHandler], call: Call) -> StreamHandler:
-        status = self._relay.refusal()
+        status = self._relay.refusal() or self._relay.breakdown()
         if status is None:
+            if not self._replica.is_promoted:
+                self._backend.watch_calls.add(call)
             return usual(call)
         call.fail(status)
         return _Refused()
+
+
+class _EarlyLogin:
+    """Stands in for a login that the source has accepted, while the copy's users may be older."""
+
+    def __init__(self, call: Call, problem: str) -> None:
+        self._call = call
+        self._text = f"{USERS_BEHIND}: {problem}" if problem else USERS_BEHIND
+        self._code = Code.FAILED_PRECONDITION if problem else Code.UNAVAILABLE
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._call, name)
+
+    def fail(self, status: Status) -> None:
+        """Fail the call. The password is not wrong, so say what is."""
+        self._call.fail(
+            by_text(self._code, self._text) if status in (AUTH_FAILED, AUTH_NOT_ENABLED) else status
+        )
 
 
 class _Refused:

@@ -15,14 +15,13 @@ from trouped.kv.auth.state import TOKEN_ROW, USER_ROW
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import FOLLOWING
 from trouped.kv.follow.changes import BATCH_BYTES, auth_events, batches, rows_of
+from trouped.kv.follow.fences import abandoned_fences, fence_id
 from trouped.kv.follow.state import (
     Phase,
     Step,
     Verb,
-    abandoned_fences,
     decode_state,
     encode_step,
-    fence_id,
     older_releases_from,
 )
 from trouped.kv.lease_ops import encode_expiry

@@ -1,0 +1,147 @@
+"""Compares HashKV of the copy and the source, on request and whenever the source may be another.
+
+The verification of a connection compares only a sample of the history. An *audit* follows it with
+the hashes, which cover everything, and ends following if they differ.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing, suppress
+from typing import Final
+
+from trouped.actors.mirror.copier import Copier
+from trouped.actors.mirror.steps import Steps
+from trouped.actors.source.client import Source
+from trouped.actors.source.connection import DivergedError, SourceError
+from trouped.actors.source.replica import Replica
+from trouped.base.records import field_names, replaced
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import COMPACTED, FUTURE_REV, EtcdError
+from trouped.kv.follow.state import Comparison, Phase, Verb
+
+HASH_SECONDS: Final = 300.0
+CATCH_UP_SECONDS: Final = 30.0
+QUICK_HASH_SECONDS: Final = 1.0
+"""The longest time for which writes are made to wait for a comparison."""
+HASH_TRIES: Final = 5
+AUDIT_REST: Final = 50
+"""An audit is followed by a rest that is this many times as long as the source took to hash."""
+TOO_SLOW: Final = "the copy did not catch up with the source in time"
+INTERRUPTED: Final = (
+    "clients compacted the history during every comparison; pause their compactions"
+)
+
+
+class Hashes:
+    """The mirror's comparisons."""
+
+    def __init__(self, source: Source, replica: Replica, steps: Steps, copier: Copier) -> None:
+        self._source = source
+        self._replica = replica
+        self._steps = steps
+        self._copier = copier
+        self._now = asyncio.get_running_loop().time
+        self._audited = -1  # the value of `Source.verifications` that the last audit covers
+        self._rests_until = 0.0
+        self._attempt: asyncio.Future[None] = asyncio.Future()  # the next or the running audit
+        self._awaited: asyncio.Future[None] | None = None
+
+    async def compare(self) -> Comparison:
+        """Compare at the source's current revision, and record the outcome."""
+        number = self._replica.state.comparisons_wanted
+        found = Comparison(error=INTERRUPTED)
+        try:
+            async with self._copier.compaction_lock:
+                for _ in range(HASH_TRIES):
+                    if hashed := await self._hash_both(at_least=await self._source_revision()):
+                        found = hashed
+                        break
+        except SourceError as error:
+            found = Comparison(error=error.text)
+        except TimeoutError:
+            found = Comparison(error=TOO_SLOW)
+        found = replaced(found, number=number)
+        await self._steps.take(Verb.COMPARED, *(getattr(found, n) for n in field_names(Comparison)))
+        return found
+
+    def _is_audit_due(self) -> bool:
+        return (
+            self._audited != self._source.verifications
+            and self._now() >= self._rests_until
+            and self._replica.state.phase == Phase.FOLLOWING
+        )
+
+    async def await_audit(self) -> None:
+        """Wait briefly for an audit that is due, so that nothing is added to a diverged copy."""
+        if self._is_audit_due() and self._awaited is not self._attempt:
+            self._awaited = self._attempt
+            with suppress(TimeoutError):
+                await asyncio.wait_for(asyncio.shield(self._attempt), QUICK_HASH_SECONDS)
+
+    async def audit(self) -> None:
+        """Compare at the copy's revision, if that is due. Raises DivergedError or SourceError."""
+        if not self._is_audit_due():
+            return
+        try:
+            await self._source_revision()
+            verifications = self._source.verifications
+            async with self._copier.compaction_lock:
+                found = await self._hash_copied()
+                if found is not None and found.problem:
+                    # A compaction that the source is still carrying out can change its hash.
+                    await asyncio.sleep(QUICK_HASH_SECONDS / 2)
+                    found = await self._hash_copied()
+            if found is not None:
+                if found.problem:
+                    raise DivergedError(found.problem)
+                self._audited = verifications
+        finally:
+            self._rests_until = max(self._rests_until, self._now() + QUICK_HASH_SECONDS)
+            self._attempt.set_result(None)
+            self._attempt = asyncio.Future()
+
+    async def _hash_copied(self) -> Comparison | None:
+        replica = self._replica
+        is_compacted = replica.revision == replica.compact_revision  # etcd 3.5 would refuse it
+        return await self._hash_both(0 if is_compacted else replica.revision)
+
+    async def _source_revision(self) -> int:
+        return (await self._source.read()).revision
+
+    async def _hash_both(self, revision: int = 0, at_least: int = 0) -> Comparison | None:
+        """Return None if a compaction has interfered, or the source's member is behind."""
+        request, began = pb.HashKVRequest(revision=revision), self._now()
+        try:
+            theirs = await self._source.request(
+                "Maintenance/HashKV", request, pb.HashKVResponse, HASH_SECONDS
+            )
+        except SourceError as error:
+            if error.text not in (COMPACTED.text, FUTURE_REV.text):
+                raise
+            return None
+        self._rests_until = self._now() + AUDIT_REST * (self._now() - began)
+        revision = revision or theirs.hash_revision or theirs.header.revision
+        if revision < at_least:
+            return None
+        async with asyncio.timeout(CATCH_UP_SECONDS):
+            await self._copier.reach(revision)
+        if theirs.compact_revision > self._replica.compact_revision:
+            await self._steps.take(Verb.COMPACT, theirs.compact_revision)
+        ours = await self._hash(revision, theirs.compact_revision, release=1)
+        if ours not in (None, theirs.hash):  # the source may be trouped 0.1, with its own algorithm
+            old = await self._hash(revision, theirs.compact_revision, release=0)
+            ours = old if old == theirs.hash else ours
+        return None if ours is None else Comparison(0, revision, theirs.hash, ours)
+
+    async def _hash(self, revision: int, compact_revision: int, release: int) -> int | None:
+        """Return the copy's hash, or None if it was not compacted at `compact_revision`."""
+        if max(self._replica.compact_revision, 0) != max(compact_revision, 0):
+            return None
+        with closing(self._replica.reader.hash_kv(revision, release=release)) as scan:
+            try:
+                while not scan.step():
+                    await asyncio.sleep(0)
+            except EtcdError:
+                return None
+        return scan.hash if max(scan.compact_revision, 0) == max(compact_revision, 0) else None

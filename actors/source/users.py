@@ -1,0 +1,92 @@
+"""Finds out the source's auth state with as few questions as kv/follow/auth_polls.py allows."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from trouped.actors.source.client import Source
+from trouped.actors.source.connection import DivergedError, SourceError, probe
+from trouped.actors.source.replica import Replica
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import USER_EMPTY
+from trouped.kv.follow.auth_polls import AuthPolls
+from trouped.kv.follow.identity import Position
+from trouped.kv.follow.state import NOTE_RELEASE, Step, note_step
+
+RECENT_SECONDS: Final = 1.0
+NOTE_SECONDS: Final = 0.05
+"""The longest wait for the note of another process whose question may have moved the index."""
+_PROBE: Final = probe().SerializeToString()
+
+
+class SourceUsers:
+    """One process's view of the source's `AuthState.packed`. Its coroutines raise SourceError."""
+
+    def __init__(self, source: Source, replica: Replica, propose: Callable[[Step], None]) -> None:
+        """`propose(step)` sends a step once, and does not wait for it."""
+        self._source = source
+        self._replica = replica
+        self._propose = propose
+        self._polls = AuthPolls()
+
+    @property
+    def newest(self) -> int:
+        """The newest auth state that any process of this cluster is known to have seen."""
+        return max(
+            (one[3] for one in (self._polls.note, self._replica.state.note) if one), default=0
+        )
+
+    async def anonymous_read(self, *, needs_history: bool = True) -> pb.ResponseHeader | None:
+        """Return the header of a linearizable read, or None if authentication is enabled."""
+        connection = await self._source.verified(needs_history=needs_history)
+        try:
+            return (await self._source.forward(connection, "KV/Range", _PROBE)).header
+        except SourceError as error:
+            if error.text != USER_EMPTY.text:
+                raise
+            return None
+
+    async def at(self, position: Position) -> int:
+        """Return the auth state at a position, or a later one."""
+        polls, replica = self._polls, self._replica
+        is_recent = asyncio.get_running_loop().time() < polls.asked_at + RECENT_SECONDS
+        note = replica.refresh().note
+        if polls.known(position, note) is None and note and is_recent and polls.is_idle(position):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(NOTE_SECONDS * random.uniform(0.5, 1)):
+                    await replica.until(lambda: bool(polls.known(position, replica.state.note)))
+        return polls.known(position, replica.state.note) or await self.ask(position)
+
+    async def poll(self) -> int:
+        """Return an auth state that the source has had. If the source is idle, it may be old."""
+        position = await self._source.position(needs_history=False)
+        if self._polls.may_poll(position, asyncio.get_running_loop().time()):
+            return await self.at(position)
+        if not self.newest & 1 and await self.anonymous_read(needs_history=False) is None:
+            return await self.at(position)
+        return self.newest
+
+    async def ask(self, before: Position) -> int:
+        """Ask the source, whose position was `before` a moment ago, and share the answer."""
+        source, replica, polls = self._source, self._replica, self._polls
+        copied, was_idle = replica.auth, polls.is_idle(before)
+        request, kind = pb.AuthStatusRequest(), pb.AuthStatusResponse
+        status = await source.request("Auth/AuthStatus", request, kind, needs_history=False)
+        auth = 2 * status.authRevision + status.enabled
+        if auth < copied:
+            raise DivergedError(
+                f"the source's users went back from revision {copied >> 1} to {auth >> 1}"
+            )
+        # On a busy source a note would be out of date before it arrives.
+        after = await source.position(needs_history=False) if was_idle else None
+        polls.record(before, auth, after, asyncio.get_running_loop().time())
+        if was_idle or auth > copied:
+            with replica.reader.view() as view:
+                release = view.release()
+            if release >= NOTE_RELEASE:
+                self._propose(note_step(polls.note))
+        return auth
