@@ -58,7 +58,7 @@ from trouped.actors.raft_node.log import RaftLog, SyncHistogram
 from trouped.actors.raft_node.log_writer import LogWriter
 from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.ready import ReadyProcessor
-from trouped.actors.raft_node.recovery import Recovered, recover
+from trouped.actors.raft_node.recovery import Recovered, check_not_rolled_back, recover
 from trouped.actors.raft_node.reject_log import RejectLog
 from trouped.actors.raft_node.roles import describe
 from trouped.actors.raft_node.snapshot_sends import SnapshotSends
@@ -71,7 +71,7 @@ from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState
 from trouped.base.actor_config import ActorConfig
-from trouped.raft.errors import ProposalDroppedError, StepPeerNotFoundError
+from trouped.raft.errors import InvariantError, ProposalDroppedError, StepPeerNotFoundError
 from trouped.raft.messages import Message, MsgAppResp, MsgHeartbeatResp, MsgProp, MsgReadIndex
 from trouped.raft.state import Entry, EntryType
 from trouped.transport.local.context import ActorContext
@@ -315,6 +315,9 @@ class RaftNode(Actor):
             self.count(RaftMetric.PROPOSALS_FAILED)
         except StepPeerNotFoundError:  # the sender was removed, or its addition is not applied yet
             self._reject_log.note(received.from_, "not in the configuration")
+        except InvariantError:
+            check_not_rolled_back(self.context, received, self._node.raft.log.last_index())
+            raise
 
     @handles(PeerPlaces)
     def peer_places(self, message: PeerPlaces) -> None:
