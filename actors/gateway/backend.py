@@ -26,7 +26,7 @@ from trouped.actors.gateway.kv.heap_reserve import HeapReserve
 from trouped.actors.gateway.kv.lazy_follower import LazyFollower
 from trouped.actors.gateway.kv.lease_calls import LeaseCalls
 from trouped.actors.gateway.kv.proposals import Proposals
-from trouped.actors.gateway.kv.quota import SpaceQuota
+from trouped.actors.gateway.kv.quota import SpaceQuota, in_flight_room
 from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.gateway.kv.scans import Scans, slice_scheduler
 from trouped.actors.gateway.resources import Resources
@@ -119,7 +119,11 @@ class GatewayBackend:
         self.scans = Scans(reader, self.header, slice_scheduler(self, reader))
         self.scans.responded = HeapReserve(self.later, reader.pieces).responded
         self.quota = SpaceQuota(
-            status.quota_bytes, reader, self.propose, member_id=status.member_id
+            status.quota_bytes,
+            reader,
+            self.propose,
+            member_id=status.member_id,
+            room=lambda: in_flight_room(actor.context.data_dir / "member", self.proposals),
         )
         self.lease_calls = LeaseCalls(
             actor.name,

@@ -279,13 +279,14 @@ class RaftLog:
         """Record that the database is durable up to an index, and compact the Raft log if due.
 
         Compaction is due when --snapshot-count more requests have been applied, or when the entries
-        use too much memory. Until then this method does nothing and returns False.
+        use too much memory, or more of the disk than is left. Until then this returns False.
 
         `requests` is the total number of requests that this member has applied. `kept_from(bytes)`
         takes the size of the entries in memory, and returns the index after which followers still
         need the entries (snapshot_sends.py).
         """
-        full = self.memory_bytes > MEMORY_BYTES_MAX
+        free_bytes = self.wal.free_bytes()
+        full = self.memory_bytes > min(MEMORY_BYTES_MAX, free_bytes)
         index = durable.applied_index
         if index <= self.snapshot_index:
             return False
@@ -305,17 +306,18 @@ class RaftLog:
         self.snapshot_index = index
         keep_from = index - self._catchup
         if full:
-            keep_from = max(keep_from, self._before_tail(index))
+            tail_bytes = min(TAIL_BYTES, (free_bytes + self.memory_bytes) // 4)
+            keep_from = max(keep_from, self._before_tail(index, tail_bytes))
         self._compact(int(min(keep_from, kept_from(self.memory_bytes))))
         return True
 
-    def _before_tail(self, index: int) -> int:
-        """Return the compaction index that leaves TAIL_BYTES of entries in memory.
+    def _before_tail(self, index: int, tail_bytes: int) -> int:
+        """Return the compaction index that leaves `tail_bytes` of entries in memory.
 
         The result is never above `index`.
         """
         first = self.storage.first_index()
-        position, excess = first - 1, self.memory_bytes - TAIL_BYTES
+        position, excess = first - 1, self.memory_bytes - tail_bytes
         for entry in self.storage.entries(first, index + 1, NO_LIMIT):
             if excess <= 0:
                 break
