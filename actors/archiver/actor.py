@@ -1,10 +1,10 @@
 """The archiver actor: on the leader, keeps the backup at --backup-url up to date.
 
-It runs only with that flag. All I/O happens on a thread (uploader.py) and in a child process
-(snapshot_job.py), so a destination that hangs does not make the actor look stuck.
+It runs only with that flag. All I/O with the destination happens on a thread (uploader.py) and in a
+child process (snapshot_job.py), so a destination that hangs does not make the actor look stuck.
 
-Owns      the times at which this member reached recent revisions; one upload of a segment and one
-          of a snapshot at a time. Its position is in the archive, not in the member.
+Owns      the file `member/backup-state` (memory.py); one upload of a segment and one of a snapshot
+          at a time. Its position is in the archive, not in the member.
 Receives  Tick. Leadership and the current revision come from shared memory. They are only hints,
           because a former leader cannot harm the archive (storage/archive).
 Sends     nothing. The compactor reads the archived revision from shared memory.
@@ -14,21 +14,30 @@ Crashes   on any other message, and on an unexpected error of its thread. A fail
 
 from __future__ import annotations
 
+from functools import partial
+from threading import Event, Thread
 from typing import Any, Final
 
-from trouped.actors.archiver.marks import Marks
-from trouped.actors.archiver.uploader import Uploader
+from trouped.actors.archiver.failures import Failures
+from trouped.actors.archiver.memory import Memory
+from trouped.actors.archiver.snapshot_job import SnapshotJob
+from trouped.actors.archiver.uploader import POLL_MS, Standing, Uploader
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.archiver_state import ArchiverStateWriter
+from trouped.actors.shared.gateway_state import GatewayState
 from trouped.actors.shared.raft_state import RaftState
-from trouped.storage.archive.changes import Mark, now_ms
+from trouped.storage.archive.changes import Mark
+from trouped.storage.archive.clock import Clock
 from trouped.storage.archive.segment import Position
+from trouped.storage.archive.urls import open_bucket
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Tick
-from trouped.transport.shm.table import Cell
 
 LAST_UPLOAD_SECONDS: Final = 0.3
+SAVE_MS: Final = 2_000
+IDLE_SAVE_MS: Final = 30_000
 
 
 class Archiver(Actor):
@@ -40,31 +49,94 @@ class Archiver(Actor):
         super().__init__(context)
         self._raft = RaftState(self.shm)
         self._applier = ApplierState(self.shm)
-        self._marks = Marks()
-        self._uploader = Uploader(self, self._marks)
+        self._gateway = GatewayState(self.shm, "gateway-0")
+        self._shared = ArchiverStateWriter(self.shm)
+        self._clock = Clock()
+        member_dir, url = context.data_dir / "member", context.config.backup_url
+        directory = member_dir / "db"
+        self._memory = Memory(member_dir, url, self._clock)
+        self._snapshots = SnapshotJob(self, directory, self._memory.dating)
+        self._uploader = Uploader(
+            self,
+            directory,
+            self._memory,
+            self._snapshots,
+            self._standing,
+            partial(open_bucket, url),
+        )
+        self._save_failures = Failures(self, self._clock)
+        self._saved: tuple[object, ...] = ()
+        self._saved_ms = 0
+        self._failure: BaseException | None = None
+        self._stopping = Event()
+        self._thread = Thread(target=self._upload, name="uploader", daemon=True)
 
     def on_start(self) -> None:
-        """Start the uploader's thread. The lag of a previous incarnation keeps growing."""
-        if not self.shm.get(self.name, Cell.METRICS + ArchiverMetric.COMPLETE_MS):
-            self.metric(ArchiverMetric.COMPLETE_MS, now_ms())
-        self._uploader.start()
+        """Start the uploader's thread."""
+        seconds = self.context.config.backup_snapshot_interval_seconds
+        self.metric(ArchiverMetric.SNAPSHOT_INTERVAL_MS, round(1000 * seconds))
+        self._publish()
+        self._thread.start()
 
     @handles(Tick)
     def tick(self, _: Tick) -> None:
-        """Note the member's position and the time."""
-        self._uploader.raise_failure()
+        """Note the member's position and the time, and publish the uploader's progress."""
+        if self._failure is not None:
+            raise self._failure
+        memory = self._memory
         position = Position(self._applier.revision, self._applier.applied_index)
-        self._marks.add(Mark(position, now_ms()))
-        if not self._raft.is_leader:
-            self.metric(ArchiverMetric.COMPLETE_MS, now_ms())
+        now_ms = self._clock.steady_ms()
+        memory.marks.add(Mark(position, now_ms))
+        self._publish()
+        state = position, memory.sequence, memory.first_session
+        pause_ms = IDLE_SAVE_MS if state == self._saved else SAVE_MS
+        if memory.first_session and now_ms >= self._saved_ms + pause_ms:
+            self._saved, self._saved_ms = state, now_ms
+            self._save()
 
     def on_stop(self) -> None:
         """Upload the last changes, if the destination is quick enough."""
-        self._uploader.stop(LAST_UPLOAD_SECONDS)
+        self._stopping.set()
+        self._thread.join(LAST_UPLOAD_SECONDS)
+        if self._memory.first_session:
+            self._save()
 
     def stats(self) -> dict[str, Any]:
         """Return the state of the uploads."""
         return {"leader": bool(self._raft.is_leader), **self._uploader.stats()}
+
+    def _standing(self) -> Standing:
+        raft, applier = self._raft, self._applier
+        revision = applier.revision if applier.applied_index else 0
+        return Standing(
+            *(raft.cluster_id, raft.member_id, raft.term, raft.leader, bool(raft.is_leader)),
+            *(revision, bool(self._gateway.ready)),
+        )
+
+    def _upload(self) -> None:
+        seconds = min(POLL_MS / 1000, self.context.config.backup_interval_seconds)
+        try:
+            while not self._stopping.wait(seconds):
+                self._uploader.step()
+            self._uploader.finish()
+        except BaseException as error:  # noqa: BLE001  # the next tick crashes the actor with it
+            self._failure = error
+
+    def _publish(self) -> None:
+        """Convert steady times by the present clock, so that a step changes no age."""
+        offset_ms, taken_ms = self._clock.offset_ms(), self._snapshots.taken_ms
+        self.metric(ArchiverMetric.COMPLETE_MS, max(1, self._memory.complete_ms + offset_ms))
+        snapshot_ms = 0 if taken_ms is None else max(1, taken_ms + offset_ms)
+        self.metric(ArchiverMetric.SNAPSHOT_MS, snapshot_ms)
+        self._shared.archived_revision = self._uploader.archived_revision
+
+    def _save(self) -> None:
+        try:
+            self._memory.save()
+        except OSError as error:
+            self._save_failures.add("failed to save the archiver's state", str(error))
+        else:
+            self._save_failures.clear()
 
 
 def main(context: ActorContext) -> None:

@@ -5,32 +5,68 @@ Followers keep marks too, so a new leader can date the changes that the old one 
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections.abc import Iterable
+from operator import attrgetter
 from threading import Lock
 from typing import Final
 
 from trouped.storage.archive.changes import Mark
 from trouped.storage.archive.segment import Position
 
-MARKS_MAX: Final = 4096
+MARKS_MAX: Final = 8192
+RECENT_MARKS: Final = 1024
+"""The newest marks are never thinned out."""
+ARCHIVED_MS: Final = 86_400_000
+"""Archived marks are kept too, in case the destination turns out to be a mount point."""
+_POSITION: Final = attrgetter("position")
+_TIME: Final = attrgetter("time_ms")
 
 
 class Marks:
-    """A bounded, thread-safe list of marks. When it is full, its older half is thinned out."""
+    """A bounded, thread-safe list of marks. When it is full, it is thinned out evenly in time."""
 
-    def __init__(self) -> None:
+    def __init__(self, marks: Iterable[Mark] = ()) -> None:
         self._lock = Lock()
-        self._marks: list[Mark] = []
+        self._archived: list[Mark] = []
+        self._waiting = list(marks)
 
     def add(self, mark: Mark) -> None:
         """Add a mark, unless the member has not advanced."""
         with self._lock:
-            if not self._marks or mark.position > self._marks[-1].position:
-                self._marks.append(mark)
-            if len(self._marks) > MARKS_MAX:
-                del self._marks[: MARKS_MAX // 2 : 2]
+            last = self._waiting or self._archived
+            if not last or mark.position > last[-1].position:
+                self._waiting = _bounded(self._waiting, [mark])
 
     def after(self, position: Position) -> list[Mark]:
-        """Forget the marks up to a position, and return the others."""
+        """Note that the archive ends at a position, and return the later marks."""
         with self._lock:
-            self._marks = [mark for mark in self._marks if mark.position > position]
-            return list(self._marks)
+            archived = self._archived
+            cut = bisect_right(archived, position, key=_POSITION)
+            marks = archived[cut:] + self._waiting
+            del archived[cut:]
+            if marks:
+                del archived[: bisect_right(archived, marks[0].time_ms - ARCHIVED_MS, key=_TIME)]
+            cut = bisect_right(marks, position, key=_POSITION)
+            self._archived, self._waiting = _bounded(archived, marks[:cut]), marks[cut:]
+            return marks[cut:]
+
+    def waiting(self) -> list[Mark]:
+        """Return the marks that are not archived."""
+        with self._lock:
+            return list(self._waiting)
+
+
+def _bounded(marks: list[Mark], added: list[Mark]) -> list[Mark]:
+    """Extend a list. If it is full, keep only the last of the older marks in each interval.
+
+    Intervals are powers of two, so that the errors of repeated thinning do not add up.
+    """
+    marks += added
+    if len(marks) <= MARKS_MAX:
+        return marks
+    older, bits = marks[:-RECENT_MARKS], 8
+    while len(older) > MARKS_MAX * 3 // 4:
+        older = list({mark.time_ms >> bits: mark for mark in older}.values())
+        bits += 1
+    return older + marks[-RECENT_MARKS:]

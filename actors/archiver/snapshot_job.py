@@ -1,37 +1,55 @@
-"""Runs storage/archive/snapshot_program.py when a full snapshot is due, and retries it."""
+"""Runs storage/archive/snapshot_program.py when a full snapshot is due, and retries it.
+
+The schedule is in steady time. A snapshot's name only says how old it is when a leader finds it.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
-import time
 from pathlib import Path
 from typing import Final
 
-from trouped.actors.metrics.layout import ArchiverMetric
+from trouped.actors.archiver.failures import Failures
 from trouped.actors.runtime.base import Actor
-from trouped.storage.archive.changes import now_ms
+from trouped.storage.archive.dating import Dating
 from trouped.storage.archive.segment import Header
+from trouped.storage.archive.snapshot_program import Job
+from trouped.storage.archive.snapshots import Snapshot, parse_snapshot
+from trouped.storage.archive.timeline import SKEW_MS
 from trouped.storage.archive.writer import ArchiveWriter
 
 PROGRAM: Final = "trouped.storage.archive.snapshot_program"
-RETRY_SECONDS_MIN: Final = 1.0
-RETRY_SECONDS_MAX: Final = 300.0
+RETRY_MS_MIN: Final = 1_000
+RETRY_MS_MAX: Final = 300_000
+SLOW_MS: Final = 600_000
+"""A process is reported if it has run for this long, and for a whole snapshot interval."""
 STOP_SECONDS: Final = 1.0
+_FAILED: Final = "failed to archive a snapshot"
 
 
 class SnapshotJob:
     """At most one child process that uploads a snapshot."""
 
-    def __init__(self, actor: Actor, directory: Path) -> None:
+    def __init__(self, actor: Actor, directory: Path, dating: Dating) -> None:
         self._actor = actor
         self._config = actor.context.config
+        self._interval_ms = round(1000 * self._config.backup_snapshot_interval_seconds)
         self._directory = directory
+        self._dating = dating
+        self._clock = dating.clock
         self._process: subprocess.Popen[str] | None = None
-        self._chain = 0
-        self._retry_at = 0.0
-        self._retry_seconds = RETRY_SECONDS_MIN
+        self._started_by: ArchiveWriter | None = None
+        self._offset_ms: int | None = None
+        self._started_ms = self._slow_ms = self._retry_at_ms = 0
+        self._retry_ms = RETRY_MS_MIN
+        self._newest: Snapshot | None = None
+        self._seen_ms = 0
+        self.taken_ms: int | None = None
+        """The steady time of the current chain's newest snapshot, if that is known."""
+        self.failures = Failures(actor, self._clock)
 
     @property
     def running(self) -> bool:
@@ -39,23 +57,34 @@ class SnapshotJob:
         return self._process is not None
 
     def poll(self, writer: ArchiveWriter) -> None:
-        """Collect a finished snapshot, and start one if the chain has none or only an old one."""
-        head = writer.head
-        if head is None:
+        """Collect a finished snapshot, and start one if it is due. Raises ArchiveError."""
+        if writer.head is None:
             return
         if self._process is not None and self._process.poll() is not None:
-            time_ms = self._collect(self._process)
-            if self._chain == head.chain:
-                writer.snapshot_ms = max(writer.snapshot_ms, time_ms)
-        self._actor.metric(ArchiverMetric.SNAPSHOT_MS, writer.snapshot_ms)
-        due_ms = writer.snapshot_ms + 1000 * self._config.backup_snapshot_interval_seconds
-        is_due = not writer.snapshot_ms or now_ms() >= due_ms
-        if self._process is None and is_due and time.monotonic() >= self._retry_at:
-            self._start(head)
+            self._collect(self._process, writer)
+        now_ms = self._clock.steady_ms()
+        if writer.snapshot != self._newest:
+            self._found(writer.snapshot, self._clock.offset_ms())
+        if not writer.has_snapshot:
+            self.taken_ms = None
+        is_due = self.taken_ms is None or now_ms >= self.taken_ms + self._interval_ms
+        if self._process is None:
+            if is_due and now_ms >= self._retry_at_ms:
+                self._start(writer, writer.head)
+        elif now_ms >= self._slow_ms:
+            self._slow_ms = now_ms + SLOW_MS
+            minutes = (now_ms - self._started_ms) // 60_000
+            self.failures.add(_FAILED, f"its process has not finished in {minutes} minutes")
+
+    def retry_now(self) -> None:
+        """Skip the rest of the pause that follows a failure."""
+        self._retry_at_ms = 0
 
     def stop(self) -> None:
-        """End the child process, if there is one."""
+        """End the child process, if there is one, and forget the archive's snapshots."""
         process, self._process = self._process, None
+        self._newest = self.taken_ms = None
+        self.failures.clear()
         if process is not None:
             process.terminate()
             try:
@@ -64,39 +93,61 @@ class SnapshotJob:
                 process.kill()
                 process.communicate()
 
-    def _start(self, head: Header) -> None:
-        retention_ms = round(1000 * self._config.backup_retention_seconds)
-        numbers = (os.getpid(), head.sequence, head.time_ms, retention_ms)
-        arguments = (self._config.backup_url, self._directory, *numbers)
-        self._chain = head.chain
-        try:
-            self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", PROGRAM, *map(str, arguments)],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.PIPE,
-                errors="replace",
-                start_new_session=True,  # with autogroups, niceness counts only within a session
-            )
-        except OSError as error:
-            self._failed("failed to archive a snapshot", str(error))
+    def _found(self, snapshot: Snapshot | None, offset_ms: int) -> None:
+        """Note the newest snapshot. One from the future has an unknown age, and is replaced."""
+        self._newest, self._seen_ms, self.taken_ms = snapshot, self._clock.steady_ms(), None
+        if snapshot is not None and snapshot.time_ms - offset_ms <= self._seen_ms + SKEW_MS:
+            self.taken_ms = snapshot.time_ms - offset_ms
 
-    def _collect(self, process: subprocess.Popen[str]) -> int:
-        """Log the outcome, and return the snapshot's time; 0 if none was stored."""
+    def _start(self, writer: ArchiveWriter, head: Header) -> None:
+        retention_ms = round(1000 * self._config.backup_retention_seconds)
+        newest = self._newest.name if self._newest else ""
+        self._offset_ms = self._dating.offset_of(head)
+        expiry = retention_ms, self._interval_ms, newest, self._seen_ms
+        self._started_by, self._started_ms = writer, self._clock.steady_ms()
+        self._slow_ms = self._started_ms + max(SLOW_MS, self._interval_ms)
+        try:
+            self._process = self.spawn(Job(head.sequence, head.time_ms, self._offset_ms, *expiry))
+        except OSError as error:
+            self.failures.add(_FAILED, str(error))
+            self._pause()
+
+    def spawn(self, job: Job) -> subprocess.Popen[str]:
+        """Start the program. Raises OSError."""
+        arguments = (self._config.backup_url, self._directory, os.getpid(), json.dumps(job))
+        return subprocess.Popen(
+            [sys.executable, "-P", "-m", PROGRAM, *map(str, arguments)],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            errors="replace",
+            start_new_session=True,  # with autogroups, niceness counts only within a session
+        )
+
+    def _collect(self, process: subprocess.Popen[str], writer: ArchiveWriter) -> None:
+        """Report the outcome, and tell the writer of a snapshot that was stored."""
         self._process = None
         output, errors = process.communicate()
-        reason = errors.strip().rpartition("\n")[2] or "its process was killed"
-        if not output:
-            self._failed("failed to archive a snapshot", reason)
-            return 0
-        self._retry_seconds = RETRY_SECONDS_MIN
-        self._actor.log.info("archived a snapshot", chain=self._chain)
+        snapshot, offset_ms = parse_snapshot(output), self._offset_ms
+        if snapshot is None:
+            self._pause()
+        else:
+            self._retry_ms = RETRY_MS_MIN
+            self.failures.clear()
+            self._actor.log.info("archived a snapshot", chain=snapshot.chain)
         if process.returncode:
-            self._failed("failed to delete expired backups", reason)
-        return int(output)
+            reason = errors.strip().rpartition("\n")[2] or "its process was killed"
+            was_deleting = snapshot is not None or offset_ms is None
+            self.failures.add(
+                "failed to delete expired backups" if was_deleting else _FAILED, reason
+            )
+        if snapshot is not None and offset_ms is not None:
+            self._found(snapshot, offset_ms)
+            if writer is self._started_by:
+                writer.snapshot = snapshot
+            else:  # the URL may lead to another place by now
+                writer.find_snapshot()
 
-    def _failed(self, message: str, reason: str) -> None:
-        self._actor.count(ArchiverMetric.FAILURES)
-        self._actor.log.warning(message, error=reason)
-        self._retry_at = time.monotonic() + self._retry_seconds
-        self._retry_seconds = min(RETRY_SECONDS_MAX, 2 * self._retry_seconds)
+    def _pause(self) -> None:
+        self._retry_at_ms = self._clock.steady_ms() + self._retry_ms
+        self._retry_ms = min(RETRY_MS_MAX, 2 * self._retry_ms)

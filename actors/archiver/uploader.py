@@ -1,68 +1,78 @@
-"""The archiver's thread: while the member leads, it appends a segment every --backup-interval."""
+"""The archiver's work: a leader appends a segment every --backup-interval; a follower checks."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
-from math import inf
-from threading import Event, Thread
-from typing import Any, Final
+from pathlib import Path
+from typing import Any, Final, NamedTuple
 
-from trouped.actors.archiver.marks import Marks
+from trouped.actors.archiver.failures import Failures
+from trouped.actors.archiver.memory import Memory
+from trouped.actors.archiver.observer import CHECK_MS, Observer
 from trouped.actors.archiver.snapshot_job import SnapshotJob
+from trouped.actors.archiver.takeover import Takeover
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.actors.runtime.base import Actor
-from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.archiver_state import ArchiverStateWriter
-from trouped.actors.shared.raft_state import RaftState
+from trouped.kv.follow.state import Phase
 from trouped.storage.archive.bucket import Bucket
-from trouped.storage.archive.changes import view_of
+from trouped.storage.archive.changes import View, view_of
 from trouped.storage.archive.errors import ArchiveError, NameTakenError
-from trouped.storage.archive.urls import open_bucket
+from trouped.storage.archive.segment import Header
 from trouped.storage.archive.writer import Appended, ArchiveWriter
 
-POLL_SECONDS: Final = 0.2
-RETRY_SECONDS: Final = 1.0
-REPEAT_WARNING_SECONDS: Final = 60.0
+POLL_MS: Final = 200
+RETRY_MS: Final = 1_000
+CLAIM_POLL_MS: Final = 1_000
+LOST_RACES_MAX: Final = 3
+"""A former leader can win the race for a segment, but not again and again."""
+
+
+class Standing(NamedTuple):
+    """What the member's other actors publish. All of it may be out of date."""
+
+    cluster_id: int
+    member_id: int
+    term: int
+    leader: int
+    is_leader: bool
+    revision: int
+    is_ready: bool
+    """Whether the first gateway has opened its session since the member started."""
 
 
 class Uploader:
     """Decides when to upload, and reports the outcome in the log and the metrics."""
 
-    def __init__(self, actor: Actor, marks: Marks) -> None:
+    def __init__(
+        self,
+        actor: Actor,
+        directory: Path,
+        memory: Memory,
+        snapshots: SnapshotJob,
+        standing: Callable[[], Standing],
+        open_bucket: Callable[[], Bucket],
+    ) -> None:
         self._actor = actor
         self._config = actor.context.config
-        self._marks = marks
-        self._directory = actor.context.data_dir / "member" / "db"
-        self._raft = RaftState(actor.shm)
-        self._applier = ApplierState(actor.shm)
-        self._shared = ArchiverStateWriter(actor.shm)
-        self._snapshots = SnapshotJob(actor, self._directory)
+        self._interval_ms = round(1000 * self._config.backup_interval_seconds)
+        self._directory = directory
+        self._memory = memory
+        self._clock = clock = memory.dating.clock
+        self._snapshots = snapshots
+        self._standing = standing
+        self._open_bucket = open_bucket
+        self._takeover = Takeover(directory, memory, clock)
+        self._observer = Observer(directory, memory, clock, self._interval_ms)
+        self._failures = Failures(actor, clock)
         self._bucket: Bucket | None = None
         self._writer: ArchiveWriter | None = None
-        self._due = 0.0
-        self._error = ""
-        self._warned_at = -inf
-        self._failure: BaseException | None = None
-        self._stopping = Event()
-        self._thread = Thread(target=self._run, name="uploader", daemon=True)
-
-    def start(self) -> None:
-        """Start the thread."""
-        self._thread.start()
-
-    def stop(self, seconds: float) -> None:
-        """Ask for a last upload, and wait for it for a limited time."""
-        self._stopping.set()
-        self._thread.join(seconds)
-
-    def raise_failure(self) -> None:
-        """Raise the exception that has ended the thread, if any."""
-        if self._failure is not None:
-            raise self._failure
+        self._leads = self._has_followed = False
+        self._due_ms = self._claims_due_ms = self._lost_races = 0
+        self._waiting = ""
+        self.archived_revision = 0
 
     def stats(self) -> dict[str, Any]:
-        """Return the end of the archive and the last error. Thread-safe."""
+        """Return the end of the archive, and why it does not advance. Thread-safe."""
         writer = self._writer
         head = writer.head if writer is not None else None
         return {
@@ -70,96 +80,164 @@ class Uploader:
             "segment": head.sequence if head else None,
             "archived_revision": head.end.revision if head else None,
             "makes_snapshot": self._snapshots.running,
-            "error": self._error,
+            "waiting_for": self._waiting,
+            "error": self._failures.reason or self._snapshots.failures.reason,
         }
 
-    def _run(self) -> None:
-        try:
-            while not self._stopping.wait(min(POLL_SECONDS, self._config.backup_interval_seconds)):
-                if self._raft.is_leader:
-                    self._try(self._lead)
-                else:
-                    self._follow()
-            if (writer := self._writer) is not None:
-                self._try(lambda: self._append(writer))
+    def step(self) -> None:
+        """Do what is due. Call this every POLL_MS, or every --backup-interval if that is less."""
+        standing = self._standing()
+        if standing.is_leader != self._leads:
+            self._leads, self._writer, self._due_ms = standing.is_leader, None, 0
             self._snapshots.stop()
-        except BaseException as error:  # noqa: BLE001  # `raise_failure` crashes the actor with it
-            self._failure = error
+            self._takeover.reset()
+            self._observer.reset()
+            self._failures.clear()
+        if self._leads:
+            self._try(lambda: self._lead(standing))
+        else:
+            self._follow(standing)
 
-    def _follow(self) -> None:
-        self._writer, self._error, self._due = None, "", 0.0
+    def finish(self) -> None:
+        """Upload the last changes, and end a snapshot that is being made."""
+        if (writer := self._writer) is not None:
+            self._try(lambda: self._append(writer))
         self._snapshots.stop()
-        self._actor.metric(ArchiverMetric.SNAPSHOT_MS, 0)
 
-    def _lead(self) -> None:
-        is_due = time.monotonic() >= self._due
-        if self._writer is None and is_due:
-            self._writer = self._take_over()
+    def _follow(self, standing: Standing) -> None:
+        now_ms = self._clock.steady_ms()
+        if now_ms < self._due_ms or not self._is_ready(standing):
+            return
+        self._has_followed = self._has_followed or standing.leader not in (0, standing.member_id)
+        self._due_ms = now_ms + CHECK_MS
+        try:
+            self._observer.check(self._opened(), standing.cluster_id)
+        except ArchiveError as error:
+            self._failures.add("this member could not continue the backup", str(error))
+        else:
+            self._failures.clear()
+
+    def _lead(self, standing: Standing) -> None:
+        now_ms = self._clock.steady_ms()
+        if self._writer is None and now_ms >= self._due_ms and self._is_ready(standing):
+            self._writer = self._take_over(standing)
         writer = self._writer
         if writer is None:
             return
         try:
-            if is_due or self._is_compacted(writer):
-                interval = self._config.backup_interval_seconds
-                self._due = time.monotonic() + interval - POLL_SECONDS / 2
-                while self._append(writer) and self._raft.is_leader:
+            is_due = now_ms >= self._due_ms or self._is_compacted(writer, standing)
+            if now_ms >= self._claims_due_ms:
+                self._claims_due_ms = now_ms + CLAIM_POLL_MS - POLL_MS // 2
+                is_due = writer.look_for_claim() or is_due
+            if is_due:
+                self._due_ms = now_ms + self._interval_ms - POLL_MS // 2
+                while self._append(writer) and self._standing().is_leader:
                     self._snapshots.poll(writer)
         finally:  # even if the destination is full, because this job deletes what has expired
             self._snapshots.poll(writer)
 
-    def _take_over(self) -> ArchiveWriter | None:
-        """Find the end of the archive, once the database has all that earlier leaders committed."""
-        if not (self._raft.cluster_id and self._applier.applied_index):
-            return None
+    def _is_ready(self, standing: Standing) -> bool:
+        """Return whether the database has a history to compare with the archive."""
+        memory = self._memory
+        if not (standing.cluster_id and standing.revision):
+            self._waiting = "the member's start"
+            return False
+        if not (standing.is_ready or memory.first_session):
+            self._waiting = "the first gateway's session"
+            return False
         with view_of(self._directory) as view:
-            if view.applied_term != self._raft.term or not (view.session and view.journal_start):
-                return None
-        self._bucket = self._bucket or open_bucket(self._config.backup_url)
-        return ArchiveWriter(self._bucket, self._directory, self._raft.cluster_id)
+            if not memory.first_session:
+                memory.first_session = view.open_sessions().get(standing.member_id, 0)
+            self._waiting = self._awaited(view, standing)
+        return not self._waiting
 
-    def _is_compacted(self, writer: ArchiveWriter) -> bool:
+    def _awaited(self, view: View, standing: Standing) -> str:
+        if not (self._memory.first_session and view.journal_start):
+            return "the first gateway's session"
+        if standing.is_leader and view.applied_term != standing.term:
+            return "the entries of earlier leaders"
+        if migration := view.migration():
+            is_copying = migration.phase == Phase.COPYING
+        else:
+            is_copying = bool(self._config.follow) and view.position.revision == 1
+        return "the copy of the source that --follow names" if is_copying else ""
+
+    def _opened(self) -> Bucket:
+        self._bucket = self._bucket or self._open_bucket()
+        return self._bucket
+
+    def _take_over(self, standing: Standing) -> ArchiveWriter | None:
+        bucket = self._opened()
+        end = self._takeover.attempt(bucket, standing.cluster_id)
+        if end is None:
+            self._waiting = "a sign that another copy of this data is writing the backup"
+            self._due_ms = self._clock.steady_ms() + RETRY_MS
+            return None
+        self._claims_due_ms = 0
+        return ArchiveWriter(bucket, self._directory, standing.cluster_id, end, self._memory.dating)
+
+    def _is_compacted(self, writer: ArchiveWriter, standing: Standing) -> bool:
         """Return whether pruning is waiting for revisions that are not archived yet."""
-        if writer.head is None or self._applier.revision <= writer.head.end.revision:
+        if writer.head is None or standing.revision <= writer.head.end.revision:
             return False
         with view_of(self._directory) as view:
             return view.compact_revision > writer.head.end.revision
 
     def _append(self, writer: ArchiveWriter) -> bool:
         """Upload one segment; return whether more changes are waiting."""
-        previous = writer.head
-        appended = writer.append(self._marks.after(previous.end) if previous else ())
-        if appended.gap and previous is not None:
+        previous, memory = writer.head, self._memory
+        appended = writer.append(memory.marks.after(previous.end) if previous else ())
+        self._report_changes(previous, appended)
+        revision = appended.head.end.revision
+        memory.sequence, memory.was_copied, self._lost_races = appended.head.sequence, False, 0
+        self.archived_revision = revision
+        self._actor.count(ArchiverMetric.SEGMENT_BYTES, appended.size)
+        if writer.has_snapshot:  # a chain without one cannot be restored
+            memory.complete_ms = appended.complete_ms
+            self._actor.metric(ArchiverMetric.REVISION, revision)
+        if self._failures.clear():
+            self._actor.log.info("archiving again", revision=revision)
+            if not writer.has_snapshot:
+                self._snapshots.retry_now()
+        return appended.is_behind
+
+    def _report_changes(self, previous: Header | None, appended: Appended) -> None:
+        log, revision = self._actor.log, appended.head.end.revision
+        if previous is None and self._memory.sequence:
             self._actor.count(ArchiverMetric.GAPS)
-            self._actor.log.warning(
+            log.warning(
+                "the backup has a gap; starting a new backup",
+                reason="the destination is empty, so it was emptied, unmounted or replaced",
+                next_revision=revision,
+            )
+        elif previous is None and self._has_followed:
+            log.warning(
+                "starting a new backup, although another member has led the cluster",
+                reason="the destination is empty; all members must share one destination",
+                next_revision=revision,
+            )
+        elif previous is not None and appended.gap:
+            self._actor.count(ArchiverMetric.GAPS)
+            log.warning(
                 "the backup has a gap; starting a new chain",
                 reason=appended.gap,
                 last_archived_revision=previous.end.revision,
-                next_revision=appended.head.end.revision,
+                next_revision=revision,
             )
-        self._publish(appended, has_snapshot=writer.snapshot_ms > 0)
-        return appended.is_behind
-
-    def _publish(self, appended: Appended, *, has_snapshot: bool) -> None:
-        self._shared.archived_revision = appended.head.end.revision
-        self._actor.count(ArchiverMetric.SEGMENT_BYTES, appended.size)
-        if has_snapshot:  # a chain without one cannot be restored
-            self._actor.metric(ArchiverMetric.COMPLETE_MS, appended.complete_ms)
-            self._actor.metric(ArchiverMetric.REVISION, appended.head.end.revision)
-        if self._error:
-            self._error = ""
-            self._actor.log.info("archiving again", revision=appended.head.end.revision)
+        if appended.step_ms:
+            log.warning("the clock was stepped", seconds=appended.step_ms / 1000, revision=revision)
 
     def _try(self, step: Callable[[], object]) -> None:
         """Run a step. After a failure, the next one starts by finding the end of the archive."""
         try:
             step()
-        except NameTakenError:
-            self._writer, self._due = None, 0.0
         except ArchiveError as error:
-            now = time.monotonic()
-            self._writer, self._due = None, now + RETRY_SECONDS
-            self._actor.count(ArchiverMetric.FAILURES)
-            if not self._error or now >= self._warned_at + REPEAT_WARNING_SECONDS:
-                self._warned_at = now
-                self._actor.log.warning("failed to archive; retrying", error=str(error))
-            self._error = str(error)
+            self._writer, self._due_ms, reason = None, 0, str(error)
+            self._takeover.reset()
+            if isinstance(error, NameTakenError):
+                self._lost_races += 1
+                if self._lost_races <= LOST_RACES_MAX:
+                    return
+                reason += ", but could not be read before; the destination may be inconsistent"
+            self._due_ms = self._clock.steady_ms() + RETRY_MS
+            self._failures.add("failed to archive; retrying", reason)

@@ -35,10 +35,15 @@ def backup_families(shm: SharedTable) -> Iterator[Metric]:
             "Unix time of the current chain's newest full snapshot; 0 on followers.",
             read(ArchiverMetric.SNAPSHOT_MS) / 1000,
         ),
+        (
+            "snapshot_interval_seconds",
+            "The value of --backup-snapshot-interval.",
+            read(ArchiverMetric.SNAPSHOT_INTERVAL_MS) / 1000,
+        ),
     ):
         yield GaugeMetricFamily(f"trouped_backup_{name}", text, value)
     for name, text, slot in (
-        ("failures", "Failed attempts to write the backup.", ArchiverMetric.FAILURES),
+        ("failures", "Failed attempts to write or check the backup.", ArchiverMetric.FAILURES),
         ("gaps", "Times that changes were gone before they were archived.", ArchiverMetric.GAPS),
         ("segment_bytes", "Compressed size of uploaded segments.", ArchiverMetric.SEGMENT_BYTES),
     ):

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from tempfile import gettempdir
 from typing import Final
@@ -27,9 +28,11 @@ from trouped.etcdpb.rpc_pb2 import RangeResponse, ResponseHeader
 from trouped.kv.store import KV, REVISION_MAX
 from trouped.proxy.options import Option
 from trouped.storage.archive.bucket import Bucket
-from trouped.storage.archive.catalog import Chain, format_time, list_chains
-from trouped.storage.archive.errors import ArchiveError
+from trouped.storage.archive.catalog import Chain, list_chains
+from trouped.storage.archive.errors import ArchiveError, DamagedError
 from trouped.storage.archive.rebuild import Rebuild, Target, choose_chain, scratch_database
+from trouped.storage.archive.snapshots import list_snapshots
+from trouped.storage.archive.timeline import format_time
 from trouped.storage.archive.urls import open_bucket, parse_url
 from trouped.storage.archive.verify import problems_of
 from trouped.storage.bolt.dump import dump
@@ -40,6 +43,7 @@ from trouped.storage.fs.files import OsFiles
 
 PROGRESS_SECONDS: Final = 1.0
 EXPORT_PAGE_KEYS: Final = 100
+REPEATS_MAX: Final = 3
 TARGET_FLAGS: Final = (
     Option("to-revision", "uint", 0, "the revision (default: the newest)"),
     Option("to-time", "string", "", "the last state at this time, as in 2026-01-31T12:00:00Z"),
@@ -57,11 +61,14 @@ LIST_FORMAT: Final = Option("write-out", "string", "simple", "simple or json")
 def run(argv: Sequence[str]) -> int:
     """Run the `troupectl backup` subcommand that `argv` names; return the exit code."""
     restore_flags = (*TARGET_FLAGS, OUTPUT, *RESTORE_FLAGS)
+    restoring, exporting = partial(_despite_expiry, _restore), partial(_despite_expiry, _export)
     commands = (
         _command("list", "show the revisions and times that can be restored", _list, LIST_FORMAT),
         _command("verify", "check every object, and replay every chain", _verify),
-        _command("restore", "create a data directory or a snapshot file", _restore, *restore_flags),
-        _command("export", "print keys as they were", _export, *TARGET_FLAGS, *EXPORT_FLAGS),
+        _command(
+            "restore", "create a data directory or a snapshot file", restoring, *restore_flags
+        ),
+        _command("export", "print keys as they were", exporting, *TARGET_FLAGS, *EXPORT_FLAGS),
     )
     previous = signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes partial output
     try:
@@ -121,13 +128,13 @@ def _list(bucket: Bucket, arguments: Arguments) -> None:
 
 
 def _summary(chain: Chain) -> dict[str, int | str]:
-    first, (revision, time_ms) = chain.snapshots[0], chain.end
+    (first_revision, first_ms), (revision, time_ms) = chain.start, chain.end
     return {
         "chain": chain.number,
-        "first_revision": first.position.revision,
-        "first_time": format_time(first.time_ms),
+        "first_revision": first_revision,
+        "first_time": format_time(first_ms),
         "last_revision": revision,
-        "last_time": format_time(max(time_ms, first.time_ms)),
+        "last_time": format_time(max(time_ms, first_ms)),
         "snapshots": len(chain.snapshots),
         "missing_segments": chain.holes,
     }
@@ -146,7 +153,7 @@ def _verify(bucket: Bucket, _: Arguments) -> None:
     chains = list_chains(bucket)
     failed = 0
     for chain in chains:
-        problems = list(problems_of(bucket, chain, Path(gettempdir()), _ProgressLines()))
+        problems = problems_of(bucket, chain, Path(gettempdir()), _ProgressLines())
         verdict = ": DAMAGED" if problems else ": OK" if chain.snapshots else ""
         print(_described(chain) + verdict, *(f"  {problem}" for problem in problems), sep="\n")
         failed += bool(problems)
@@ -156,6 +163,21 @@ def _verify(bucket: Bucket, _: Arguments) -> None:
 
 
 # --- restore and export ---------------------------------------------------------------------------
+
+
+def _despite_expiry(
+    command: Callable[[Bucket, Arguments], None], bucket: Bucket, arguments: Arguments
+) -> None:
+    """Run a command, and repeat it if the objects that it missed may have expired meanwhile."""
+    for _ in range(REPEATS_MAX):
+        oldest = list_snapshots(bucket)[:1]
+        try:
+            return command(bucket, arguments)
+        except DamagedError:
+            if list_snapshots(bucket)[:1] <= oldest:
+                raise
+        warn("a part of the backup has expired meanwhile; starting again")
+    return command(bucket, arguments)
 
 
 def _target(arguments: Arguments) -> Target:

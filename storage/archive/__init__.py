@@ -4,6 +4,8 @@ An archive is a set of immutable objects in a directory or an S3 bucket (bucket.
 
     segments/<sequence>        the revisions, lease changes and user changes since the last segment
     snapshots/<...>.db.zst     a full snapshot in etcd's format, compressed
+    clocks/<...>               where the clock that dates the segments has changed
+    claims/, copies/           how a running cluster keeps out a copy of its data
 
 Segments are numbered without holes, and an object is created only if its name is free. A writer
 must read segment n before it writes n + 1. Of two writers only one can therefore succeed, and the
@@ -12,7 +14,7 @@ other continues after the winner's segment. Both have only committed data, so ei
 A *chain* is a run of segments without a gap in the history, and is named after its first segment.
 It can be restored from the first of its snapshots onwards.
 
-- Writing: journal.py, changes.py, writer.py, snapshot_program.py and retention.py.
-- Reading: catalog.py, rebuild.py and verify.py.
-- Formats: segment.py and snapshots.py.
+- Writing: journal.py, changes.py, end.py, dating.py, writer.py, snapshot_program.py, retention.py.
+- Reading: catalog.py, timeline.py, rebuild.py and verify.py.
+- Formats: segment.py, snapshots.py, periods.py and claims.py.
 """

@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import UTC, datetime
+from typing import Final
 
 from trouped.base.records import frozen
+from trouped.storage.archive import clock
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.errors import ArchiveError, DamagedError
-from trouped.storage.archive.segment import Header, list_sequences, read_segment
+from trouped.storage.archive.periods import list_periods
+from trouped.storage.archive.segment import Header, last_sequence, list_sequences, read_segment
 from trouped.storage.archive.snapshots import Snapshot, list_snapshots
+from trouped.storage.archive.timeline import Timeline, timeline_of
+
+UNREADABLE_SEGMENTS_MAX: Final = 3
+"""If more segments in a row cannot be read, the destination has failed, and not an object."""
 
 
 @frozen
@@ -23,6 +29,7 @@ class Chain:
     snapshots: Sequence[Snapshot]
     holes: int
     """The number of segments that are missing after the first snapshot, or damaged at the end."""
+    timeline: Timeline
 
     @property
     def lacks_end(self) -> bool:
@@ -30,57 +37,64 @@ class Chain:
         return self.head is None or self.head.sequence < self.last_sequence
 
     @property
+    def start(self) -> tuple[int, int]:
+        """The first restorable revision and its time. The chain must have a snapshot."""
+        return self._dated(self.snapshots[0])
+
+    @property
     def end(self) -> tuple[int, int]:
         """The revision and the time up to which every state can be restored."""
-        ends = [(first.position.revision, first.time_ms) for first in self.snapshots[:1]]
-        if self.head is not None:
-            ends.append((self.head.end.revision, self.head.time_ms))
+        ends = [self._dated(first) for first in self.snapshots[:1]]
+        if head := self.head:
+            ends.append((head.end.revision, self.timeline.date(head.sequence, head.time_ms)))
         return max(ends, default=(0, 0))
 
     @property
     def newest(self) -> tuple[int, int]:
         """The revision and the time of the newest state. A snapshot can be ahead of `end`."""
-        return max([self.end, *((one.position.revision, one.time_ms) for one in self.snapshots)])
+        return max([self.end, *map(self._dated, self.snapshots[-1:])])
+
+    def _dated(self, snapshot: Snapshot) -> tuple[int, int]:
+        return snapshot.position.revision, self.timeline.date(snapshot.sequence, snapshot.time_ms)
 
 
-def format_time(time_ms: int) -> str:
-    """Format a Unix time as RFC 3339."""
-    moment = datetime.fromtimestamp(time_ms // 1000, UTC)
-    return f"{moment:%Y-%m-%dT%H:%M:%S}.{time_ms % 1000:03}Z"
-
-
-def last_sequence(bucket: Bucket, snapshots: Sequence[Snapshot]) -> int:
-    """Return the number of the last segment; 0 if there is none. Raises ArchiveError."""
-    known = snapshots[-1].sequence if snapshots else 0
-    return max(list_sequences(bucket, known), default=known)
-
-
-def list_chains(bucket: Bucket) -> list[Chain]:
+def list_chains(bucket: Bucket, now_ms: int = 0) -> list[Chain]:
     """Return the chains, oldest first. Raises ArchiveError, also if the archive is empty."""
-    snapshots = list_snapshots(bucket)
-    sequences = list(list_sequences(bucket))
-    last = max([*sequences[-1:], *(snapshot.sequence for snapshot in snapshots)], default=0)
+    snapshots = remaining = list_snapshots(bucket)
+    sequences = list_sequences(bucket)
+    listed = max([0, *sequences[-1:], *(snapshot.sequence for snapshot in snapshots[-1:])])
+    last = newest = last_sequence(bucket, listed)
+    sequences += range(listed + 1, last + 1)
     if not last:
         raise ArchiveError("there is no backup at this URL")
-    chains: list[Chain] = []
-    while last and (snapshots or not chains):
-        floor = snapshots[-1].chain if snapshots else 0
-        head = _last_intact(bucket, [number for number in sequences if floor <= number <= last])
+    found: list[tuple[int, int, Header | None, list[Snapshot], int]] = []
+    while last and (remaining or not found):
+        floor = remaining[-1].chain if remaining else 0
+        present = [number for number in sequences if floor <= number < last]
+        head = _last_intact(bucket, [*present, last])
         number = head.chain if head is not None else floor
-        own = [snapshot for snapshot in snapshots if snapshot.chain == number]
-        snapshots = [snapshot for snapshot in snapshots if snapshot.chain < number]
+        own = [snapshot for snapshot in remaining if snapshot.chain == number]
+        remaining = [snapshot for snapshot in remaining if snapshot.chain < number]
         first = own[0].sequence if own else last
         intact_to = head.sequence if head is not None else 0
-        holes = last - first - sum(first < one <= intact_to for one in sequences)
-        chains.append(Chain(number, last, head, own, holes))
+        holes = last - first - sum(first < one <= intact_to for one in (*present, last))
+        found.append((number, last, head, own, holes))
         last = max(0, number - 1)
-    return chains[::-1]
+    records = list_periods(bucket, newest)
+    timeline = timeline_of(records, snapshots, found[0][2], now_ms or clock.now_ms())
+    return [Chain(*fields, timeline) for fields in reversed(found)]
 
 
 def _last_intact(bucket: Bucket, sequences: Sequence[int]) -> Header | None:
+    """Skipped segments count in `Chain.holes`, and are reported by any replay that needs them."""
+    unreadable = 0
     for sequence in reversed(sequences):
         try:
             return read_segment(bucket, sequence).header
         except DamagedError:
-            continue  # counted in `Chain.holes`, and reported by any replay that needs it
+            continue
+        except ArchiveError:
+            unreadable += 1
+            if unreadable > UNREADABLE_SEGMENTS_MAX:
+                raise
     return None

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -13,17 +12,20 @@ from zlib import crc32
 
 import msgpack
 
-from trouped.kv.replay import Revisions, Row
-from trouped.kv.store import SUB_BITS, SUB_MAX, row_id
-from trouped.storage.archive.journal import journal_start
-from trouped.storage.archive.segment import SEGMENT_BYTES_MAX, Batch, Position
+from trouped.kv.follow.state import FollowState, decode_state
+from trouped.kv.replay import Event, Revisions, Row
+from trouped.kv.store import SUB_BITS, row_id
+from trouped.storage.archive.journal import has_session_positions, journal_start
+from trouped.storage.archive.segment import SEGMENT_BYTES_MAX, Batch, Header, Position
 from trouped.storage.db.database import open_current
+from trouped.storage.db.leases import load_follow
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import signed, unsigned
 from trouped.storage.db.store import meta
 
 SEGMENT_BYTES: Final = 4 << 20
 """A segment ends with the revision that brings it to this size."""
+REVISION_BYTES_MAX: Final = SEGMENT_BYTES_MAX // 2
 LAST_INDEX: Final = 1 << 62
 """A Raft index that stands for all events at a revision."""
 _ROW_BYTES: Final = 50
@@ -36,7 +38,7 @@ _EVENTS: Final = (
 
 
 class Mark(NamedTuple):
-    """A position, and a Unix time by which the member had reached it."""
+    """A position, and a steady time (clock.py) by which the member had reached it."""
 
     position: Position
     time_ms: int
@@ -44,11 +46,6 @@ class Mark(NamedTuple):
 
 class GapError(Exception):
     """The changes after a position cannot be archived. The text says why."""
-
-
-def now_ms() -> int:
-    """Return the Unix time in milliseconds, rounded up."""
-    return time.time_ns() // 1_000_000 + 1
 
 
 @contextmanager
@@ -71,7 +68,7 @@ class View:
         revision, index, term, compact_revision = queries.execute(
             "SELECT revision, applied_index, applied_term, compact_revision FROM progress"
         ).get
-        self.newest = Mark(Position(revision, index), now_ms())
+        self.position = Position(revision, index)
         self.applied_term: int = term
         self.compact_revision: int = compact_revision
         self.journal_start = journal_start(queries)
@@ -82,8 +79,44 @@ class View:
 
     def has_session(self, session: int) -> bool:
         """Return whether this cluster has ever opened a session. The journal must exist."""
-        statement = "SELECT 1 FROM journal_sessions WHERE id = ?"
-        return bool(self._queries.execute(statement, (signed(session),)).fetchall())
+        return self.session_place(session) > 0
+
+    def open_sessions(self) -> dict[int, int]:
+        """Return the open session of each member's first gateway, by member ID."""
+        statement = "SELECT member_id, id FROM sessions WHERE slot = 0 AND NOT closed"
+        return {unsigned(member): unsigned(one) for member, one in self._queries.execute(statement)}
+
+    def session_place(self, session: int) -> int:
+        """Return a number that orders the sessions by their opening; 0 for an unknown session."""
+        statement = "SELECT place FROM journal_sessions WHERE id = ?"
+        return self._queries.execute(statement, (signed(session),)).get or 0
+
+    def has_newer_session(self, session: int, position: Position) -> bool:
+        """Return whether a later session is known to have been opened at or before a position."""
+        statement = (
+            "SELECT 1 FROM journal_sessions "
+            "WHERE place > ? AND raft_index AND (revision, raft_index) <= (?, ?) LIMIT 1"
+        )
+        return has_session_positions(self._queries) and bool(
+            self._queries.execute(statement, (self.session_place(session), *position)).fetchall()
+        )
+
+    def migration(self) -> FollowState | None:
+        """Return the state of --follow; None if the cluster has never followed a source."""
+        return decode_state(load_follow(self._queries))
+
+    def events(self, start: Position, end: Position) -> list[Event] | None:
+        """Return the changes to leases and users between two positions; None if not recorded."""
+        if self.journal_start is None or self.journal_start > start:
+            return None
+        return _decoded(self._queries.execute(_EVENTS, (*start, *end)).fetchall())
+
+    def is_archived(self, head: Header) -> bool:
+        """Return whether an archive of this history that ends with `head` lacks nothing."""
+        if (head.end.revision, head.session) != (self.position.revision, self.session):
+            return False
+        statement = f"{_EVENTS} LIMIT 1"
+        return not self._queries.execute(statement, (*head.end, *self.position)).fetchall()
 
     def last_row_crc(self, revision: int) -> int | None:
         """Return a checksum of a revision's last row; None if it may have been pruned."""
@@ -98,44 +131,55 @@ class View:
     def changes(self, start: Position, marks: Sequence[Mark]) -> tuple[Position, list[Batch]]:
         """Return the next changes after `start`, cut at the marks, and their end. Raises GapError.
 
-        Compacted history can still be read, as long as it has not been pruned.
+        The last mark must be at this view's position. Compacted history can still be read, as long
+        as it has not been pruned. All that precedes a revision that cannot be archived is returned
+        first, so that only the next call raises the error.
         """
         if self._pruned_to > start.revision:
             raise GapError("the history was compacted")
         if self.journal_start is None or self.journal_start > start:
             raise GapError("the member has no record of the changes to leases and users")
-        rows, end = self._rows(start.revision)
+        rows, obstacle = self._rows(start.revision)
+        revision = rows[-1][0] >> SUB_BITS if rows else start.revision
+        end = (
+            self.position if revision == self.position.revision else Position(revision, LAST_INDEX)
+        )
         events = self._queries.execute(_EVENTS, (*start, *end)).fetchall()
+        if obstacle and not (rows or events):
+            raise GapError(obstacle)
         cuts = [mark for mark in marks if start < mark.position < end]
-        reached = next((mark for mark in marks if mark.position >= end), self.newest)
+        reached = next(mark for mark in marks if mark.position >= end)
         batches = []
         for cut in (*cuts, Mark(end, reached.time_ms)):
             batch = self._batch(rows, events, start, cut)
-            if batch.revisions.last != cut.position.revision:
-                raise GapError("the revision was raised without a change")
             if batch.revisions.rows or batch.revisions.events:
                 batches.append(batch)
             start = cut.position
         return end, batches
 
-    def _rows(self, after: int) -> tuple[list[Row], Position]:
+    def _rows(self, after: int) -> tuple[list[Row], str]:
+        """Return the rows of the next whole revisions, and why the one after them is a gap."""
         rows: list[Row] = []
-        size, following = 0, row_id(after + 1)
-        cursor = self._queries.execute(f"{_COLUMNS} WHERE id >= ? ORDER BY id", (following,))
-        end = self.newest.position
-        for row in cursor:
-            if size >= SEGMENT_BYTES:
-                if not row[0] & SUB_MAX:
-                    end = Position(rows[-1][0] >> SUB_BITS, LAST_INDEX)
-                    break
-                if size > SEGMENT_BYTES_MAX // 2:
-                    raise GapError("one revision is too large for a segment")
-            rows.append(row)
-            size += len(row[1]) + len(row[5]) + _ROW_BYTES
-        cursor.close(force=True)
-        if rows and (rows[0][0], end.revision - after) != (following, _revisions_in(rows)):
-            raise GapError("the revision was raised without a change")
-        return rows, end
+        size, whole, revision = 0, 0, after
+        cursor = self._queries.execute(
+            f"{_COLUMNS} WHERE id >= ? ORDER BY id", (row_id(after + 1),)
+        )
+        with closing(cursor):
+            for row in cursor:
+                if row[0] >> SUB_BITS != revision:
+                    if size >= SEGMENT_BYTES:
+                        return rows, ""
+                    if row[0] != row_id(revision + 1):
+                        break
+                    whole, revision = len(rows), revision + 1
+                elif whole and size > 2 * SEGMENT_BYTES:  # a large revision gets its own segment
+                    return rows[:whole], ""
+                elif size > REVISION_BYTES_MAX:
+                    return [], f"revision {revision} is too large for a segment"
+                rows.append(row)
+                size += len(row[1]) + len(row[5]) + _ROW_BYTES
+        is_complete = revision == self.position.revision
+        return rows, "" if is_complete else "the revision was raised without a change"
 
     def _batch(self, rows: list[Row], events: list[Any], start: Position, end: Mark) -> Batch:
         low, high = (
@@ -147,10 +191,9 @@ class View:
             for position in (start, end.position)
         )
         own = events[first:last]
-        decoded = [(revision, *msgpack.unpackb(event)) for revision, _, event in own]
-        revisions = Revisions(start.revision, rows[low:high], decoded, self.compact_revision)
+        revisions = Revisions(start.revision, rows[low:high], _decoded(own), self.compact_revision)
         return Batch(end.time_ms, revisions, [index for _, index, _ in own])
 
 
-def _revisions_in(rows: list[Row]) -> int:
-    return sum([not row[0] & SUB_MAX for row in rows])
+def _decoded(events: Sequence[Any]) -> list[Event]:
+    return [(revision, *msgpack.unpackb(event)) for revision, _, event in events]

@@ -13,3 +13,7 @@ class DamagedError(ArchiveError):
 
 class NameTakenError(ArchiveError):
     """An object was not created, because one with its name exists."""
+
+
+class UnreadableError(ArchiveError):
+    """One object cannot be read, although others can."""

@@ -8,8 +8,9 @@ The journal has a hole if entries were applied without it, as by a member that r
 The `progress` row therefore also holds the index up to which the journal was kept, and
 the position after which it is complete.
 
-The store also remembers the IDs of past gateway sessions, which are random and replicated. They let
-a member recognise its cluster's archive, however often the cluster has restarted since.
+The store also remembers the IDs of past gateway sessions, which are random and replicated, and the
+positions at which they were opened. They let a member recognise its cluster's archive, however
+often the cluster has restarted since.
 """
 
 from __future__ import annotations
@@ -44,6 +45,15 @@ ALTER TABLE progress ADD COLUMN journal_index INTEGER NOT NULL DEFAULT -1;
 ALTER TABLE progress ADD COLUMN journal_start_revision INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE progress ADD COLUMN journal_start_index INTEGER NOT NULL DEFAULT 0;
 """
+_ADD_POSITIONS: Final = """
+-- Both are 0 if unknown. Release 0.3 lacks these columns, and leaves them at 0.
+ALTER TABLE journal_sessions ADD COLUMN revision INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE journal_sessions ADD COLUMN raft_index INTEGER NOT NULL DEFAULT 0;
+"""
+_ADD_SESSION: Final = """
+INSERT OR IGNORE INTO journal_sessions (id, revision, raft_index)
+SELECT ?1, ?2, ?3 WHERE NOT EXISTS (SELECT 1 FROM sessions WHERE id = ?1)
+"""
 _RESTART: Final = """
 DELETE FROM journal;
 INSERT OR IGNORE INTO journal_sessions (id) SELECT id FROM sessions ORDER BY place;
@@ -66,6 +76,12 @@ def journal_start(queries: Queries) -> tuple[int, int] | None:
         "WHERE journal_index = applied_index"
     ).get
     return start
+
+
+def has_session_positions(queries: Queries) -> bool:
+    """Return whether the journal has columns for the positions at which sessions were opened."""
+    statement = "SELECT 1 FROM pragma_table_info('journal_sessions') WHERE name = 'raft_index'"
+    return bool(queries.execute(statement).fetchall())
 
 
 def _exists(queries: Queries) -> bool:
@@ -94,8 +110,10 @@ class JournaledStore(SqliteStore):
         if not self._is_checked:
             if journal_start(self) is None:
                 self.execute(_RESTART if _exists(self) else _CREATE + _RESTART)
-            else:
+            elif has_session_positions(self):
                 self._is_checked = True  # only now, because this transaction may be rolled back
+            if not has_session_positions(self):
+                self.execute(_ADD_POSITIONS)
 
     def save_progress(self, progress: Progress) -> None:
         """Implement `Store.save_progress`."""
@@ -104,10 +122,9 @@ class JournaledStore(SqliteStore):
 
     def save_session(self, session: Session) -> None:
         """Implement `Store.save_session`."""
+        position = self._progress.revision, self._progress.applied_index
+        self.execute(_ADD_SESSION, (signed(session.id), *position))
         super().save_session(session)
-        self.execute(
-            "INSERT OR IGNORE INTO journal_sessions (id) VALUES (?)", (signed(session.id),)
-        )
         self.execute(
             "DELETE FROM journal_sessions "
             "WHERE place <= (SELECT max(place) FROM journal_sessions) - ?",

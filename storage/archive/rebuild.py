@@ -6,11 +6,8 @@ holds a few segments at a time, whatever the length of the chain.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -20,19 +17,20 @@ from trouped.kv.replay import ReplayError, replay
 from trouped.kv.store import Progress
 from trouped.kv.writer import HistoryWriter
 from trouped.storage.archive.bucket import Bucket
-from trouped.storage.archive.catalog import Chain, format_time
+from trouped.storage.archive.catalog import Chain
 from trouped.storage.archive.errors import ArchiveError, DamagedError
-from trouped.storage.archive.segment import Batch, Segment, read_segment, segment_name
+from trouped.storage.archive.segment import Batch, prefetched, segment_name
 from trouped.storage.archive.snapshots import Snapshot, downloaded
+from trouped.storage.archive.timeline import SETTLED_MS, SKEW_MS, Moment, format_time
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.restore import NewCluster, restore
 from trouped.storage.db.leases import load_leases
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.maintenance.compaction import prune_slice
 
-PREFETCHED_SEGMENTS: Final = 8
 NEVER: Final = 1 << 63
 _PRUNED_ROWS: Final = 10_000
+_UNRECORDED_STEP: Final = "warning: the clock went back after revision {}; check the restored data"
 _SCRATCH_CLUSTER: Final = NewCluster("default", {"default": ["http://localhost:2380"]}, "scratch")
 
 
@@ -43,28 +41,41 @@ class Target:
     revision: int = NEVER
     time_ms: int = NEVER
 
-    def admits(self, snapshot: Snapshot) -> bool:
-        """Return whether a snapshot lies at or before this point."""
-        return snapshot.position.revision <= self.revision and snapshot.time_ms <= self.time_ms
+    def moment(self, chain: Chain) -> Moment | None:
+        """Return the limit in time, if there is one. Raises ArchiveError."""
+        return chain.timeline.moment(self.time_ms) if self.time_ms < NEVER else None
+
+    def snapshots(self, chain: Chain) -> list[Snapshot]:
+        """Return a chain's snapshots that lie at or before this point. Raises ArchiveError."""
+        moment = self.moment(chain)
+        return [
+            snapshot
+            for snapshot in chain.snapshots
+            if snapshot.position.revision <= self.revision
+            and (moment is None or moment.admits_snapshot(snapshot))
+        ]
 
 
 def choose_chain(chains: Sequence[Chain], target: Target) -> Chain:
     """Return the chain that holds a point. Raises ArchiveError if none does."""
-    usable = [chain for chain in chains if chain.snapshots and target.admits(chain.snapshots[0])]
-    if not usable:
-        oldest = next((chain.snapshots[0] for chain in chains if chain.snapshots), None)
+    chain = next((chain for chain in reversed(chains) if target.snapshots(chain)), None)
+    if chain is None:
+        oldest = next((chain.start for chain in chains if chain.snapshots), None)
         if oldest is None:
             raise ArchiveError("the backup has no full snapshot, so no revision is restorable")
         raise ArchiveError(
             f"the backup starts later: the first restorable revision is "
-            f"{oldest.position.revision}, of {format_time(oldest.time_ms)}"
+            f"{oldest[0]}, of {format_time(oldest[1])}"
         )
-    chain = usable[-1]
     revision, time_ms = chain.newest
+    moment = target.moment(chain)
+    is_in_time = (
+        moment is not None
+        and moment.period.sequence <= chain.last_sequence
+        and (target.time_ms <= time_ms or moment.precedes(chain.last_sequence))
+    )
     is_open_ended = chain is chains[-1] and target.revision == NEVER
-    if not (
-        target.revision <= revision or target.time_ms <= time_ms or is_open_ended or chain.lacks_end
-    ):
+    if not (target.revision <= revision or is_in_time or is_open_ended or chain.lacks_end):
         where = "ends earlier" if chain is chains[-1] else "has a gap there, or lacks a snapshot"
         raise ArchiveError(
             f"the backup {where}: the last restorable revision before that point is {revision}, "
@@ -79,31 +90,35 @@ class Rebuild:
     def __init__(
         self, bucket: Bucket, chain: Chain, target: Target, report: Callable[[str], None]
     ) -> None:
-        """`report(text)` is called with each step, and after each segment."""
+        """`report(text)` is called with each step and warning, and after each segment."""
         self._bucket = bucket
         self._chain = chain
         self._target = target
+        self._moment = target.moment(chain)
         self._report = report
         self.revision = self.time_ms = self.sequence = 0
+        self._unusable = 0
+        self.snapshot_damage = ""
+        """Why the last snapshot that was tried could not be used."""
 
     @contextmanager
     def base(self, scratch: Path, earlier: Sequence[Chain] = ()) -> Iterator[BoltFile]:
-        """Download the newest intact snapshot before the target. Raises ArchiveError."""
-        damage = None
-        for snapshot in filter(self._target.admits, reversed(self._chain.snapshots)):
+        """Download the newest readable snapshot before the target. Raises ArchiveError."""
+        for snapshot in reversed(self._target.snapshots(self._chain)):
             with ExitStack() as stack:
                 self._report(f"downloading {snapshot.name}")
                 try:
                     file = stack.enter_context(downloaded(self._bucket, snapshot, scratch))
-                except DamagedError as error:
-                    damage = error
+                except ArchiveError as error:
+                    self.snapshot_damage = str(error)
                     self._report(f"warning: {error}")
+                    self._unusable = max(self._unusable, snapshot.position.revision)
                     continue
                 self._snapshot = snapshot
                 self._report(f"loading the snapshot of revision {snapshot.position.revision}")
                 yield file
                 return
-        ends = [chain.newest[0] for chain in earlier if chain.snapshots]
+        damage, ends = self.snapshot_damage, [one.newest[0] for one in earlier if one.snapshots]
         if ends:
             raise DamagedError(f"{damage}; the last restorable revision before it is {ends[-1]}")
         raise DamagedError(f"{damage}; no earlier revision is restorable")
@@ -113,11 +128,11 @@ class Rebuild:
 
         Raises ArchiveError. The old cluster's alarms and lease checkpoints are cleared.
         """
-        snapshot = self._snapshot
+        snapshot, timeline = self._snapshot, self._chain.timeline
         if progress.revision != snapshot.position.revision:
             raise DamagedError(f"{snapshot.name} holds revision {progress.revision}")
-        self.revision, self.time_ms = progress.revision, snapshot.time_ms
-        self.sequence = snapshot.sequence
+        self.revision, self.sequence = progress.revision, snapshot.sequence
+        self.time_ms = timeline.date(snapshot.sequence, snapshot.time_ms)
         store.save_alarms(())
         # A lease may have been renewed since its checkpoint, and segments do not record that.
         for lease in [lease for lease in load_leases(store) if lease.remaining_ttl]:
@@ -125,8 +140,6 @@ class Rebuild:
         writer = HistoryWriter(store, progress.hash)
         try:
             for batch in self._batches():
-                if batch.time_ms > self._target.time_ms:
-                    break
                 revisions = batch.after(snapshot.position)
                 is_last = revisions.last > self._target.revision
                 if is_last:
@@ -138,14 +151,31 @@ class Rebuild:
                 self.revision = progress.revision
                 if is_last:  # the batch's time is that of changes that were left out
                     break
-                self.time_ms = max(self.time_ms, batch.time_ms)
+                if revisions.rows or revisions.events:
+                    self.time_ms = timeline.date(self.sequence, batch.time_ms)
         except ReplayError as error:
             self._fail(f"{segment_name(self.sequence)} does not continue the history: {error}")
         except DamagedError as error:
             self._fail(str(error))
+        self._check_result()
+        progress.hash = writer.hash
+
+    def _check_result(self) -> None:
+        """Raise DamagedError if the target was not reached, and warn if its time is in doubt."""
         if self.revision < self._target.revision < NEVER:
             self._fail(f"no segment holds revision {self._target.revision}")
-        progress.hash = writer.hash
+        if self.revision < self._unusable:  # that snapshot was ahead of the segments
+            self._fail(self.snapshot_damage)
+        if self._moment is None:
+            return
+        if self._moment.is_uncertain:
+            self._report("warning: a clock was wrong around that time; check the restored data")
+        newest_ms = self._chain.newest[1]
+        if self._target.time_ms > newest_ms + SETTLED_MS:
+            self._report(
+                f"warning: the backup ends at {format_time(newest_ms)}; either nothing changed "
+                "after that, or the changes were not backed up"
+            )
 
     def _fail(self, reason: str) -> None:
         """Raise DamagedError, unless the damage lies beyond the wanted revision."""
@@ -153,11 +183,21 @@ class Rebuild:
             raise DamagedError(
                 f"{reason}; the last restorable revision before it is {self.revision}"
             ) from None
+        self._report(f"warning: {reason}; it may hold later changes to leases and users")
 
     def _batches(self) -> Iterator[Batch]:
-        previous = None
+        """Yield the batches after the snapshot, up to the limit in time."""
+        previous, previous_ms, moment = None, -NEVER, self._moment
         goal = min(self._target.revision, self._chain.end[0])
-        for segment in self._segments():
+        numbers = range(self.sequence + 1, self._chain.last_sequence + 1)
+        for download in prefetched(self._bucket, numbers):
+            self.sequence += 1
+            if moment is not None and moment.precedes(self.sequence):
+                return
+            try:
+                segment = download.result()
+            except ArchiveError as error:
+                raise DamagedError(str(error)) from None
             header = segment.header
             follows = (
                 header.start == previous if previous else header.start <= self._snapshot.position
@@ -165,19 +205,17 @@ class Rebuild:
             if header.chain != self._chain.number or not follows:
                 raise DamagedError(f"{segment_name(header.sequence)} is not part of this chain")
             previous = header.end
-            yield from segment.batches()
+            for batch in segment.batches():
+                if moment is not None:
+                    if not moment.admits(self.sequence, batch.time_ms):
+                        moment.check_end(self.sequence, batch.time_ms, self.revision)
+                        return
+                    if moment.timeline.period_of(self.sequence) is moment.period:
+                        if batch.time_ms < previous_ms - SKEW_MS:
+                            self._report(_UNRECORDED_STEP.format(self.revision))
+                        previous_ms = batch.time_ms
+                yield batch
             self._report(f"replayed to revision {self.revision} of {goal}")
-
-    def _segments(self) -> Iterator[Segment]:
-        """Yield the segments after the snapshot, downloading a few ahead."""
-        numbers = range(self.sequence + 1, self._chain.last_sequence + 1)
-        with ThreadPoolExecutor(PREFETCHED_SEGMENTS) as pool:
-            downloads = (pool.submit(read_segment, self._bucket, number) for number in numbers)
-            ahead = deque(islice(downloads, PREFETCHED_SEGMENTS))
-            while ahead:
-                self.sequence += 1
-                yield ahead.popleft().result()
-                ahead.extend(islice(downloads, 1))
 
 
 def _prune(store: SqliteStore, progress: Progress) -> None:

@@ -1,23 +1,55 @@
-"""Deletes the objects that no restore within the retention period needs."""
+"""Deletes the objects that no restore within the retention period needs.
+
+No reading of the time of day can make a snapshot expire. The age of the newest snapshot is what the
+archiver has measured in steady time. Each earlier snapshot is at most one snapshot interval older
+than the next, whatever their names say, so a wrong clock adds at most one interval to an age.
+"""
 
 from __future__ import annotations
 
-from itertools import takewhile
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import NamedTuple
 
 from trouped.storage.archive.bucket import Bucket
+from trouped.storage.archive.claims import CLAIMS, claim_name
+from trouped.storage.archive.periods import list_records
 from trouped.storage.archive.segment import list_sequences, segment_name
-from trouped.storage.archive.snapshots import list_snapshots
+from trouped.storage.archive.snapshots import Snapshot, list_snapshots
 
 
-def expire(bucket: Bucket, before_ms: int) -> None:
-    """Delete what precedes the newest snapshot taken before a time. Raises ArchiveError.
+class Retention(NamedTuple):
+    """--backup-retention and --backup-snapshot-interval."""
+
+    period_ms: int
+    interval_ms: int
+
+    def oldest_needed(self, snapshots: Sequence[Snapshot], age_ms: int) -> Snapshot | None:
+        """Return the newest snapshot that precedes the period. The last one is `age_ms` old."""
+        if age_ms >= self.period_ms:
+            return snapshots[-1]
+        age_ms -= self.interval_ms  # the most that a wrong clock can have added
+        for newer, older in pairwise(reversed(snapshots)):
+            age_ms += max(-self.interval_ms, min(self.interval_ms, newer.time_ms - older.time_ms))
+            if age_ms >= self.period_ms:
+                return older
+        return None
+
+
+def expire(bucket: Bucket, retention: Retention, newest: Snapshot, age_ms: int) -> None:
+    """Delete what has expired, given a snapshot that is at least `age_ms` old. Raises ArchiveError.
 
     Snapshots are deleted before segments, so that an interruption leaves no snapshot without the
     segments that follow it.
     """
-    snapshots = list_snapshots(bucket)
-    old = list(takewhile(lambda snapshot: snapshot.time_ms <= before_ms, snapshots))
-    if old:
-        bucket.delete([snapshot.name for snapshot in old[:-1]])
-        unneeded = takewhile(lambda number: number < old[-1].sequence, list_sequences(bucket))
-        bucket.delete([segment_name(number) for number in unneeded])
+    snapshots = [snapshot for snapshot in list_snapshots(bucket) if snapshot <= newest]
+    if not retention.period_ms or newest not in snapshots:
+        return
+    oldest = retention.oldest_needed(snapshots, age_ms)
+    if oldest is None:
+        return
+    bucket.delete([snapshot.name for snapshot in snapshots if snapshot < oldest])
+    bucket.delete([segment_name(one) for one in list_sequences(bucket) if one < oldest.sequence])
+    begun = [record for record in list_records(bucket) if record.sequence <= oldest.sequence]
+    bucket.delete([record.name for record in begun if record.sequence < begun[-1].sequence])
+    bucket.delete([name for name in bucket.names(CLAIMS) if name < claim_name(oldest.sequence)])

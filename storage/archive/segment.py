@@ -8,7 +8,11 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterator, Sequence
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import Future
+from itertools import islice
+from threading import Thread
 from typing import Final, NamedTuple
 
 import msgpack
@@ -24,6 +28,7 @@ MAGIC: Final = b"trouped segment\n"
 FORMAT: Final = 1
 SEGMENT_BYTES_MAX: Final = 512 << 20
 """The limit for reading. A segment exceeds a few megabytes only if one revision does."""
+PREFETCHED_SEGMENTS: Final = 8
 _SHA_BYTES: Final = 32
 
 
@@ -102,11 +107,27 @@ def segment_name(sequence: int) -> str:
     return f"{SEGMENTS}/{sequence:012}"
 
 
-def list_sequences(bucket: Bucket, after: int = 0) -> Iterator[int]:
-    """Yield the sequence numbers above `after` in order. Other objects are ignored."""
-    for name in bucket.names(SEGMENTS, segment_name(after)):
-        if found := re.fullmatch(rf"{SEGMENTS}/([0-9]{{12}})", name):
-            yield int(found[1])
+def list_sequences(bucket: Bucket, after: int = 0) -> list[int]:
+    """Return the sequence numbers above `after` in order. Other objects are ignored."""
+    names = bucket.names(SEGMENTS, segment_name(after) if after else "")
+    found = (re.fullmatch(rf"{SEGMENTS}/([0-9]{{12}})", name) for name in names)
+    return sorted({int(one[1]) for one in found if one and int(one[1]) > after})
+
+
+def segment_exists(bucket: Bucket, sequence: int) -> bool:
+    """Return whether a segment exists, intact or not. Raises ArchiveError."""
+    try:
+        next(bucket.read(segment_name(sequence)), None)
+    except DamagedError:
+        return False
+    return True
+
+
+def last_sequence(bucket: Bucket, listed: int) -> int:
+    """Return the last segment's number, given the last listed one. A listing can be out of date."""
+    while segment_exists(bucket, listed + 1):
+        listed += 1
+    return listed
 
 
 def encode_segment(header: Header, batches: Sequence[Batch]) -> bytes:
@@ -140,3 +161,28 @@ def read_segment(bucket: Bucket, sequence: int) -> Segment:
     if header.sequence != sequence or not 0 < header.chain <= sequence:
         raise DamagedError(f"{name} has the content of segment {header.sequence}")
     return Segment(header, compressed)
+
+
+def prefetched(bucket: Bucket, sequences: Iterable[int]) -> Iterator[Future[Segment]]:
+    """Yield the download of each segment, and run a few ahead.
+
+    Nothing waits for a download whose result is not needed, or learns of its failure.
+    """
+    downloads = (_download(bucket, sequence) for sequence in sequences)
+    ahead = deque(islice(downloads, PREFETCHED_SEGMENTS))
+    while ahead:
+        yield ahead.popleft()
+        ahead.extend(islice(downloads, 1))
+
+
+def _download(bucket: Bucket, sequence: int) -> Future[Segment]:
+    download: Future[Segment] = Future()
+
+    def run() -> None:
+        try:
+            download.set_result(read_segment(bucket, sequence))
+        except BaseException as error:  # noqa: BLE001  # `result` raises it
+            download.set_exception(error)
+
+    Thread(target=run, name="download", daemon=True).start()
+    return download

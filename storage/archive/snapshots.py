@@ -47,14 +47,23 @@ class Snapshot(NamedTuple):
         )
 
 
+def parse_snapshot(name: str) -> Snapshot | None:
+    """Return the snapshot that has a name; None if the name is not a snapshot's."""
+    found = re.fullmatch(_NAME, name)
+    if found is None:
+        return None
+    sequence, chain, revision, index, time_ms = map(int, found.groups())
+    return Snapshot(sequence, chain, Position(revision, index), time_ms)
+
+
 def list_snapshots(bucket: Bucket) -> list[Snapshot]:
     """Return all snapshots, oldest first. Other objects are ignored."""
-    snapshots = []
-    for name in bucket.names(SNAPSHOTS):
-        if found := re.fullmatch(_NAME, name):
-            sequence, chain, revision, index, time_ms = map(int, found.groups())
-            snapshots.append(Snapshot(sequence, chain, Position(revision, index), time_ms))
-    return sorted(snapshots)
+    return sorted(filter(None, map(parse_snapshot, set(bucket.names(SNAPSHOTS)))))
+
+
+def has_expired(bucket: Bucket, snapshot: Snapshot) -> bool:
+    """Return whether retention has deleted a snapshot that was listed. Raises ArchiveError."""
+    return snapshot < min(list_snapshots(bucket), default=snapshot)
 
 
 def compress(file: IO[bytes]) -> Iterator[bytes]:

@@ -1,8 +1,8 @@
-"""Checks an archive: verifies each snapshot's checksum, and replays each chain from its start."""
+"""Checks an archive: loads each snapshot, and replays the segments from there to the next one."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 from trouped.base.records import replaced
@@ -10,27 +10,28 @@ from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.catalog import Chain
 from trouped.storage.archive.errors import DamagedError
 from trouped.storage.archive.rebuild import Rebuild, Target, scratch_database
-from trouped.storage.archive.snapshots import downloaded
+from trouped.storage.archive.snapshots import has_expired
 
 
 def problems_of(
     bucket: Bucket, chain: Chain, scratch: Path, report: Callable[[str], None]
-) -> Iterator[str]:
-    """Yield a description of each damaged part of a chain. Raises ArchiveError."""
-    intact = []
-    for snapshot in chain.snapshots:
-        report(f"checking {snapshot.name}")
-        try:
-            with downloaded(bucket, snapshot, scratch):
-                intact.append(snapshot)
-        except DamagedError as error:
-            yield str(error)
-    while intact:
-        first, *intact = intact
-        rebuild = Rebuild(bucket, replaced(chain, snapshots=[first]), Target(), report)
+) -> list[str]:
+    """Return a description of each damaged part of a chain, oldest first. Raises ArchiveError."""
+    problems: list[str] = []
+    last = chain.last_sequence
+    for snapshot in reversed(chain.snapshots):
+        part = replaced(chain, snapshots=[snapshot], last_sequence=last)
+        rebuild = Rebuild(bucket, part, Target(), report)
         try:
             with scratch_database(rebuild, scratch):
-                return
+                pass
         except DamagedError as error:
-            yield str(error)
-        intact = [snapshot for snapshot in intact if snapshot.sequence >= rebuild.sequence]
+            if has_expired(bucket, snapshot):
+                report(f"{snapshot.name} has expired meanwhile")
+                break
+            problem = str(error) if rebuild.sequence else rebuild.snapshot_damage or str(error)
+            if problem not in problems:
+                problems.insert(0, problem)
+        if rebuild.sequence:  # the parts overlap, so that the link between them is checked
+            last = min(last, snapshot.sequence + 1)
+    return problems

@@ -11,11 +11,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from trouped.base.records import frozen
+from trouped.base.records import frozen, replaced
 from trouped.kv.replay import Revisions
 from trouped.storage.archive.bucket import Bucket
-from trouped.storage.archive.catalog import last_sequence
-from trouped.storage.archive.changes import GapError, Mark, View, now_ms, view_of
+from trouped.storage.archive.changes import GapError, Mark, View, view_of
+from trouped.storage.archive.claims import bar_copy, read_claim
+from trouped.storage.archive.dating import Dating
+from trouped.storage.archive.end import End
 from trouped.storage.archive.errors import ArchiveError, DamagedError, NameTakenError
 from trouped.storage.archive.segment import (
     Batch,
@@ -28,6 +30,8 @@ from trouped.storage.archive.snapshots import list_snapshots
 
 PROBE: Final = "probe/conditional-write"
 CHECK_SNAPSHOT_MS: Final = 60_000
+SMALL_SEGMENT_BYTES: Final = 64 << 10
+"""A last segment up to this size is read back before each upload, and a larger one each minute."""
 
 
 @frozen
@@ -38,82 +42,54 @@ class Appended:
     size: int
     is_behind: bool
     complete_ms: int
-    """Everything that the member had applied at about this Unix time is in the archive."""
+    """Everything that the member had applied at about this steady time is in the archive."""
     gap: str = ""
+    step_ms: int = 0
+    """How far the clock was stepped since the previous segment."""
 
 
 class ArchiveWriter:
     """Continues an archive from its last segment. After any ArchiveError, create a new writer."""
 
-    def __init__(self, bucket: Bucket, directory: Path, cluster_id: int) -> None:
-        """Find the end of the archive, and check that it is this cluster's. Raises ArchiveError."""
+    def __init__(
+        self, bucket: Bucket, directory: Path, cluster_id: int, end: End, dating: Dating
+    ) -> None:
+        """Continue from an end that has passed `check_history`. Raises ArchiveError."""
         self._bucket = bucket
         self._directory = directory
         self._cluster_id = cluster_id
+        self._dating = dating
         self._identity = bucket.identity()
-        snapshots = list_snapshots(bucket)
-        self._sequence = last_sequence(bucket, snapshots)
-        self._damage = ""
-        self.head = self._read_head()
-        if self.head is not None:
-            with view_of(directory) as view:
-                self._check_history(view, self.head)
-        self._is_probed = False
-        chain = self.head.chain if self.head else 0
-        self.snapshot_ms = max((one.time_ms for one in snapshots if one.chain == chain), default=0)
-        """The time of the current chain's newest snapshot; 0 if it has none."""
-        self._checked_ms = now_ms()
+        self._sequence, self._damage = end.sequence, end.damage
+        self._head_bytes = 0
+        self._is_probed = self._is_claimed = False
+        self._checked_ms = dating.clock.steady_ms()
+        self.head = end.head
+        self.snapshot = end.snapshot
+        """The archive's newest snapshot."""
 
-    def _read_head(self) -> Header | None:
-        """Return the header of the last intact segment; None if the archive is new."""
-        for sequence in range(self._sequence, max(0, self._sequence - 100), -1):
-            try:
-                return read_segment(self._bucket, sequence).header
-            except DamagedError as error:
-                self._damage = str(error)
-        if self._sequence:
-            raise ArchiveError(f"{self._damage}, as are the later ones; use a new --backup-url")
-        return None
+    @property
+    def has_snapshot(self) -> bool:
+        """Whether the current chain has a snapshot, without which it cannot be restored."""
+        return bool(self.head and self.snapshot and self.snapshot.chain == self.head.chain)
 
-    def _check_history(self, view: View, head: Header) -> None:
-        """Raise ArchiveError unless the archive is a prefix of this member's history.
+    def find_snapshot(self) -> None:
+        """Look up the newest snapshot again. Raises ArchiveError."""
+        self.snapshot = max(list_snapshots(self._bucket), default=None)
 
-        The cluster ID does not prove that, because clusters with the same flags have the same ID.
-        """
-        is_related = head.cluster_id == self._cluster_id and view.has_session(head.session)
-        if is_related and head.end > view.newest.position:
-            raise ArchiveError(
-                f"the backup (revision {head.end.revision}) is ahead of this member, which is "
-                "either no longer the leader or was started from an old copy of its data"
-            )
-        if not is_related or view.last_row_crc(head.end.revision) not in (None, head.last_row_crc):
-            raise ArchiveError(
-                f"the destination holds another history (cluster {head.cluster_id:x}, revision "
-                f"{head.end.revision}); a new or restored cluster needs its own --backup-url"
-            )
-
-    def _check_conditional_writes(self) -> None:
-        with suppress(NameTakenError):
-            self._bucket.create(PROBE, [b"1\n"])
-            self._bucket.create(PROBE, [b"1\n"])
-            raise ArchiveError("the destination overwrites objects: it must honour If-None-Match")
-
-    def _check_destination(self) -> None:
-        """Raise ArchiveError if segments written now could be lost or overwritten."""
-        if not self._is_probed:
-            self._check_conditional_writes()
-            self._is_probed = True
-            self._identity = self._identity or self._bucket.identity()  # the probe has created it
-        self._check_snapshot()
-        if self._bucket.identity() != self._identity:
-            raise ArchiveError("the destination has been replaced, mounted or unmounted")
-
-    def _check_snapshot(self) -> None:
-        """Raise ArchiveError if the chain has lost its snapshots, as in an emptied destination."""
-        if self.head and self.snapshot_ms and abs(now_ms() - self._checked_ms) >= CHECK_SNAPSHOT_MS:
-            self._checked_ms = now_ms()
-            if all(one.chain != self.head.chain for one in list_snapshots(self._bucket)):
-                raise ArchiveError("the backup's snapshots have disappeared from the destination")
+    def look_for_claim(self) -> bool:
+        """Return whether the next segment is claimed, and must be written. Raises ArchiveError."""
+        claim = read_claim(self._bucket, self._sequence)
+        if claim is None:
+            return False
+        with view_of(self._directory) as view:
+            is_shared = set(view.open_sessions().values()).intersection(claim.open_sessions)
+            is_copy = claim.session and not (is_shared or view.has_session(claim.session))
+        if is_copy:
+            self._check_head()
+            bar_copy(self._bucket, claim.session)
+        self._is_claimed = True
+        return True
 
     def append(self, marks: Sequence[Mark]) -> Appended:
         """Write the next segment, unless nothing has changed. Raises ArchiveError.
@@ -121,26 +97,32 @@ class ArchiveWriter:
         NameTakenError means that another member, or a retry of this request, wrote it first.
         """
         self._check_destination()
+        previous, dating = self.head, self._dating
         with view_of(self._directory) as view:
-            header, batches, gap = self._next_segment(view, marks)
-        previous = self.head
-        is_behind = header.end < view.newest.position
-        complete_ms = header.time_ms if is_behind else view.newest.time_ms
-        if previous and not (batches or gap) and header.session == previous.session:
+            newest = Mark(view.position, dating.clock.steady_ms())
+            header, batches, gap = self._next_segment(view, [*marks, newest])
+        is_behind = header.end < view.position
+        complete_ms = header.time_ms if is_behind else newest.time_ms
+        is_news = batches or gap or self._is_claimed or dating.needs_segment(previous)
+        if previous and not is_news and header.session == previous.session:
             return Appended(previous, 0, False, complete_ms)
+        header, batches, record = dating.date(previous, header, batches)
+        if record is not None:
+            with suppress(NameTakenError):  # by an earlier attempt
+                self._bucket.create(record.name, [b"1\n"])
         data = encode_segment(header, batches)
         self._bucket.create(segment_name(header.sequence), [data])
-        self.head, self._sequence, self._damage = header, header.sequence, ""
-        if gap:
-            self.snapshot_ms = 0
-        return Appended(header, len(data), is_behind, complete_ms, gap)
+        self.head, self._sequence, self._head_bytes = header, header.sequence, len(data)
+        self._damage, self._is_claimed = "", False
+        appended = Appended(header, len(data), is_behind, complete_ms, gap)
+        return replaced(appended, step_ms=record.step_ms or 0) if record else appended
 
     def _next_segment(self, view: View, marks: Sequence[Mark]) -> tuple[Header, list[Batch], str]:
-        """Continue the chain if possible, or else start one with an empty segment."""
+        """Continue the chain if possible, or else start one. All times are still steady times."""
         head, gap = self.head, self._damage
         sequence = chain = self._sequence + 1
-        start = end = view.newest.position
-        time_ms = view.newest.time_ms
+        start = end = view.position
+        time_ms = marks[-1].time_ms
         batches: list[Batch] = []
         if head is not None and not gap:
             try:
@@ -156,3 +138,46 @@ class ArchiveWriter:
         crc = view.last_row_crc(end.revision) or 0
         source = (view.compact_revision, self._cluster_id, view.session, crc)
         return Header(sequence, chain, time_ms, *source, start, end), batches, gap
+
+    def _check_destination(self) -> None:
+        """Raise ArchiveError if segments written now could be lost, or spoil another archive."""
+        now_ms = self._dating.clock.steady_ms()
+        is_due = now_ms - self._checked_ms >= CHECK_SNAPSHOT_MS
+        if is_due:
+            self._checked_ms = now_ms
+            self._check_snapshot()
+        if self._identity is not None and self._bucket.identity() != self._identity:
+            raise ArchiveError("the destination has been replaced, mounted or unmounted")
+        if is_due or self._head_bytes <= SMALL_SEGMENT_BYTES:
+            self._check_head()
+        if not self._is_probed:
+            self._check_conditional_writes()
+            self._is_probed = True
+            self._identity = self._identity or self._bucket.identity()  # the probe has created it
+
+    def _check_conditional_writes(self) -> None:
+        for _ in range(2):
+            try:
+                self._bucket.create(PROBE, [b"1\n"])
+            except NameTakenError:
+                return
+        raise ArchiveError("the destination overwrites objects: it must honour If-None-Match")
+
+    def _check_snapshot(self) -> None:
+        """Raise ArchiveError if the chain has lost its snapshots, as in an emptied destination."""
+        if self.has_snapshot:
+            self.find_snapshot()
+            if not self.has_snapshot:
+                raise ArchiveError("the backup's snapshots have disappeared from the destination")
+
+    def _check_head(self) -> None:
+        """Raise ArchiveError unless the destination still has the last segment."""
+        if self.head is None:
+            return
+        try:
+            if read_segment(self._bucket, self.head.sequence).header == self.head:
+                return
+            reason = f"{segment_name(self.head.sequence)} has changed"
+        except DamagedError as error:
+            reason = str(error)
+        raise ArchiveError(f"the destination has been replaced, mounted or unmounted: {reason}")

@@ -107,8 +107,6 @@ def _check_follow(config: Config) -> None:
         raise ConfigError("--follow-cert and --follow-key must be set together")
     if not config.follow and (config.follow_user or config.follow_cert or config.follow_cacert):
         raise ConfigError("the source's credentials are set, but --follow is not")
-    if config.follow and config.backup_url:
-        raise ConfigError("--backup-url cannot be combined with --follow; set it once promoted")
 
 
 def _check_backup(config: Config) -> None:

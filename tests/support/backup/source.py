@@ -12,9 +12,14 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.machine import Machine
 from trouped.storage.archive.catalog import list_chains
+from trouped.storage.archive.changes import Mark, view_of
+from trouped.storage.archive.clock import Clock
+from trouped.storage.archive.dating import Dating
+from trouped.storage.archive.end import check_history, find_end
 from trouped.storage.archive.journal import JournaledStore
 from trouped.storage.archive.rebuild import Rebuild, Target, choose_chain, scratch_database
-from trouped.storage.archive.snapshot_program import add_snapshot
+from trouped.storage.archive.segment import Position
+from trouped.storage.archive.snapshot_program import Job, SnapshotProgram
 from trouped.storage.archive.writer import ArchiveWriter
 from trouped.storage.db.database import open_current, open_or_create
 from trouped.storage.db.leases import load_leases
@@ -34,11 +39,11 @@ def state_of(directory):
         return list(queries.scan(b"\0", None)), leases, sorted(users)
 
 
-def restored(bucket, scratch, **target):
+def restored(bucket, scratch, *, now_ms=0, report=lambda _: None, **target):
     """Restore a point of an archive, and return its `state_of`."""
-    chains = list_chains(bucket)
+    chains = list_chains(bucket, now_ms)
     chain = choose_chain(chains, Target(**target))
-    rebuild = Rebuild(bucket, chain, Target(**target), lambda _: None)
+    rebuild = Rebuild(bucket, chain, Target(**target), report)
     with scratch_database(rebuild, scratch, chains[: chains.index(chain)]) as directory:
         return state_of(directory)
 
@@ -46,8 +51,9 @@ def restored(bucket, scratch, **target):
 class Source:
     """A one-member cluster without Raft."""
 
-    def __init__(self, directory, bucket):
-        self.directory, self.bucket = directory, bucket
+    def __init__(self, directory, bucket, clock=None):
+        self.directory, self.bucket, self.clock = directory, bucket, clock or Clock()
+        self.dating = Dating(self.clock)
         self.store = None
         self.reopen()
         self.open_session()
@@ -85,7 +91,11 @@ class Source:
 
     def writer(self):
         """Return a writer, as a new leader creates one."""
-        return ArchiveWriter(self.bucket, self.directory, CLUSTER_ID)
+        end = find_end(self.bucket)
+        if end.segment is not None:
+            with view_of(self.directory) as view:
+                check_history(view, CLUSTER_ID, end.segment)
+        return ArchiveWriter(self.bucket, self.directory, CLUSTER_ID, end, self.dating)
 
     def archive(self, marks=()):
         """Archive all changes with a new writer, and return the outcome of its last append."""
@@ -94,10 +104,17 @@ class Source:
             pass
         return appended
 
-    def snapshot(self):
+    def snapshot(self, head=None):
         """Add a snapshot. Changes since the last segment are left unarchived."""
-        head = self.writer().head or self.archive().head
-        return add_snapshot(self.bucket, self.directory, os.getppid(), head)
+        head = head or self.writer().head or self.archive().head
+        job = Job(head.sequence, head.time_ms, self.dating.offset_of(head) or 0)
+        program = SnapshotProgram(self.bucket, self.directory, os.getppid(), job, self.clock)
+        return program.add_snapshot(job.offset_ms)
+
+    def mark(self):
+        """Return a mark of the present state."""
+        position = Position(self.machine.revision, self.machine.applied_index)
+        return Mark(position, self.clock.steady_ms())
 
     def state(self):
         """Return the current `state_of`."""

@@ -1,6 +1,5 @@
 """What is archived can be restored, and no writer can fork or overwrite an archive."""
 
-import os
 import random
 import shutil
 from contextlib import closing
@@ -13,13 +12,11 @@ from trouped.kv.batch import Op
 from trouped.kv.store import Lease
 from trouped.storage.archive import changes, journal, writer
 from trouped.storage.archive.catalog import list_chains
-from trouped.storage.archive.changes import Mark, now_ms
 from trouped.storage.archive.directory import DirectoryBucket
 from trouped.storage.archive.errors import ArchiveError, NameTakenError
 from trouped.storage.archive.rebuild import Rebuild, Target, scratch_database
-from trouped.storage.archive.retention import expire
-from trouped.storage.archive.segment import Position, list_sequences
-from trouped.storage.archive.snapshot_program import add_snapshot
+from trouped.storage.archive.retention import Retention, expire
+from trouped.storage.archive.segment import list_sequences
 from trouped.storage.archive.snapshots import list_snapshots
 from trouped.storage.db.database import open_current
 from trouped.storage.db.store import SqliteStore
@@ -58,30 +55,29 @@ def test_every_revision_is_restored_with_its_leases(source, bucket, tmp_path, mo
 
 
 def test_restore_to_a_time_has_no_later_change(source, bucket, tmp_path):
-    marks, states, start = [], [], now_ms() + 1000
+    marks, states, start = [], [], source.clock.steady_ms() + 1000
     for number in range(4):
         source.apply(Op.LEASE_GRANT, pb.LeaseGrantRequest(ID=number + 1, TTL=9))
         if number % 2:
             source.put()
-        position = Position(source.machine.revision, source.machine.applied_index)
-        marks.append(Mark(position, start + 10 * number))
+        marks.append(source.mark()._replace(time_ms=start + 10 * number))
         states.append(source.state())
-    source.archive(marks)
+    offset_ms = source.dating.offset_of(source.archive(marks).head)
     for mark, state in zip(marks, states, strict=True):
-        assert restored(bucket, tmp_path, time_ms=mark.time_ms + 9) == state
+        assert restored(bucket, tmp_path, time_ms=mark.time_ms + offset_ms + 9) == state
     with pytest.raises(ArchiveError, match="first restorable revision is 1"):
         restored(bucket, tmp_path, time_ms=1)
 
 
 def test_time_of_a_restored_revision_precedes_the_next_write(source, bucket, tmp_path):
-    marks, start = [], now_ms() + 1000
+    marks, start = [], source.clock.steady_ms() + 1000
     for number in range(2):
-        position = Position(source.put(), source.machine.applied_index)
-        marks.append(Mark(position, start + 10 * number))
-    source.archive(marks)
+        source.put()
+        marks.append(source.mark()._replace(time_ms=start + 10 * number))
+    offset_ms = source.dating.offset_of(source.archive(marks).head)
     rebuild = Rebuild(bucket, list_chains(bucket)[0], Target(marks[0].position.revision), print)
     with scratch_database(rebuild, tmp_path):
-        assert rebuild.time_ms == marks[0].time_ms
+        assert rebuild.time_ms == marks[0].time_ms + offset_ms
 
 
 def test_snapshot_ahead_of_the_segments_adds_only_its_own_revision(source, bucket, tmp_path):
@@ -111,7 +107,7 @@ def test_emptied_destination_is_noticed(source, bucket, tmp_path, monkeypatch):
     source.put()
     with pytest.raises(ArchiveError, match="snapshots have disappeared"):
         running.append(())
-    assert not source.writer().snapshot_ms
+    assert not source.writer().has_snapshot
     source.snapshot()
     assert restored(bucket, tmp_path) == source.state()
 
@@ -141,7 +137,7 @@ def test_destination_that_was_unmounted_for_a_while_has_no_hole(source, bucket, 
 def test_snapshot_is_not_added_to_another_archive(source, bucket, tmp_path, other):
     head = source.archive().head._replace(**other)
     with pytest.raises(ArchiveError, match=r"missing|replaced"):
-        add_snapshot(bucket, source.directory, os.getppid(), head)
+        source.snapshot(head)
     assert len(list_snapshots(bucket)) == 1
 
 
@@ -256,11 +252,12 @@ def test_retention_keeps_the_snapshot_that_precedes_its_period(source, bucket, t
         states[revision] = source.state()
         snapshots.append(source.snapshot())
         source.archive()
-    expire(bucket, snapshots[1].time_ms)
+    retention = Retention(period_ms=1000, interval_ms=1000)
+    expire(bucket, retention, snapshots[1], age_ms=1000)
     assert list_snapshots(bucket) == snapshots[1:]
-    assert next(list_sequences(bucket)) == snapshots[1].sequence
+    assert list_sequences(bucket)[0] == snapshots[1].sequence
     assert restored(bucket, tmp_path, revision=3) == states[3]
-    expire(bucket, now_ms() + 1000)
+    expire(bucket, retention, snapshots[2], age_ms=1000)
     assert restored(bucket, tmp_path) == source.state()
     assert not source.archive().gap
 

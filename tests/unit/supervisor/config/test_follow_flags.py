@@ -27,7 +27,6 @@ SOURCE = "--follow=127.0.0.1:1"
         ([SOURCE, "--follow-user=root"], "must be set together"),
         ([SOURCE, "--follow-cert=a.crt"], "must be set together"),
         (["--follow-cacert=ca.crt"], "--follow is not"),
-        ([SOURCE, "--backup-url=file:///backup"], "set it once promoted"),
     ],
 )
 def test_bad_flags_are_refused(flags: list[str], error: str) -> None:

@@ -1,0 +1,94 @@
+"""What the archiver remembers across restarts, in the file `member/backup-state`.
+
+The file is local, not synced, and safe to delete. Without it, the archiver waits before it
+continues the archive (takeover.py), and dates the changes that were left by its own start.
+"""
+
+from __future__ import annotations
+
+import zlib
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import msgpack
+
+from trouped.actors.archiver.marks import Marks
+from trouped.storage.archive.changes import Mark, View
+from trouped.storage.archive.clock import Clock
+from trouped.storage.archive.dating import Dated, Dating
+from trouped.storage.archive.segment import Header, Position
+
+FILE_NAME: Final = "backup-state"
+
+
+class Memory:
+    """The archiver's state. Its times are steady times (storage/archive/clock.py)."""
+
+    def __init__(self, member_dir: Path, url: str, clock: Clock) -> None:
+        self._path = member_dir / FILE_NAME
+        self._url = zlib.crc32(url.encode(errors="surrogateescape"))
+        self._clock = clock
+        self._boot_id = clock.boot_id()
+        self.marks = Marks()
+        self.dating = Dating(clock)
+        self.first_session = 0
+        """The member's first known session in this very directory, since the machine's boot."""
+        self.was_copied = False
+        """Whether the file was written in another directory, and no archive knows this one yet."""
+        self.sequence = 0
+        """The last segment of its own history that the member has seen at this URL."""
+        self.complete_ms = clock.steady_ms()
+        """When the backup was last up to date. It is a guess while `sequence` is 0."""
+        with suppress(OSError, zlib.error):  # the file is absent, or was torn by a power loss
+            self._load(self._path.read_bytes())
+
+    def is_known_to(self, view: View, head: Header) -> bool:
+        """Return whether a segment's writer knew that the member runs in this very directory."""
+        return view.session_place(head.session) >= view.session_place(self.first_session)
+
+    def saw(self, view: View, head: Header) -> None:
+        """Note the end of an archive that holds this member's history."""
+        if not self.sequence and not view.is_archived(head):
+            self.complete_ms = min(self.complete_ms, head.time_ms - self._clock.offset_ms())
+        self.sequence = head.sequence
+        self.was_copied = self.was_copied and not self.is_known_to(view, head)
+
+    def save(self) -> None:
+        """Write the file. Raises OSError."""
+        place = self._path.parent.stat()
+        data = msgpack.packb(
+            {
+                "url": self._url,
+                "place": (self._boot_id, place.st_dev, place.st_ino),
+                "clock": (self._clock.steady_ms(), self._clock.offset_ms()),
+                "first_session": self.first_session,
+                "was_copied": self.was_copied,
+                "sequence": self.sequence,
+                "complete_ms": self.complete_ms,
+                "dated": self.dating.recent,
+                "marks": self.marks.waiting(),
+            }
+        )
+        partial = self._path.with_name(f".{FILE_NAME}")
+        partial.write_bytes(zlib.compress(data, 1))  # for its checksum
+        partial.replace(self._path)
+
+    def _load(self, data: bytes) -> None:
+        saved: dict[str, Any] = msgpack.unpackb(zlib.decompress(data))
+        boot_id, device, inode = saved["place"]
+        place = self._path.parent.stat()
+        self.was_copied = saved["was_copied"] or inode != place.st_ino
+        if (boot_id, device, inode) == (self._boot_id, place.st_dev, place.st_ino):
+            self.first_session = saved["first_session"]
+            self.marks = Marks(Mark(Position(*at), time_ms) for at, time_ms in saved["marks"])
+        if saved["url"] != self._url:
+            return
+        self.sequence = saved["sequence"]
+        if boot_id == self._boot_id:
+            self.complete_ms = saved["complete_ms"]
+            self.dating = Dating(self._clock, [Dated(*one) for one in saved["dated"]])
+        else:
+            steady_ms, offset_ms = saved["clock"]
+            down_ms = self.complete_ms + self._clock.offset_ms() - (steady_ms + offset_ms)
+            self.complete_ms -= steady_ms - saved["complete_ms"] + max(0, down_ms)

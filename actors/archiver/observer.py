@@ -1,0 +1,74 @@
+"""A follower's checks of the destination.
+
+They show a destination that this member cannot read, or that is not the leader's, before a failover
+makes the member depend on it. They also let it report the true lag once it leads.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from trouped.actors.archiver.memory import Memory
+from trouped.storage.archive.bucket import Bucket
+from trouped.storage.archive.changes import Mark, view_of
+from trouped.storage.archive.clock import Clock
+from trouped.storage.archive.end import check_history, find_end
+from trouped.storage.archive.errors import ArchiveError
+
+CHECK_MS: Final = 10_000
+_ADVICE: Final = "either the leader cannot write it, or its --backup-url leads to another place"
+
+
+class Observer:
+    """Compares the archive with a follower's own history."""
+
+    def __init__(self, directory: Path, memory: Memory, clock: Clock, interval_ms: int) -> None:
+        self._directory = directory
+        self._memory = memory
+        self._clock = clock
+        self._grace_ms = interval_ms + CHECK_MS // 2
+        self._previous: Mark | None = None
+        self._doubted_ms: int | None = None
+
+    def reset(self) -> None:
+        """Forget the earlier checks."""
+        self._previous = self._doubted_ms = None
+
+    def check(self, bucket: Bucket, cluster_id: int) -> None:
+        """Raise ArchiveError if the destination fails, or has stalled since an earlier check."""
+        now_ms = self._clock.steady_ms()
+        doubt = self._compare(bucket, cluster_id, now_ms)
+        if not doubt:
+            self._doubted_ms = None
+        elif self._doubted_ms is None:
+            self._doubted_ms = now_ms
+        elif now_ms - self._doubted_ms >= self._grace_ms:
+            raise ArchiveError(doubt)
+
+    def _compare(self, bucket: Bucket, cluster_id: int, now_ms: int) -> str:
+        """Return what is wrong with the archive, if it stays as it is."""
+        memory = self._memory
+        segment = (end := find_end(bucket, memory.sequence)).segment
+        if segment is None:
+            return f"there is no backup at this member's --backup-url; {_ADVICE}"
+        head, has_advanced = segment.header, end.sequence > memory.sequence
+        with view_of(self._directory) as view:
+            if head.end > view.position and has_advanced and view.has_session(head.session):
+                return ""  # this member is behind the leader
+            try:
+                check_history(view, cluster_id, segment)
+            except ArchiveError as error:
+                return str(error)
+            memory.saw(view, head)
+            is_archived = view.is_archived(head)
+            previous, self._previous = self._previous, Mark(view.position, now_ms)
+        memory.marks.after(head.end)
+        if end.snapshot is not None and end.snapshot.chain == head.chain:
+            if is_archived:
+                memory.complete_ms = now_ms
+            elif previous is not None and head.end >= previous.position:
+                memory.complete_ms = max(memory.complete_ms, previous.time_ms)
+        if is_archived or has_advanced:
+            return ""
+        return f"the backup has stopped at revision {head.end.revision}; {_ADVICE}"

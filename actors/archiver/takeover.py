@@ -1,0 +1,83 @@
+"""Decides whether a leader may continue the archive.
+
+The archive must be a prefix of the member's history. The member must also not be a copy whose
+original still runs. It is no copy if the archive knows a session that was opened in this very data
+directory, as after a failover or a restart. Otherwise it makes a claim (storage/archive/claims.py).
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from trouped.actors.archiver.memory import Memory
+from trouped.storage.archive.bucket import Bucket
+from trouped.storage.archive.changes import view_of
+from trouped.storage.archive.claims import Claim, copy_name, list_copies, make_claim
+from trouped.storage.archive.clock import Clock
+from trouped.storage.archive.end import End, check_history, find_end
+from trouped.storage.archive.errors import ArchiveError, UnreadableError
+
+CLAIM_MS: Final = 5_000
+COPY_CLAIM_MS: Final = 15_000
+"""A directory that is known to be a copy waits longer, so that a restarting original wins."""
+UNREADABLE_MS: Final = 30_000
+"""After this time, a last segment that cannot be read counts as damaged, and ends its chain."""
+
+
+class Takeover:
+    """A leader's attempts to become the archive's writer."""
+
+    def __init__(self, directory: Path, memory: Memory, clock: Clock) -> None:
+        self._directory = directory
+        self._memory = memory
+        self._clock = clock
+        self._claimed: tuple[int, int] | None = None  # the last segment, and the end of the wait
+        self._unreadable_ms: int | None = None
+
+    def reset(self) -> None:
+        """Forget a claim. Silence proves nothing unless the destination has worked throughout."""
+        self._claimed = None
+
+    def attempt(self, bucket: Bucket, cluster_id: int) -> End | None:
+        """Return the end to continue from; None while a claim is open. Raises ArchiveError."""
+        claimed, self._claimed = self._claimed, None
+        end, copies = self._find_end(bucket), list_copies(bucket)
+        if end.segment is None:
+            return end
+        with view_of(self._directory) as view:
+            if barred := next(filter(view.has_session, copies), 0):
+                raise ArchiveError(
+                    "the destination holds another history: this member was started from a copy "
+                    f"of a running cluster's data, as {copy_name(barred)} records; give it its own "
+                    "--backup-url"
+                )
+            check_history(view, cluster_id, end.segment)
+            self._memory.saw(view, end.segment.header)
+            if self._memory.is_known_to(view, end.segment.header):
+                return end
+            claim = Claim(view.session, list(view.open_sessions().values()))
+        if claimed is None:
+            first = make_claim(bucket, end.sequence, claim)
+            is_suspect = self._memory.was_copied or first.session != claim.session
+            wait_ms = COPY_CLAIM_MS if is_suspect else CLAIM_MS
+            claimed = end.sequence, self._clock.steady_ms() + wait_ms
+        if claimed[0] != end.sequence:
+            raise ArchiveError(
+                "another member is still writing the backup; if this member was started from a "
+                "copy of a data directory, give it its own --backup-url"
+            )
+        self._claimed = claimed
+        return end if self._clock.steady_ms() >= claimed[1] else None
+
+    def _find_end(self, bucket: Bucket) -> End:
+        since_ms, self._unreadable_ms = self._unreadable_ms, None
+        now_ms = self._clock.steady_ms()
+        gives_up = since_ms is not None and now_ms - since_ms >= UNREADABLE_MS
+        try:
+            end = find_end(bucket, self._memory.sequence, skips_unreadable=gives_up)
+        except UnreadableError:
+            self._unreadable_ms = now_ms if since_ms is None else since_ms
+            raise
+        self._unreadable_ms = since_ms if end.damage else None
+        return end

@@ -1,0 +1,234 @@
+"""Finds the point of an archive that a time of day means, although some clocks were wrong.
+
+When a clock is stepped, its member cannot know whether it has gone wrong or has been corrected. So
+the archive only records the periods (periods.py), and a restore judges them with hindsight:
+
+1. Periods of one machine are linked by steps of known size. Those whose clock was soon set back to
+   where it was, did not last, or is in the future take the clock of a neighbour.
+2. Nothing links the clocks of different machines. If their periods are out of order, the ones that
+   lasted longest are trusted. A time that may lie in another period is refused.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from itertools import accumulate, pairwise
+from typing import Final
+
+from trouped.base.records import frozen, slotted
+from trouped.storage.archive.errors import ArchiveError
+from trouped.storage.archive.periods import STEP_MS, PeriodStart
+from trouped.storage.archive.segment import Header, Position
+from trouped.storage.archive.snapshots import Snapshot
+
+SETTLED_MS: Final = 60_000
+"""A clock that has not been stepped for this long is believed, unless it is set back later."""
+SKEW_MS: Final = 3_000
+"""The difference between two machines' clocks that counts as normal."""
+
+
+def format_time(time_ms: int) -> str:
+    """Format a Unix time as RFC 3339."""
+    moment = datetime.fromtimestamp(time_ms // 1000, UTC)
+    return f"{moment:%Y-%m-%dT%H:%M:%S}.{time_ms % 1000:03}Z"
+
+
+@slotted(eq=False)
+class Period:
+    """A run of segments with one clock. `first_ms` and `last_ms` include the correction."""
+
+    sequence: int
+    start: Position
+    first_ms: int
+    last_ms: int
+    held_ms: int = 0
+    """For how long the clock was in use."""
+    step_ms: int | None = None
+    correction_ms: int = 0
+    is_trusted: bool = False
+
+
+class Timeline:
+    """The periods of an archive, with their corrections."""
+
+    def __init__(self, periods: Sequence[Period], now_ms: int) -> None:
+        self.periods = periods
+        self.now_ms = now_ms
+        self._sequences = [period.sequence for period in periods]
+        firsts = [number for number, one in enumerate(periods) if not number or one.step_ms is None]
+        for first, end in pairwise([*firsts, len(periods)]):
+            _correct(periods[first:end], now_ms)
+        for period in _longest_in_order(periods, now_ms):
+            period.is_trusted = True
+
+    def period_of(self, sequence: int) -> Period:
+        """Return the period of a segment, or of the snapshots that are named after it."""
+        return self.periods[max(0, bisect_right(self._sequences, sequence) - 1)]
+
+    def date(self, sequence: int, time_ms: int) -> int:
+        """Return the corrected form of a time in a segment, or in a snapshot's name."""
+        return time_ms + self.period_of(sequence).correction_ms
+
+    def moment(self, time_ms: int) -> Moment:
+        """Return the point that a time means. Raises ArchiveError if that cannot be known."""
+        trusted = [period for period in self.periods if period.is_trusted]
+        if time_ms > max(self.now_ms, trusted[-1].last_ms) + SKEW_MS:
+            raise ArchiveError(
+                f"{format_time(time_ms)} is in the future, because it is {format_time(self.now_ms)}"
+                " now; check the time zone, or leave out --to-time to restore the newest state"
+            )
+        begun = [period for period in trusted if period.first_ms <= time_ms] or trusted[:1]
+        period = next((one for one in begun if one.last_ms >= time_ms), begun[-1])
+        following = next((one for one in self.periods if one.sequence > period.sequence), None)
+        if following is not None and period.last_ms < time_ms:
+            if not following.is_trusted or time_ms <= self.now_ms < following.first_ms - SKEW_MS:
+                raise undated(following.start.revision, following.first_ms)
+            if following.step_ms and abs(following.first_ms - period.last_ms) >= SETTLED_MS:
+                return Moment(self, period, time_ms, is_uncertain=True)
+        is_ambiguous = any(
+            other is not period and other.first_ms + SKEW_MS < time_ms < other.last_ms - SKEW_MS
+            for other in self.periods
+        )
+        return Moment(self, period, time_ms, is_ambiguous or abs(period.correction_ms) >= STEP_MS)
+
+
+def undated(revision: int, time_ms: int) -> ArchiveError:
+    """Return the error for a time that may lie among changes that a wrong clock has dated."""
+    return ArchiveError(
+        f"a wrong clock has dated the changes after revision {revision} as {format_time(time_ms)}, "
+        "so the state at the wanted time is unknown; use --to-revision"
+    )
+
+
+@frozen
+class Moment:
+    """A time, and the period whose clock it is compared with."""
+
+    timeline: Timeline
+    period: Period
+    time_ms: int
+    is_uncertain: bool
+    """Whether another of the archive's clocks would give another result."""
+
+    def precedes(self, sequence: int) -> bool:
+        """Return whether a segment is of a later period, so that none of it is needed."""
+        return self.timeline.period_of(sequence).sequence > self.period.sequence
+
+    def admits(self, sequence: int, time_ms: int) -> bool:
+        """Return whether a batch of a segment is known to precede this moment."""
+        period = self.timeline.period_of(sequence)
+        if period is self.period:
+            return time_ms + period.correction_ms <= self.time_ms
+        return period.sequence < self.period.sequence
+
+    def admits_snapshot(self, snapshot: Snapshot) -> bool:
+        """Return whether a snapshot precedes this moment. It can be ahead of its segment."""
+        period = self.timeline.period_of(snapshot.sequence)
+        if period.sequence > self.period.sequence:
+            return False
+        if period.is_trusted and snapshot.time_ms + period.correction_ms <= self.time_ms:
+            return True
+        is_earlier = period is not self.period and snapshot.position <= self.period.start
+        return is_earlier and self.period.first_ms <= self.time_ms
+
+    def check_end(self, sequence: int, time_ms: int, revision: int) -> None:
+        """Raise ArchiveError if the first batch after this moment has an impossible time.
+
+        That happens if the step of a clock was not recorded, as by release 0.3.
+        """
+        timeline, period = self.timeline, self.period
+        latest_ms = period.last_ms
+        if self.time_ms <= timeline.now_ms:
+            latest_ms = min(latest_ms, timeline.now_ms)
+        if (
+            timeline.period_of(sequence) is period
+            and time_ms + period.correction_ms > latest_ms + SKEW_MS
+        ):
+            raise undated(revision, time_ms)
+
+
+def timeline_of(
+    records: Sequence[PeriodStart], snapshots: Sequence[Snapshot], head: Header | None, now_ms: int
+) -> Timeline:
+    """Return the timeline of an archive whose last intact segment is `head`."""
+    periods = []
+    if not records or (snapshots and snapshots[0].sequence < records[0].sequence):
+        # Release 0.3 has recorded no periods, so these times may be of any number of clocks.
+        ends = [head.time_ms] if head else [snapshot.time_ms for snapshot in snapshots]
+        last_ms = min(records[0].previous_ms, records[0].first_ms) if records else max([0, *ends])
+        first_ms = min([last_ms, *(snapshot.time_ms for snapshot in snapshots[:1])])
+        periods.append(Period(0, Position(0, 0), first_ms, last_ms))
+    for record, following in zip(records, [*records[1:], None], strict=False):
+        if following is not None:
+            last_ms = following.previous_ms
+        else:
+            last_ms = head.time_ms if head and head.sequence >= record.sequence else record.first_ms
+        if following is not None and following.step_ms is not None:
+            until_ms = following.written_ms - following.step_ms
+        else:
+            end = following.sequence if following else 1 << 63
+            own = [one.time_ms for one in snapshots if record.sequence <= one.sequence < end]
+            until_ms = max([last_ms, *own])
+        held_ms = max(0, until_ms - record.written_ms)
+        span = record.first_ms, max(record.first_ms, last_ms)
+        step_ms = record.step_ms if record is not records[0] else None
+        periods.append(Period(record.sequence, record.position, *span, held_ms, step_ms))
+    return Timeline(periods, now_ms)
+
+
+def _correct(linked: Sequence[Period], now_ms: int) -> None:
+    """Correct the periods of one machine whose clocks are not believed."""
+    offsets = list(accumulate((period.step_ms or 0 for period in linked[1:]), initial=0))
+    candidates = [
+        number for number in range(len(linked)) if not _is_undone(linked, offsets, number)
+    ]
+    past = [number for number in candidates if linked[number].last_ms <= now_ms + SKEW_MS]
+    believed = [number for number in past or candidates if linked[number].held_ms >= SETTLED_MS]
+    if not believed:  # a clock that is ahead cannot date a write before it was made
+        believed = [max(past, key=offsets.__getitem__)] if past else candidates[-1:]
+    for number, period in enumerate(linked):
+        nearest = believed[max(0, bisect_right(believed, number) - 1)]
+        period.correction_ms = offsets[nearest] - offsets[number]
+        period.first_ms += period.correction_ms
+        period.last_ms += period.correction_ms
+
+
+def _is_undone(linked: Sequence[Period], offsets: Sequence[int], number: int) -> bool:
+    """Return whether a period is a temporary departure from a clock that was used around it."""
+    for before in range(number):
+        if abs(offsets[before] - offsets[number]) < STEP_MS:
+            continue
+        for after in range(number + 1, len(linked)):
+            if (
+                abs(offsets[before] - offsets[after])
+                < SKEW_MS
+                < abs(offsets[after] - offsets[number])
+            ):
+                around_ms = linked[before].held_ms + linked[after].held_ms
+                if linked[number].held_ms < max(SETTLED_MS, around_ms):
+                    return True
+    return False
+
+
+def _longest_in_order(periods: Sequence[Period], now_ms: int) -> list[Period]:
+    """Return the periods that are in order and last longest. Those in the future hardly count."""
+    best: list[tuple[float, int]] = []  # for a series that ends here: weight, previous period
+    for period in periods:
+        weight, previous = max(
+            (
+                (best[number][0], number)
+                for number, other in enumerate(periods[: len(best)])
+                if other.first_ms <= period.first_ms + SKEW_MS
+                and other.last_ms <= period.last_ms + SKEW_MS
+            ),
+            default=(0.0, -1),
+        )
+        own = (period.held_ms + SKEW_MS) * (1e-9 if period.last_ms > now_ms + SKEW_MS else 1)
+        best.append((weight + own, previous))
+    series, number = [], max(range(len(best)), key=lambda one: (best[one][0], one))
+    while number >= 0:
+        series.append(periods[number])
+        number = best[number][1]
+    return series
