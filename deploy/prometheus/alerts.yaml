@@ -174,6 +174,17 @@ groups:
           summary: No member writes the backup; set --backup-url on every member.
           description: "{{ $labels.job }} has no leader with --backup-url."
 
+      - alert: TroupedBackupSnapshotOld
+        # Release 0.3 does not report its snapshot interval, so the default is assumed for it.
+        expr: >-
+          time() - (trouped_backup_snapshot_timestamp_seconds > 0)
+          > 2 * (trouped_backup_snapshot_interval_seconds or 0 * trouped_backup_archiving + 3600)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Full snapshots have stopped, so a restore takes ever longer; `troupectl state archiver` shows why.
+          description: "{{ $labels.instance }} of {{ $labels.job }}: the newest snapshot is {{ $value | humanizeDuration }} old."
+
       - alert: TroupedBackupGap
         expr: increase(trouped_backup_gaps_total[1h]) > 0
         labels: {severity: warning}
@@ -186,7 +197,7 @@ groups:
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: Uploads, snapshots or deletions keep failing; the member's log shows why.
+          summary: Uploads, snapshots, deletions or a follower's checks keep failing; the member's log shows why.
           description: "{{ $labels.instance }} of {{ $labels.job }}: {{ $value | humanize }} failures in 90 minutes."
 
   - name: trouped-actors
