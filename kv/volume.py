@@ -34,6 +34,7 @@ class Volume:
     """The size of the database with its free pages, once the SQLite WAL is checkpointed."""
     sqlite_wal_bytes: int = 0
     raft_log_bytes: int = 0
+    """0 if the Raft log is on another volume."""
     other_bytes: int = 0
     """All other files, including the member's temporary copies for snapshots and backups."""
 
@@ -44,33 +45,42 @@ class Volume:
 
     @property
     def is_full(self) -> bool:
-        """Whether only the reserve is left, so that the member must refuse writes."""
-        return self.available_bytes < self.reserve_bytes
+        """Whether only the reserve is left, so that the member must refuse writes.
+
+        The logs count as if they were at their usual peak. Members with equal volumes therefore
+        stop at the same database size, and none is filled by writes that another still accepts.
+        """
+        room = self._capacity_bytes - self.database_bytes - SQLITE_WAL_BYTES_MIN
+        return min(room, self.available_bytes) < self.reserve_bytes
 
     @property
     def sqlite_wal_limit_bytes(self) -> int:
         """The length at which the SQLite WAL must be reset."""
-        return max(SQLITE_WAL_BYTES_MIN, (self.available_bytes + self.sqlite_wal_bytes) // PARTS)
+        return max(SQLITE_WAL_BYTES_MIN, (self._capacity_bytes - self.database_bytes) // PARTS)
 
     @property
     def database_limit_bytes(self) -> int:
         """The size to which the database can grow before the volume is nearly full.
 
-        A second reserve is left for the SQLite WAL, and for writes that race with the alarm.
+        A second reserve is left for the writes that race with the NOSPACE alarm.
         """
-        capacity = self._capacity_bytes
-        raft_log_growth = min(RAFT_LOG_BYTES_MAX, capacity // PARTS) - self.raft_log_bytes
-        return max(0, capacity - 2 * self.reserve_bytes - max(0, raft_log_growth))
+        return max(0, self._capacity_bytes - SQLITE_WAL_BYTES_MIN - 2 * self.reserve_bytes)
 
     @property
     def is_mostly_own(self) -> bool:
         """Whether the member's files take more of the volume than all others."""
-        own = self.database_bytes + self.sqlite_wal_bytes + self.raft_log_bytes
-        return own > self.other_bytes
+        return self._own_bytes > self.other_bytes
+
+    @property
+    def _own_bytes(self) -> int:
+        return self.database_bytes + self.sqlite_wal_bytes + self.raft_log_bytes
 
     @property
     def _capacity_bytes(self) -> int:
-        return self.available_bytes + self.database_bytes + self.sqlite_wal_bytes
+        """The space for the database, the SQLite WAL and the reserve."""
+        total = self.available_bytes + self._own_bytes
+        raft_log_peak = min(RAFT_LOG_BYTES_MAX, total // 2) if self.raft_log_bytes else 0
+        return total - max(self.raft_log_bytes, raft_log_peak)
 
 
 def in_flight_limit_bytes(available_bytes: int) -> int:

@@ -37,6 +37,7 @@ class DiskSpace:
         self._actor = actor
         self._shared = shared
         self._raft = RaftState(actor.shm)
+        self._raft_log = Path(actor.context.config.wal_dir or directory / "wal")
         self.ballast = Ballast(directory)
         self.retry_at = 0.0
         """No transaction begins before this time (CLOCK_MONOTONIC, in seconds)."""
@@ -76,7 +77,7 @@ class DiskSpace:
         size, _ = store.sizes()
         covered = self.ballast.size_bytes // 2 if self.ballast.present else 0
         allocate_for_checkpoint(store.path, size, above_bytes=covered)
-        volume = measure(store.path, size)
+        volume = measure(store.path, size, self._raft_log)
         self._measured_wal_bytes, self.needs_measuring = store.wal_bytes(), False
         self.wal_limit_bytes = volume.sqlite_wal_limit_bytes
         self.wal_file_bytes = volume.sqlite_wal_bytes
@@ -84,7 +85,7 @@ class DiskSpace:
             self._is_full = volume.is_full
             sizes = {"available_bytes": volume.available_bytes, "database_bytes": size}
             if volume.is_full:
-                self._actor.log.error(NEARLY_FULL, needed_bytes=volume.reserve_bytes, **sizes)
+                self._actor.log.error(NEARLY_FULL, **sizes)
             else:
                 self._actor.log.info("the disk has space again", **sizes)
         self.publish()

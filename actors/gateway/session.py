@@ -97,5 +97,13 @@ class Session:
         """Recover the batches whose retry is due, and fail the requests that have timed out."""
         busy = applier_is_busy(self._applier, now)
         found = self._actor.observer.found
-        resent = retry_late(self._reader, self._proposals, now, found, applier_busy=busy)
+        resent = retry_late(
+            self._reader,
+            self._proposals,
+            now,
+            found,
+            applier_busy=busy,
+            applied=self._status.applied_index,
+            committed=self._status.committed_index,
+        )
         self._actor.count(GatewayMetric.REPROPOSED, resent)

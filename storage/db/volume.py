@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +21,7 @@ def available_bytes(path: Path) -> int:
     return disk.f_bavail * disk.f_frsize if disk.f_blocks else Volume().available_bytes
 
 
-def measure(database: Path, database_bytes: int, raft_log: Path | None = None) -> Volume:
+def measure(database: Path, database_bytes: int, raft_log: Path) -> Volume:
     """Measure the volume of a database file whose pages total `database_bytes`.
 
     Pages that exist only in the SQLite WAL count twice, because a checkpoint must copy them.
@@ -31,8 +32,9 @@ def measure(database: Path, database_bytes: int, raft_log: Path | None = None) -
     owed = max(0, database_bytes - max(size, allocated))
     sqlite_wal, _ = _sizes(database.with_name(f"{database.name}-wal"))
     segments = 0
-    if raft_log is not None and raft_log.stat().st_dev == directory.stat().st_dev:
-        segments = sum(_sizes(path)[0] for path in raft_log.iterdir())
+    with suppress(FileNotFoundError):  # a new member has no Raft log yet
+        if raft_log.stat().st_dev == directory.stat().st_dev:
+            segments = sum(_sizes(path)[0] for path in raft_log.iterdir())
     used = (disk.f_blocks - disk.f_bfree) * disk.f_frsize
     return Volume(
         available_bytes=available_bytes(directory) - owed,

@@ -47,6 +47,7 @@ BATCH_REQUESTS_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 1 << 20
 QUEUE_MAX: Final = 100_000
 QUEUE_BYTES_MAX: Final = 256 << 20
+LARGE_BATCH_BYTES: Final = 64 << 10
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 4.0
 _AUTH_CHANGED: Final = -AUTH_OLD_REVISION.number
@@ -85,6 +86,8 @@ class _Batch:
     next_try: float
     pause: float
     operations: int = 0
+    awaited_index: int = 0
+    """The index that must be applied before a large batch is proposed again."""
 
 
 @slotted
@@ -426,11 +429,23 @@ class Proposals:
             for answer in waiting:
                 answer.fail(status)
 
-    def retry(self, first_id: int, now: float) -> None:
-        """Propose one batch again, after its results were not found in the database."""
+    def retry(self, first_id: int, now: float, *, applied: int = 0, committed: int = 0) -> None:
+        """Propose one batch again, after its results were not found in the database.
+
+        A large batch waits until the member has applied what was committed when it became overdue.
+        It is probably among those entries, and its copies could fill the disk. An empty batch goes
+        in its place, which reveals to the applier any entries that were lost on their way to it.
+        """
         batch = self._batches.get(first_id)
-        if batch is not None:
-            self._resend(batch, now)
+        if batch is None:
+            return
+        if len(batch.payload) >= LARGE_BATCH_BYTES:
+            batch.awaited_index = batch.awaited_index or committed
+            if applied < batch.awaited_index:
+                self._propose_mark()
+                return
+        batch.awaited_index = 0
+        self._resend(batch, now)
 
     def propose_mark_if_idle(self, now: float) -> None:
         """After one second without writes, let the state machine delete this session's results.
@@ -446,5 +461,8 @@ class Proposals:
             self._idle_since = now
         elif now - self._idle_since >= 1.0:
             self._mark_sent = self._next_id
-            batch = encode_batch(self.session, self._next_id, 0, b"", [])
-            self._send(Propose(self.session, 0, 0, batch))
+            self._propose_mark()
+
+    def _propose_mark(self) -> None:
+        batch = encode_batch(self.session, self.mark, 0, b"", [])
+        self._send(Propose(self.session, 0, 0, batch))

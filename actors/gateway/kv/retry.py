@@ -63,18 +63,26 @@ def recover(reader: Reader, proposals: Proposals, now: float, found: Found) -> i
 
 
 def retry_late(
-    reader: Reader, proposals: Proposals, now: float, found: Found, *, applier_busy: bool
+    reader: Reader,
+    proposals: Proposals,
+    now: float,
+    found: Found,
+    *,
+    applier_busy: bool,
+    applied: int = 0,
+    committed: int = 0,
 ) -> int:
     """Answer the overdue batches from the database or resend them. Return how many were due.
 
     While the applier is busy with one long message, nothing is resent and the result is 0. The
     batches are then probably delayed and not lost, and a duplicate would add to the applier's work:
-    a txn over a large range would take as long a second time.
+    a txn over a large range would take as long a second time. `applied` and `committed` are the
+    member's indexes, for `Proposals.retry`.
     """
     due = proposals.check_overdue(now)
     answer_from_database(reader, proposals, due, found)
     if applier_busy:
         return 0
     for first_id, _ in due:
-        proposals.retry(first_id, now)
+        proposals.retry(first_id, now, applied=applied, committed=committed)
     return len(due)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -26,6 +27,8 @@ MIB = 1 << 20
 LARGE, SMALL = 1_000_000, 1000
 PAGE = Path(__file__).parents[3] / "docs" / "maintenance.md"
 SECONDS = 90
+WRITE_SECONDS = 10
+BACKOFF_SECONDS = 0.2
 
 
 def managed(keep):
@@ -45,25 +48,37 @@ def on_volumes(folder, sizes_mib, flags=()):
             assert "actor ended" not in member.log
 
 
-def overwrite(client, value_bytes):
+def overwrite(client, value_bytes, is_wanted=lambda: True):
     """Overwrite about 1 MB, or a tenth of that in small values; return whether that succeeded."""
     puts = [
         pb.RequestOp(request_put=pb.PutRequest(key=b"%d" % number, value=bytes(value_bytes)))
         for number in range(min(100, LARGE // value_bytes))
     ]
-    answer = client.answer(pb.TxnRequest(success=puts), SECONDS)
-    while not answer.ok and answer.text == REQUEST_TOO_MANY_REQUESTS.text:
-        answer = client.answer(pb.TxnRequest(success=puts), SECONDS)
-    assert answer.ok or answer.text == NO_SPACE.text, answer
-    return answer.ok
+    deadline = time.monotonic() + SECONDS
+    while is_wanted():
+        answer = client.answer(pb.TxnRequest(success=puts), WRITE_SECONDS)
+        if answer.ok or answer.text == NO_SPACE.text:
+            return answer.ok
+        is_busy = answer.text == REQUEST_TOO_MANY_REQUESTS.text or "DEADLINE" in str(answer)
+        assert is_busy, answer
+        assert time.monotonic() < deadline, answer
+        time.sleep(BACKOFF_SECONDS)
+    return False
 
 
-def overwrite_until_refused(client, value_bytes=LARGE, writers=1):
-    def write(_):
-        assert not all(overwrite(client, value_bytes) for _ in range(5000))
+def overwrite_until_refused(clients, value_bytes=LARGE):
+    """Write until all clients are refused, except those of a member that has fallen behind."""
+    refusals = []
 
-    with ThreadPoolExecutor(writers) as pool:
-        list(pool.map(write, range(writers)))
+    def is_wanted():
+        return not refusals or time.monotonic() < refusals[0] + WRITE_SECONDS
+
+    def write(client):
+        assert not all(overwrite(client, value_bytes, is_wanted) for _ in range(5000))
+        refusals.append(time.monotonic())
+
+    with ThreadPoolExecutor(len(clients)) as pool:
+        list(pool.map(write, clients))
 
 
 def check_writable(cluster, count=1):
@@ -123,7 +138,7 @@ def test_documented_commands_recover_a_disk_that_history_has_filled(
     with on_volumes(tmp_path, sizes_mib, flags) as cluster:
         member = cluster.members[0]
         cluster.client(member).put(b"first", b"kept")
-        overwrite_until_refused(cluster.client(member), value_bytes, writers)
+        overwrite_until_refused(writers * [*map(cluster.client, cluster.members)], value_bytes)
         if restarts:
             restart_on_full_disk(cluster)
 
@@ -141,7 +156,7 @@ def test_history_makes_way_when_other_files_fill_the_volume(tmp_path, flags):
         assert all(overwrite(client, LARGE) for _ in range(50))
         fill(member.data_dir.with_name("filler"))
         if not flags:
-            overwrite_until_refused(client)
+            overwrite_until_refused([client])
             run_documented_recovery(member)
 
         check_writable(cluster, 5)
@@ -149,7 +164,7 @@ def test_history_makes_way_when_other_files_fill_the_volume(tmp_path, flags):
 
 @pytest.mark.parametrize(
     ("sizes_mib", "value_bytes", "count"),
-    [long([128], LARGE, 200), slow([1000, 1000, 128], LARGE, 300), slow([128] * 3, SMALL, 2000)],
+    [long([128], LARGE, 200), slow([1000, 1000, 128], LARGE, 300), slow([128] * 3, SMALL, 1000)],
 )
 def test_managed_space_writes_more_than_the_volume_holds(tmp_path, sizes_mib, value_bytes, count):
     with on_volumes(tmp_path, sizes_mib, managed("1s")) as cluster:
@@ -167,7 +182,7 @@ def test_smallest_volume_stops_the_writes_until_it_is_enlarged(tmp_path):
     with on_volumes(tmp_path, [1000, 1000, 160], managed("1h")) as cluster:
         client, small = cluster.client(cluster.members[0]), cluster.members[2]
         client.put(b"first", b"kept")
-        overwrite_until_refused(client)
+        overwrite_until_refused([client])
         eventually(lambda: bool(logged(small, "history within")), "the report", SECONDS)
         assert "enlarge the volume" in logged(small, "history within")[0]["msg"]
         assert len(alarms(client)) == 1

@@ -20,6 +20,7 @@ from trouped.kv.space import (
     Window,
     is_full_of_live_data,
 )
+from trouped.kv.volume import Volume
 
 MIB = 1 << 20
 QUOTA = 1000 * MIB
@@ -171,3 +172,35 @@ def test_live_data_is_blamed_only_if_compaction_cannot_help(
     total = {"keys": 9, "versions": 99, "live_bytes": 600 * MIB, "history_bytes": history_mib * MIB}
 
     assert is_full_of_live_data({"in_use_bytes": QUOTA, "total": total}, QUOTA) == expected
+
+
+def on_volume(used_mib: int, available_mib: int, **more: Any) -> Facts:
+    size = used_mib * MIB + more.get("free_bytes", 0)
+    volume = Volume(available_bytes=available_mib * MIB, database_bytes=size)
+    return facts(used_mib, volume=volume, is_disk_full=volume.is_full, **more)
+
+
+@pytest.mark.parametrize("quota", [QUOTA, -1])
+def test_compaction_leaves_room_for_a_copy_on_a_small_volume(quota: int) -> None:
+    assert not SpacePolicy(quota, 0).poll(0, on_volume(50, 250)).compact_to
+    assert SpacePolicy(quota, 0).poll(0, on_volume(100, 200)).compact_to
+
+
+@pytest.mark.parametrize(
+    ("grown_mib", "is_following", "raises"), [(1, False, True), (0, False, False), (1, True, False)]
+)
+def test_only_a_growing_database_raises_the_alarm(
+    grown_mib: int, is_following: bool, raises: bool
+) -> None:
+    policy = SpacePolicy(QUOTA, 60)
+    policy.poll(0, on_volume(250, 50))
+
+    later = on_volume(250 + grown_mib, 50, is_following=is_following)
+
+    assert policy.poll(1, later).raise_alarm == raises
+
+
+def test_full_disk_is_defragmented_at_once_and_then_at_intervals() -> None:
+    policy, state = SpacePolicy(QUOTA, 60), on_volume(200, 0, free_bytes=20 * MIB)
+
+    assert [now for now in range(15) if policy.poll(now, state).defragment] == [0, REST_SECONDS]

@@ -18,7 +18,7 @@ from trouped.etcdpb.rpc_pb2 import (
 )
 from trouped.etcdpb.rpc_pb2 import TxnRequest as Txn
 from trouped.kv.batch import Op
-from trouped.kv.errors import NO_SPACE, TIMEOUT, Status
+from trouped.kv.errors import NO_SPACE, REQUEST_TOO_MANY_REQUESTS, TIMEOUT, Status
 
 OWN = 7
 LIMIT = 1 << 30
@@ -48,7 +48,9 @@ class Database:
         self.raised: list[tuple[int, int]] = []
         self.measurements = 0
         self.proposed: list[tuple[int, bytes, Any]] = []
-        self.quota = SpaceQuota(limit, self, self._propose, member_id=OWN)  # type: ignore[arg-type]
+        self.room = 1 << 40
+        reader: Any = self
+        self.quota = SpaceQuota(limit, reader, self._propose, member_id=OWN, room=lambda: self.room)
         self.quota.seen(self.used)
 
     def _propose(self, op: int, request: bytes, answer: Any) -> None:
@@ -162,3 +164,19 @@ def test_a_negative_quota_is_none() -> None:
     database.fill()
 
     assert not database.quota.refuses(Op.PUT, PUT, Asker())
+
+
+@pytest.mark.parametrize("limit", [LIMIT, -1])
+def test_writes_in_flight_are_bounded_on_a_small_volume(limit: int) -> None:
+    database, asker = Database(limit), Asker()
+    large = PutRequest(key=b"key", value=bytes(1000)).SerializeToString()
+    database.room = 2500
+    database.quota.seen(database.used)
+
+    while not database.quota.refuses(Op.PUT, large, asker):
+        database.room -= len(large)
+
+    assert -len(large) <= database.room < 0
+    assert (asker.failures, database.proposed) == ([REQUEST_TOO_MANY_REQUESTS], [])
+    database.room = 2500
+    assert not database.quota.refuses(Op.PUT, large, Asker())

@@ -7,7 +7,7 @@ from pathlib import Path
 from tests.support.actors.gateway_proposals import SESSION, Asker, Wire
 from tests.support.actors.shm import make_shm
 from tests.support.storage.database_driver import filled
-from trouped.actors.gateway.kv.proposals import Proposals
+from trouped.actors.gateway.kv.proposals import LARGE_BATCH_BYTES, Proposals
 from trouped.actors.gateway.kv.retry import BUSY_SECONDS, applier_is_busy, retry_late
 from trouped.actors.shared.process_state import ProcessState
 from trouped.kv.batch import Op
@@ -48,3 +48,16 @@ def test_an_overdue_batch_is_proposed_again_unless_the_applier_is_busy(tmp_path:
     assert wire.sent == [wire.sent[0]] * 2
     assert not seen
     driver.close()
+
+
+def test_large_batch_is_not_repeated_while_it_may_be_waiting_to_be_applied() -> None:
+    wire = Wire()
+    proposals = Proposals(SESSION, wire, lambda *_: None, timeout=7.0)
+    proposals.open = True
+    proposals.add(Op.PUT, bytes(LARGE_BATCH_BYTES), Asker())
+    proposals.flush(0.0)
+
+    for applied, committed in [(5, 10), (9, 15), (10, 20)]:
+        proposals.retry(1, LATE, applied=applied, committed=committed)
+
+    assert [sent.count for sent in wire.sent] == [1, 0, 0, 1]
