@@ -74,11 +74,27 @@ class Copier:
         with closing(await self._watch(after + 1, b"\0", limit)) as watch:
             if not is_copied:
                 await self._copy(start)
-            while True:
-                for rows in batches(await self._next_rows(watch), whole_revisions=True):
-                    await self._source.confirm(watch)
-                    await before_replay()
-                    await self._replay(rows)
+            try:
+                await self._replay_watch(watch, before_replay)
+            finally:
+                self._source.distrust()  # the next watch must continue what this one has added
+
+    async def _replay_watch(
+        self, watch: Responses, before_replay: Callable[[], Awaitable[None]]
+    ) -> None:
+        source = self._source
+        verifications = source.verifications
+        while True:
+            for rows in batches(await self._next_rows(watch), whole_revisions=True):
+                await source.confirm(watch)  # this may make an audit due
+                await before_replay()
+                await source.confirm(watch)
+                await self._replay(rows)
+                if source.verifications != verifications:
+                    # Behind a proxy, the rows may be from the cluster before the one just verified.
+                    source.distrust()
+                    await source.confirm(watch)
+                    verifications = source.verifications
 
     async def _watch(self, start: int, range_end: bytes, limit: int) -> Responses:
         # Without `fragment`: etcd's time to split a response is quadratic in its number of events.
@@ -113,7 +129,6 @@ class Copier:
                 watch.on_end(Code.UNAVAILABLE, "the source cancelled the watch")
                 break
             if response.compact_revision:
-                self._source.distrust()
                 raise SourceError(overtaken(self._replica.revision))
             if response.canceled:
                 raise SourceError(f"the source cancelled the watch: {response.cancel_reason}")

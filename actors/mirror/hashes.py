@@ -25,6 +25,7 @@ CATCH_UP_SECONDS: Final = 30.0
 QUICK_HASH_SECONDS: Final = 1.0
 """The longest time for which writes are made to wait for a comparison."""
 HASH_TRIES: Final = 5
+RETRY_SECONDS: Final = 0.4
 AUDIT_REST: Final = 50
 """An audit is followed by a rest that is this many times as long as the source took to hash."""
 TOO_SLOW: Final = "the copy did not catch up with the source in time"
@@ -43,9 +44,9 @@ class Hashes:
         self._copier = copier
         self._now = asyncio.get_running_loop().time
         self._audited = -1  # the value of `Source.verifications` that the last audit covers
+        self._awaited = -1  # likewise for the last wait
         self._rests_until = 0.0
         self._attempt: asyncio.Future[None] = asyncio.Future()  # the next or the running audit
-        self._awaited: asyncio.Future[None] | None = None
 
     async def compare(self) -> Comparison:
         """Compare at the source's current revision, and record the outcome."""
@@ -65,17 +66,17 @@ class Hashes:
         await self._steps.take(Verb.COMPARED, *(getattr(found, n) for n in field_names(Comparison)))
         return found
 
-    def _is_audit_due(self) -> bool:
+    def _is_audit_due(self, within: float = 0.0) -> bool:
         return (
             self._audited != self._source.verifications
-            and self._now() >= self._rests_until
+            and self._now() + within >= self._rests_until
             and self._replica.state.phase == Phase.FOLLOWING
         )
 
     async def await_audit(self) -> None:
         """Wait briefly for an audit that is due, so that nothing is added to a diverged copy."""
-        if self._is_audit_due() and self._awaited is not self._attempt:
-            self._awaited = self._attempt
+        if self._is_audit_due(RETRY_SECONDS) and self._awaited != self._source.verifications:
+            self._awaited = self._source.verifications
             with suppress(TimeoutError):
                 await asyncio.wait_for(asyncio.shield(self._attempt), QUICK_HASH_SECONDS)
 
@@ -83,21 +84,23 @@ class Hashes:
         """Compare at the copy's revision, if that is due. Raises DivergedError or SourceError."""
         if not self._is_audit_due():
             return
+        verifications = self._source.verifications
         try:
-            await self._source_revision()
+            await self._source_revision()  # HashKV is a local read
             verifications = self._source.verifications
             async with self._copier.compaction_lock:
                 found = await self._hash_copied()
                 if found is not None and found.problem:
                     # A compaction that the source is still carrying out can change its hash.
-                    await asyncio.sleep(QUICK_HASH_SECONDS / 2)
+                    await asyncio.sleep(RETRY_SECONDS)
                     found = await self._hash_copied()
             if found is not None:
                 if found.problem:
                     raise DivergedError(found.problem)
                 self._audited = verifications
         finally:
-            self._rests_until = max(self._rests_until, self._now() + QUICK_HASH_SECONDS)
+            if self._audited != verifications:
+                self._rests_until = max(self._rests_until, self._now() + RETRY_SECONDS)
             self._attempt.set_result(None)
             self._attempt = asyncio.Future()
 

@@ -1,0 +1,123 @@
+"""The part of etcd's API that a copy uses, over the real state machine."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import random
+from contextlib import closing
+
+from tests.support.kv.driver import SqliteDriver
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import Code, EtcdError, by_number, by_text
+from trouped.storage.bolt.dump import dump
+
+MEMBERS = 3
+
+
+def checked(result):
+    """Return the revision and the body of a state machine's result. Raises EtcdError."""
+    if isinstance(result, int) and result < 0:
+        raise EtcdError(by_number(-result))
+    return (result, b"") if isinstance(result, int) else result
+
+
+class Etcd:
+    """A cluster. Like etcd, it writes a Raft entry for AuthStatus and for a list of alarms."""
+
+    def __init__(self, directory, cluster_id, log=()):
+        """A cluster that is given the `log` of another is its clone, or its restored backup."""
+        self.cluster_id = cluster_id
+        self.driver = SqliteDriver(directory)
+        self.log, self.alarms = [], set()
+        self.keys = []
+        """The key of each revision, from revision 2."""
+        self.index = 1
+        self.received = []
+        """The methods of the calls that were sent to this cluster."""
+        for request in log:
+            self.write(request)
+
+    @property
+    def revision(self):
+        return self.driver.machine.revision
+
+    def write(self, request):
+        """Apply a put, a compaction or an alarm, and return the revision. Raises EtcdError."""
+        self.index += 1
+        revision, _ = checked(self.driver.propose(request)[0])
+        self.log.append(request)
+        if isinstance(request, pb.PutRequest):
+            self.keys.append(request.key)
+        with self.driver.reader.view() as view:
+            self.alarms = {member_id for member_id, _ in view.alarms()}
+        return revision
+
+    async def serve(self, method, data, address):
+        """Yield the responses to a call. A proxy sends each call to any member."""
+        if method == "Watch/Watch":
+            async for response in _watch(pb.WatchRequest.FromString(data), address):
+                yield response
+            return
+        response = self._answer(method, data)
+        member_id = random.randint(1, MEMBERS) if address.kind == "proxy" else 1
+        response.header.CopyFrom(self.header(member_id))
+        yield response
+
+    def header(self, member_id=1):
+        return pb.ResponseHeader(
+            cluster_id=self.cluster_id, member_id=member_id, revision=self.revision, raft_term=2
+        )
+
+    def _answer(self, method, data):
+        match method:
+            case "KV/Range":
+                with self.driver.reader.view() as view:
+                    return pb.RangeResponse.FromString(view.range(pb.RangeRequest.FromString(data)))
+            case "KV/Put" | "Maintenance/Alarm":
+                request = (pb.PutRequest if method == "KV/Put" else pb.AlarmRequest).FromString(
+                    data
+                )
+                self.write(request)
+                return pb.PutResponse()
+            case "Auth/AuthStatus":
+                self.index += 1
+                return pb.AuthStatusResponse(authRevision=1)
+            case "Maintenance/Status":
+                errors = [f"memberID:{one} alarm:CORRUPT " for one in self.alarms]
+                return pb.StatusResponse(raftTerm=2, raftAppliedIndex=self.index, errors=errors)
+            case "Maintenance/HashKV":
+                return self._hash(pb.HashKVRequest.FromString(data).revision)
+            case "Maintenance/Snapshot":
+                dump(self.driver.directory, file := io.BytesIO())
+                return pb.SnapshotResponse(blob=file.getvalue())
+            case "Lease/LeaseLeases" | "Cluster/MemberList":
+                return pb.LeaseLeasesResponse()  # either list is empty
+        raise EtcdError(by_text(Code.UNIMPLEMENTED, method))
+
+    def _hash(self, revision):
+        with closing(self.driver.reader.hash_history(revision)) as scan:
+            while not scan.step():
+                pass
+        return pb.HashKVResponse(hash=scan.hash, compact_revision=scan.compact_revision)
+
+
+async def _watch(request, address):
+    """Yield a watch's responses. A proxy resumes it at whichever cluster it reaches."""
+    revision = request.create_request.start_revision
+    while True:
+        etcd = address.server
+        if not isinstance(etcd, Etcd) or revision > etcd.revision:
+            await asyncio.sleep(0.02)
+            continue
+        response = pb.WatchResponse(header=etcd.header())
+        if revision < etcd.driver.machine.compact_revision:
+            response.compact_revision = etcd.driver.machine.compact_revision
+            yield response
+            return
+        with etcd.driver.reader.view() as view:
+            for number in range(max(revision, 2), etcd.revision + 1):
+                read = pb.RangeRequest(key=etcd.keys[number - 2], revision=number)
+                response.events.add(kv=pb.RangeResponse.FromString(view.range(read)).kvs[0])
+        revision = etcd.revision + 1
+        yield response

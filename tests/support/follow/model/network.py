@@ -1,0 +1,146 @@
+"""An event loop with a virtual clock, and addresses whose servers an operator can replace."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import selectors
+
+from trouped.kv.errors import Code, EtcdError
+from trouped.net.grpc.failover_client import Endpoint, Upstream
+
+
+class VirtualLoop(asyncio.SelectorEventLoop):
+    """A loop that moves its clock instead of sleeping, and runs no threads."""
+
+    def __init__(self):
+        self.now = 0.0
+        selector = selectors.SelectSelector()
+        selector.select = self._skip
+        super().__init__(selector)
+
+    def _skip(self, seconds):
+        assert seconds is not None, "nothing is left to wake a task"
+        self.now += max(seconds, 1e-6)
+        return []
+
+    def time(self):
+        return self.now
+
+    def run_in_executor(self, executor, function, *arguments):
+        future = self.create_future()
+        future.set_result(function(*arguments))
+        return future
+
+
+class Address:
+    """One --follow address. `server` is None while nothing listens there.
+
+    A "balancer" refuses new connections to a server with an alarm. A "proxy" keeps its connections
+    while its server changes, and holds calls while it has none.
+    """
+
+    def __init__(self, server, kind="direct"):
+        self.server, self.kind = server, kind
+        self.hangs_until = 0.0
+        self.connections = []
+
+    def cut(self):
+        for connection in list(self.connections):
+            connection.close()
+
+    def lead_to(self, server):
+        self.server = server
+        if self.kind != "proxy":
+            self.cut()
+
+
+class Dialer(Upstream):
+    """The real client with failover, on the modelled network."""
+
+    def __init__(self, addresses):
+        self._addresses = {str(number): one for number, one in enumerate(addresses)}
+        endpoints = [Endpoint(name, secure=False) for name in self._addresses]
+        super().__init__(endpoints, lambda *_, **__: None)
+
+    async def _open(self, endpoint):
+        address = self._addresses[endpoint.address]
+        await asyncio.sleep(0.001)
+        server = address.server
+        is_unhealthy = address.kind == "balancer" and server is not None and server.alarms
+        if (server is None and address.kind != "proxy") or is_unhealthy:
+            raise OSError("connection refused")
+        return Connection(address)
+
+
+class Connection:
+    """Stands in for a GrpcClientConnection."""
+
+    def __init__(self, address):
+        self.address, self.calls = address, []
+        self.lost, self.calls_begun = False, 0
+        address.connections.append(self)
+
+    @property
+    def has_calls(self):
+        return bool(self.calls)
+
+    async def greeted(self):
+        pass
+
+    def call(self, path, receiver, headers=()):
+        self.calls_begun += 1
+        self.calls.append(Call(self, path.decode(), receiver))
+        return self.calls[-1]
+
+    def close(self):
+        if not self.lost:
+            self.lost = True
+            self.address.connections.remove(self)
+        for call in list(self.calls):
+            call.end(Code.UNAVAILABLE, "connection lost")
+
+
+class Call:
+    """Stands in for a ClientCall, and carries it out."""
+
+    def __init__(self, connection, path, receiver):
+        self._connection, self._path, self._receiver = connection, path, receiver
+        self._task, self._addressee = None, connection.address.server
+
+    def send(self, request, *, last):
+        self._task = asyncio.create_task(self._run(request))
+
+    def cancel(self):
+        if self in self._connection.calls:
+            self._connection.calls.remove(self)
+            self._task.cancel()
+
+    def end(self, code, text):
+        if self in self._connection.calls:
+            self.cancel()
+            self._receiver.on_end(code, text)
+
+    async def _travel(self):
+        address, now = self._connection.address, asyncio.get_running_loop().time
+        await asyncio.sleep(random.uniform(0.0005, 0.003))
+        while now() < address.hangs_until or (address.server is None and not self._connection.lost):
+            await asyncio.sleep(0.05)
+
+    async def _run(self, request):
+        await self._travel()
+        if self._connection.lost:
+            self.end(Code.UNAVAILABLE, "connection lost")
+            return
+        address = self._connection.address
+        method = self._path.removeprefix("/etcdserverpb.")
+        if address.server is self._addressee:  # no client can recall what a proxy has held
+            address.server.received.append(method)
+        try:
+            async for response in address.server.serve(method, request, address):
+                await self._travel()
+                self._receiver.on_message(response.SerializeToString())
+        except EtcdError as error:
+            self.end(error.status.code, error.status.text)
+        else:
+            self.end(Code.OK, "")
