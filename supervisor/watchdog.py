@@ -97,7 +97,7 @@ class StuckDetector:
     def check(self, spec: ChildSpec, now: float) -> Stuck | None:
         """Return Stuck if a running child has exceeded its time limit, or else None."""
         process, watched = ProcessState(self._shm, spec.name), self._watched[spec.name]
-        progress = process.loops + process.handled + process.batches
+        progress = process.progress
         if progress != watched.progress:
             watched.progress, watched.since = progress, now
         tag = process.tag

@@ -54,7 +54,7 @@ from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.core import make_core
 from trouped.actors.raft_node.elections import Elections, Leave
 from trouped.actors.raft_node.leadership import Leadership
-from trouped.actors.raft_node.log import RaftLog, SyncHistogram
+from trouped.actors.raft_node.log import BACKLOG_BYTES_MAX, RaftLog, SyncHistogram
 from trouped.actors.raft_node.log_writer import LogWriter
 from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.ready import ReadyProcessor
@@ -64,6 +64,7 @@ from trouped.actors.raft_node.roles import describe
 from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.raft_node.speculation import Speculation
+from trouped.actors.raft_node.stalls import Stalls
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.disk_reserve import LogSpace
 from trouped.actors.shared.applier_state import ApplierState
@@ -71,8 +72,16 @@ from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState
 from trouped.base.actor_config import ActorConfig
+from trouped.raft.election_timer import ElectionTimer
 from trouped.raft.errors import InvariantError, ProposalDroppedError, StepPeerNotFoundError
-from trouped.raft.messages import Message, MsgAppResp, MsgHeartbeatResp, MsgProp, MsgReadIndex
+from trouped.raft.messages import (
+    Message,
+    MsgApp,
+    MsgAppResp,
+    MsgHeartbeatResp,
+    MsgProp,
+    MsgReadIndex,
+)
 from trouped.raft.state import Entry, EntryType
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
@@ -105,6 +114,7 @@ class RaftNode(Actor):
         self._reject_log = RejectLog(self.log, self.count)
         self._random = random.SystemRandom()
         self._transport_is_new = False
+        self._refuses_entries = False
         self._sole_voter = SoleVoter(self._shared)
 
     # --- startup ---------------------------------------------------------------------------------
@@ -148,6 +158,8 @@ class RaftNode(Actor):
             election_timeout=self._election_timeout,
             round_trip=lambda: self._peers.longest_round_trip() + self._log.sync_ns / 1e9,
         )
+        self._election_timer = ElectionTimer(self._node)
+        self._stalls = Stalls(self, self._node, self._tick_length)
         self._elections.alone(self._applied.conf_state.voters)
         while self._ready.process():
             pass
@@ -301,7 +313,7 @@ class RaftNode(Actor):
                 self._batcher.forwarded_proposal(received)
             elif type(received) is MsgReadIndex:
                 self._batcher.forwarded_read(received, time.monotonic())
-            else:
+            elif not (self._refuses_entries and type(received) is MsgApp):
                 self._step(received)
                 if type(received) is MsgAppResp:
                     self._replicator.acknowledged_entries(sender, time.monotonic())
@@ -398,7 +410,7 @@ class RaftNode(Actor):
         """Run timers, and tick Raft once per heartbeat interval. Missed ticks are not made up."""
         now = message.now
         self._apply_queue.notify_late(now, self._applier.applied_index)
-        campaign_at = self._elections.tick(now)
+        campaign_at = self._elections.tick(now) if self._election_timer.may_campaign else None
         if now >= self._next_tick and not self._admission.granted():
             self._next_tick = now + ADMISSION_SECONDS
         elif now >= self._next_tick:
@@ -413,7 +425,10 @@ class RaftNode(Actor):
 
     def _tick_raft(self, now: float) -> None:
         self._admission.check_removed(now)
-        self._node.tick()
+        self._stalls.tick(self._apply_queue.may_apply, self._applier.applied_index)
+        is_behind = self._stalls.is_applier_behind
+        self._election_timer.tick(*self._log.sync_counts(), is_applier_behind=is_behind)
+        self._refuses_entries = is_behind and self._log.memory_bytes > BACKLOG_BYTES_MAX
         self._elections.raft_ticked(self._transport.active_peers)
         self._leadership.tick(now)
         if not self._node.is_leader and self._clients.signal_due(now):

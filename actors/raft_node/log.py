@@ -34,6 +34,8 @@ from trouped.storage.wal.errors import WalSpaceError
 from trouped.transport.shm.table import SharedTable
 
 MEMORY_BYTES_MAX: Final = 32 << 20
+BACKLOG_BYTES_MAX: Final = 4 * MEMORY_BYTES_MAX
+"""A follower whose applier is stalled takes no entries beyond this, as it cannot compact them."""
 TAIL_BYTES: Final = 16 << 20
 FAST_SYNC_NS: Final = 5_000_000
 PREPARE_BYTES: Final = 1 << 20
@@ -227,6 +229,11 @@ class RaftLog:
         """Whether `synced` has responses to return, even if the thread sent no wake-up."""
         pending = self._pending
         return bool(pending) and self.syncer is not None and self.syncer.done >= pending[0][0]
+
+    def sync_counts(self) -> tuple[int, int]:
+        """Return how many background syncs have been requested, and how many have finished."""
+        done = 0 if self.syncer is None else self.syncer.done
+        return self._pending[-1][0] if self._pending else done, done
 
     def wake_when_synced(self, *, wanted: bool) -> bool:
         """Set whether the sync thread wakes the raft node when a sync finishes.

@@ -68,7 +68,7 @@ class ProcessState(SharedState):
 
     loops = Slot(
         Cell.LOOPS,
-        readers="supervisor",
+        readers="supervisor, raft node",
         ordering=Ordering.NONE,
         if_stale="Progress is seen one poll later, far within the timeout.",
         why_shared="It reveals that the writer is frozen.",
@@ -77,7 +77,7 @@ class ProcessState(SharedState):
 
     handled = Slot(
         Cell.HANDLED,
-        readers="supervisor",
+        readers="supervisor, raft node",
         ordering=Ordering.NONE,
         if_stale="Progress is seen one poll later, far within the timeout.",
         why_shared="It reveals that the writer is frozen.",
@@ -86,9 +86,14 @@ class ProcessState(SharedState):
 
     batches = Slot(
         Cell.BATCHES,
-        readers="supervisor",
+        readers="supervisor, raft node",
         ordering=Ordering.NONE,
         if_stale="Progress is seen one poll later, far within the timeout.",
         why_shared="It reveals that the writer is frozen.",
     )
     """The number of batches of messages that the actor has finished handling."""
+
+    @property
+    def progress(self) -> int:
+        """A number that changes at least once a second, unless the actor is stuck or busy."""
+        return self.loops + self.handled + self.batches

@@ -78,6 +78,7 @@ from trouped.transport.peers.plaintext_policy import (
     reaches_plaintext_peer,
 )
 from trouped.transport.peers.tcp.connection import PeerAddress
+from trouped.transport.peers.timing import PING_HEARTBEATS
 from trouped.transport.peers.zeromq.connection import Connection, Context, Poll
 from trouped.transport.peers.zeromq.listener import LOG_SECONDS, Listener, PeerSettings, open_tunnel
 
@@ -85,11 +86,6 @@ __all__ = ["PeerMember", "PeerSettings", "Peers", "Received"]
 
 DIAL_SECONDS: Final = 0.25
 ACTIVE_HEARTBEATS: Final = 10
-PING_HEARTBEATS: Final = 5
-"""A responsive peer is pinged once in this many heartbeat intervals.
-
-An unresponsive peer is pinged in every interval.
-"""
 NO_MEMBERS: Final[Mapping[int, tuple[str, ...]]] = MappingProxyType({})
 _RAFT_LANES: Final = (Lane.CONTROL, Lane.APPEND)
 

@@ -7,6 +7,11 @@ from typing import Final
 from trouped.base.records import frozen
 
 DIRECT_LINKS_FACTOR: Final = 10
+PING_HEARTBEATS: Final = 5
+"""A responsive peer is pinged once in this many heartbeat intervals.
+
+An unresponsive peer is pinged in every interval.
+"""
 
 
 @frozen

@@ -1,0 +1,145 @@
+"""Makes a leader that is alive but cannot do its job hand over to a member that can.
+
+Heartbeats do not wait for the disk or for other actors, so Raft's own timeouts never depose such a
+leader. Its followers still commit, but leases expire and are renewed only on the leader, and its
+own clients get no answers. The leader therefore transfers leadership if
+
+- its sync of the Raft log is behind that of followers who form a quorum without it,
+- its applier is behind another voter's, or
+- its lessor or its transport has stopped, and the supervisor's restart has not helped.
+
+"Behind" is relative (raft/lag.py), so a cluster whose members are all slow keeps its leader. All
+waits are counted in Raft ticks, and so exclude the time in which the raft node itself did not run.
+"""
+
+from __future__ import annotations
+
+from math import ceil
+from typing import Final
+
+from trouped.actors.runtime.base import Actor
+from trouped.actors.shared.peer_status import PeerStatus
+from trouped.actors.shared.process_state import ProcessState
+from trouped.raft.lag import Lag
+from trouped.raft.quorum import joint_committed_index
+from trouped.raft.raw_node import RawNode
+from trouped.transport.peers.timing import PING_HEARTBEATS
+
+PATIENCE_ELECTION_TIMEOUTS: Final = 1.5
+"""The shortest wait that counts as a stall. A follower's election timeout is as long on average."""
+STOPPED_SECONDS: Final = 6.0
+"""How long the lessor or the transport may make no progress. The supervisor kills it after 4 s."""
+
+
+class _Neighbour:
+    """Counts the ticks for which another actor of this member has made no progress."""
+
+    def __init__(self, process: ProcessState, limit_ticks: int) -> None:
+        self._process = process
+        self._limit_ticks = limit_ticks
+        self._progress = self._idle_ticks = 0
+
+    def has_stopped(self) -> bool:
+        """Advance by one tick, and return whether the actor has been idle for too long."""
+        progress = self._process.progress
+        if progress != self._progress or not self._process.incarnation:
+            self._progress, self._idle_ticks = progress, 0
+        self._idle_ticks += 1
+        return self._idle_ticks > self._limit_ticks
+
+    def double_limit(self) -> None:
+        """Wait longer next time, in case every leader needs this long to load the leases."""
+        self._limit_ticks *= 2
+
+
+class Stalls:
+    """Watches this member's syncs, applier, lessor and transport, and hands over if one stalls."""
+
+    def __init__(self, actor: Actor, node: RawNode, tick_seconds: float) -> None:
+        self._node = node
+        self._log = actor.log
+        self._peers = PeerStatus(actor.shm)
+        self._tick_seconds = tick_seconds
+        patience = ceil(PATIENCE_ELECTION_TIMEOUTS * node.raft.election_timeout)
+        self._syncs = Lag(patience)
+        self._applies = Lag(patience, report_ticks=PING_HEARTBEATS)
+        limit = max(patience, ceil(STOPPED_SECONDS / tick_seconds))
+        self._neighbours = {
+            name: _Neighbour(ProcessState(actor.shm, name), limit)
+            for name in ("lessor", "transport")
+            if name in actor.shm.names
+        }
+        self._tried: set[int] = set()  # the successors that did not take over in this term
+        self.is_applier_behind = False
+        """Whether another voter's applier is far ahead of this member's, in any role."""
+
+    def tick(self, applicable_index: int, applied_index: int) -> None:
+        """Advance by one Raft tick, and start a leadership transfer if this leader is stalled."""
+        self._check_applier(applicable_index, applied_index)
+        stopped = [name for name, each in self._neighbours.items() if each.has_stopped()]
+        syncs, applies = self._syncs, self._applies
+        if not self._node.is_leader:
+            syncs.clear()
+            self._tried.clear()
+        elif self._is_sync_behind():
+            self._hand_over(syncs.awaited, f"the Raft log's sync has taken {self._seconds(syncs)}")
+        elif self.is_applier_behind:
+            self._hand_over(applies.awaited, f"the applier is {self._seconds(applies)} behind")
+        elif stopped:
+            was_first_attempt = not self._tried
+            self._hand_over(self._node.raft.log.committed, f"the {stopped[0]} makes no progress")
+            if was_first_attempt and self._tried:
+                self._neighbours[stopped[0]].double_limit()
+
+    def _check_applier(self, applicable_index: int, applied_index: int) -> None:
+        applies, was_behind = self._applies, self.is_applier_behind
+        applies.tick(applicable_index, applied_index)
+        self.is_applier_behind = bool(applies.waited_ticks) and applies.is_behind(
+            max(map(self._peers.index_of, self._other_voters()), default=0)
+        )
+        if self.is_applier_behind and not was_behind:
+            self._log.warning(
+                "the applier is behind the other members; check this member's disk and CPU",
+                waited=self._seconds(applies),
+                applied_index=applied_index,
+            )
+
+    def _is_sync_behind(self) -> bool:
+        raft = self._node.raft
+        own = raft.tracker.progress.get(raft.id)
+        if own is None:
+            return False
+        self._syncs.tick(raft.log.last_index(), own.match)
+        if not self._syncs.waited_ticks:
+            return False
+        config, progress = raft.tracker.config, raft.tracker.progress
+        synced = {voter: progress[voter].match for voter in self._other_voters()}
+        return self._syncs.is_behind(
+            joint_committed_index(config.voters, config.voters_outgoing, synced)
+        )
+
+    def _hand_over(self, index: int, reason: str) -> None:
+        """Start a transfer to the voter that has synced `index` and applied the most, if any."""
+        raft = self._node.raft
+        successors = [
+            (voter not in self._tried, self._peers.index_of(voter), voter)
+            for voter in raft.tracker.config.voters - {raft.id}
+            if raft.tracker.progress[voter].match >= index
+        ]
+        if raft.lead_transferee or not successors:
+            return
+        *_, to = max(successors)
+        self._tried.add(to)
+        self._log.warning(
+            "leader is stalled, transferring leadership; check this member's disk and CPU",
+            reason=reason,
+            **{"transferee-member-id": f"{to:x}"},
+        )
+        self._node.transfer_leader(to)
+
+    def _other_voters(self) -> frozenset[int]:
+        raft = self._node.raft
+        return raft.tracker.config.all_voters() - {raft.id}
+
+    def _seconds(self, lag: Lag) -> str:
+        return f"{lag.waited_ticks * self._tick_seconds:.1f}s"
