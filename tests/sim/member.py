@@ -45,6 +45,8 @@ class Member:
         self.rate = 1.0
         self._began = (0.0, 0.0)
         self.slow_sync = 0.0
+        self.least_sync = 0.0
+        self.disk_hangs_until = 0.0
         self.epoch_of_log = 0
         """Incremented when the raft node dies, which invalidates the syncs in flight."""
         self.power = True
@@ -218,9 +220,10 @@ class Member:
     def sync_seconds(self) -> float:
         """Return how long the next fdatasync takes."""
         chance = self.world.chance
+        least = max(self.least_sync, self.disk_hangs_until - self.world.now)
         if chance.random() < 0.98:
-            return chance.uniform(1e-4, 1e-3) + self.slow_sync * chance.random()
-        return chance.uniform(1e-3, 0.1)
+            return least + chance.uniform(1e-4, 1e-3) + self.slow_sync * chance.random()
+        return least + chance.uniform(1e-3, 0.1)
 
     def syncer_has_news(self, process: Process) -> bool:
         """Return whether the sync thread has woken the raft node."""

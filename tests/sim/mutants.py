@@ -14,6 +14,7 @@ import trouped.actors.raft_node.log
 import trouped.kv.apply
 import trouped.kv.machine
 import trouped.raft.follower
+import trouped.raft.lag
 import trouped.raft.leader
 import trouped.raft.log
 import trouped.raft.raw_node
@@ -27,6 +28,7 @@ from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.sole_voter import SoleVoter
+from trouped.actors.raft_node.stalls import Stalls
 from trouped.kv.batch import Batch
 from trouped.kv.join.joiner import Founding, Joiner
 from trouped.kv.join.protocol import JoinReport
@@ -323,6 +325,16 @@ def live_members_are_replaced() -> list[Change]:
     return [(JoinSteps, "_hears", lambda *_: False)]
 
 
+def stalled_leaders_stay() -> list[Change]:
+    """A leader whose disk or applier hangs keeps sending heartbeats, and nothing else happens."""
+    return [(Stalls, "_hand_over", lambda *_: None)]
+
+
+def slow_leaders_always_hand_over() -> list[Change]:
+    """A leader hands over after a fixed wait, even if its followers are as slow."""
+    return [(trouped.raft.lag, "SLOWER_FACTOR", 0)]
+
+
 MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
     commit_without_quorum,
     joiners_keep_the_old_id,
@@ -350,6 +362,8 @@ MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
     what_was_replaced_is_kept,
     empty_appends_are_never_acknowledged,
     a_selected_follower_counts_as_confirming,
+    stalled_leaders_stay,
+    slow_leaders_always_hand_over,
 )
 
 

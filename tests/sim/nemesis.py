@@ -34,6 +34,8 @@ MEMBERS_MAX = 6
 STALKED = ("snapshot recorded", "snapshot received", "leader elected")
 SEEDS_OF_CLIENTS = (5, 6)
 """Seeds modulo eight in which clients change the membership. No saved seed is among them."""
+SEEDS_OF_HUNG_DISKS = (3, 7, 10)
+"""Seeds modulo twelve in which disks hang, besides the faults that the seed chooses."""
 ACTORS = ("raft-node", "applier", "gateway-0", "snapshotter", "transport")
 
 
@@ -78,6 +80,8 @@ class Nemesis:
         ]
         count = self._chance.choice((4, 10, len(everything)))
         self._actions = self._chance.sample(everything, count)
+        if self._world.seed % 12 in SEEDS_OF_HUNG_DISKS:
+            self._actions += [self._hang_disk] * (1 + count // 8)
         if cluster.faults:
             self._actions = [getattr(self, f"_{name}") for name in cluster.faults]
         self._pause = self._chance.choice((0.15, 0.5, 1.5))
@@ -218,6 +222,15 @@ class Nemesis:
         member = self._member()
         member.slow_sync = self._chance.choice((0.0, 0.05, 0.5))
         self._world.fault("slow disk", f"{member} {member.slow_sync} s")
+
+    def _hang_disk(self) -> None:
+        member = (self._cluster.leader() if self._world.often(0.6) else None) or self._member()
+        seconds = self._chance.uniform(1.0, 8.0)
+        self._world.fault("hung disk", f"{member} for {seconds:.1f} s")
+        if self._world.often(0.7):
+            member.disk_hangs_until = self._world.now + seconds
+        if self._world.often(0.5):
+            member.processes["applier"].freeze(seconds)
 
     def _fail_sync(self) -> None:
         member = self._member()

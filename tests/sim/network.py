@@ -68,6 +68,10 @@ class Network:
         """Drop the messages in flight to and from a transport that has died."""
         self._epochs[member] = self._epochs.get(member, 0) + 1
 
+    def is_cut(self, sender: int, receiver: int) -> bool:
+        """Whether this direction is cut."""
+        return (sender, receiver) in self._cuts
+
     def passes(self, sender: int, receiver: int) -> bool:
         """Whether a message would get through now."""
         world = self._world

@@ -492,6 +492,15 @@ def _database() -> Any:
     return MACHINE.process.member.database
 
 
+def _reported_index(_: PeerStatus, id_: int) -> int:
+    """Stand in for PeerStatus.index_of: the applied index of a peer that answers pings."""
+    member = MACHINE.process.member
+    peer = member.cluster.members.get(id_)
+    if peer is None or not peer.power or member.cluster.network.is_cut(id_, member.id):
+        return 0
+    return peer.database.store.committed.state.progress.applied_index
+
+
 def _remember(past: Past, members: dict[int, Facts], change: MemberChange) -> Past:
     """Assert that the leader validated a client's membership change, and appended it once."""
     if change.request:
@@ -547,6 +556,7 @@ def installed() -> Iterator[None]:
         (raft_node, "recover", lambda context, log, at: MACHINE.process.member.recover(at)),
         (admission, "LEAVE_SECONDS", inf),  # a removed member stays and disrupts
         (PeerStatus, "longest_active", lambda _, members: min(members, default=0)),
+        (PeerStatus, "index_of", _reported_index),
         (conf_changes, "Reader", lambda directory: SimReader(_database())),
         (machine, "remember", _remember),
         (raft_node, "random", chance),

@@ -11,6 +11,7 @@ import pytest
 from tests.sim.cluster import Cluster, run_seed
 from tests.sim.mutants import MUTANTS, Change, planted
 from tests.sim.replacement import LosesItsMajority, Replacing, StartsEmpty
+from tests.sim.stalls import AllDisksAreSlow, LeaderStalls
 from tests.support.seeds import some
 
 pytestmark = pytest.mark.thorough
@@ -29,6 +30,8 @@ QUICK: Final = {
     "reads_before_the_first_commit": 12,
     "changes_of_members_are_not_looked_up": 30,
     "what_was_replaced_is_kept": 30,
+    "stalled_leaders_stay": 0,
+    "slow_leaders_always_hand_over": 0,
 }
 """Mutants of the default run, with a seed that caught each: it is tried before the others."""
 
@@ -81,6 +84,8 @@ RARE: Final = {
     "joiners_keep_the_old_id": Replacing,
     "a_majority_founds_a_cluster": LosesItsMajority,
     "live_members_are_replaced": Replacing,
+    "stalled_leaders_stay": LeaderStalls,
+    "slow_leaders_always_hand_over": AllDisksAreSlow,
 }
 """Mutants that rarely or never show in the plain cluster, with clusters in which they do."""
 
@@ -144,6 +149,16 @@ def test_five_hundred_worlds_with_lost_disks(block: int) -> None:
         report = run_seed(seed, make={0: LosesItsMajority, 1: StartsEmpty}.get(seed % 5, Replacing))
 
         assert not report.error, f"seed {seed}: {report.error}"
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 12))]
+)
+@pytest.mark.parametrize("make", [LeaderStalls, AllDisksAreSlow])
+def test_a_leader_is_replaced_only_if_it_alone_stalls(make: type[Cluster], seed: int) -> None:
+    report = run_seed(seed, make=make)
+
+    assert not report.error, report.error
 
 
 def caught_at(mutant: Callable[[], list[Change]], seeds: Iterable[int]) -> int | None:

@@ -1,0 +1,103 @@
+"""Simulated clusters whose disks or appliers stall, with bounds on how the leadership reacts."""
+
+from __future__ import annotations
+
+from tests.sim.cluster import Cluster, Report
+from tests.sim.invariants import require
+from tests.sim.member import Member
+from tests.sim.process import set_sizes
+
+ELECTION_SECONDS = 1.0
+HANG_SECONDS = 7.0
+SLOW_SECONDS = 40.0
+ELECTION_SECONDS_MAX = 90.0
+
+
+def applied_index(member: Member) -> int:
+    return member.database.store.committed.state.progress.applied_index
+
+
+class Stalling(Cluster):
+    """Runs `stall` on a healthy cluster under load, and then the usual faults and checks."""
+
+    sizes = (3, 3, 5)
+    fault_seconds = (1.0,)
+
+    def add_member(self, id_: int, founders: list[int]) -> Member:
+        set_sizes(512 << 10, 512)  # with less in flight, slow disks would fall ever further behind
+        return super().add_member(id_, founders)
+
+    def stall(self) -> None:
+        raise NotImplementedError
+
+    def run(self) -> Report:
+        self.think_seconds = 0.4
+        for client in self.clients:
+            client.start()
+        self.world.run(self.world.chance.uniform(4.0, 5.0))
+        require(self.leader_applies(1, ELECTION_SECONDS_MAX), "no first leader")
+        self.stall()
+        return super().run()
+
+    def leader_applies(self, index: int, seconds: float) -> bool:
+        """Run until the leader has applied `index`, which its lessor needs to expire leases."""
+
+        def has_applied() -> bool:
+            leader = self.leader()
+            return leader is not None and applied_index(leader) >= index
+
+        return self.world.run(self.world.now + seconds, has_applied)
+
+    def write(self, member: Member) -> int:
+        """Propose an empty entry at the leader, and return its index."""
+        process = member.processes["raft-node"]
+        with process.running():
+            process.actor.core.propose([b""])
+        process.poke()
+        return process.actor.core.raft.log.last_index()
+
+
+class LeaderStalls(Stalling):
+    """One leader after another stalls. A working one must replace it, and stay."""
+
+    def stall(self) -> None:
+        world = self.world
+        for _ in range(2):
+            leader, until = self.leader(), world.now + HANG_SECONDS
+            assert leader is not None
+            kind = world.chance.choice(("sync", "applier", "both"))
+            world.fault("hung disk", f"{leader}: {kind}")
+            if kind != "applier":
+                leader.disk_hangs_until = until
+            if kind != "sync":
+                leader.processes["applier"].freeze(HANG_SECONDS)
+            index = self.write(leader)
+            require(self.leader_applies(index, 3 * ELECTION_SECONDS), "a stalled leader stays")
+            elections = self.invariants.elections
+            world.run(until + 3 * ELECTION_SECONDS)
+            require(self.invariants.elections == elections, "a working leader was replaced")
+
+
+class AllDisksAreSlow(Stalling):
+    """Every sync takes longer than an election timeout. The leader stays until it dies."""
+
+    def stall(self) -> None:
+        world, members = self.world, self.members.values()
+        seconds = world.chance.uniform(1.0, 4.0) * ELECTION_SECONDS
+        jitter = world.chance.choice((0.0, 0.5)) * seconds
+        world.fault("slow disk", f"all: {seconds:.1f} s and up to {jitter:.1f} s more")
+        for member in members:
+            member.least_sync, member.slow_sync = seconds, jitter
+        leader, elections = self.leader(), self.invariants.elections
+        assert leader is not None
+        world.run(world.now + SLOW_SECONDS)
+        require(self.invariants.elections == elections, "slow members take turns as leader")
+
+        index = self.write(leader)
+        require(self.leader_applies(index, 3 * (seconds + jitter)), "slow disks commit nothing")
+        leader.kill(power=False)
+        require(
+            self.leader_applies(index + 1, ELECTION_SECONDS_MAX), "slow members elect no leader"
+        )
+        for member in members:
+            member.least_sync = 0.0
