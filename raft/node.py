@@ -316,15 +316,19 @@ class Raft:
         return any(entry.type != TYPE_NORMAL for page in pages for entry in page)
 
     def campaign(self, campaign_type: CampaignType) -> None:
-        """Request votes from all voters.
+        """Become a candidate or pre-candidate, and request votes."""
+        if campaign_type is CampaignType.PRE_ELECTION:
+            self.become_pre_candidate()
+        else:
+            self.become_candidate()
+        self.request_votes(campaign_type)
+
+    def request_votes(self, campaign_type: CampaignType) -> None:
+        """Request votes from all voters for the campaign in progress. This may be repeated.
 
         This node's vote for itself is counted only after that vote has been written to disk.
         """
         pre = campaign_type is CampaignType.PRE_ELECTION
-        if pre:
-            self.become_pre_candidate()
-        else:
-            self.become_candidate()
         term = self.term + 1 if pre else self.term
         index, log_term = self.log.last_index(), self.log.last_term()
         context = CAMPAIGN_TRANSFER if campaign_type is CampaignType.TRANSFER else b""

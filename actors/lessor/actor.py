@@ -46,6 +46,7 @@ from trouped.actors.runtime.base import NANOSECONDS, Actor, handles, run
 from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.lease_clocks import ClockFile
+from trouped.actors.shared.process_state import ProcessState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.batch import Op, encode_batch
@@ -64,6 +65,8 @@ EXPIRIES_SHOWN: Final = 5
 LEADER_TICK_SECONDS: Final = 0.1
 """The tick interval while the member leads. On a follower the lessor has no clocks to run."""
 STALL_NS: Final = SECOND_NS // 2
+TRANSPORT_STALL_NS: Final = 5 * SECOND_NS // 4
+"""A transport that has made no progress for this long is stuck. An idle one wakes every second."""
 V2_RELEASE: Final = 2
 """The number of the first trouped release that supports etcd's v2 API (`kv.version.RELEASE`)."""
 MISSED_NS: Final = SECOND_NS // 4
@@ -91,6 +94,8 @@ class LessorActor(Actor):
         self._generation = 0
         self._responses: dict[str, tuple[list[int], list[int]]] = {}
         self._transport = TransportState(self.shm)
+        self._transport_process = ProcessState(self.shm, "transport")
+        self._transport_progress = (0, self._last_tick)  # and when it was made
         self._v2_proposed = (0, 0)  # the expiry for which a SYNC was proposed, and when
         self._raft = RaftState(self.shm)
         self._applier = ApplierState(self.shm)
@@ -174,6 +179,14 @@ class LessorActor(Actor):
             )
             self._core.postpone(min(gap, now - self._compensated_until))
             self._compensated_until = now
+
+    def _transport_stall_ns(self, now: int) -> int:
+        """Return for how long a stuck transport has held up other members' keep-alives, or 0."""
+        progress, since = self._transport_progress
+        if self._transport_process.progress != progress or not self._transport.active_peers:
+            self._transport_progress = self._transport_process.progress, now
+            return 0
+        return now - since if now - since > TRANSPORT_STALL_NS else 0
 
     # --- the database -----------------------------------------------------------------------------
 
@@ -345,7 +358,7 @@ class LessorActor(Actor):
     def tick(self, _: Tick) -> None:
         """Detect a stall since the previous tick, and update the metrics."""
         now = boottime_ns()
-        self._compensate_stall(now, now - self._last_tick)
+        self._compensate_stall(now, max(now - self._last_tick, self._transport_stall_ns(now)))
         self._last_tick = now
         self._file.at_work(now)
         if self._reader is not None:

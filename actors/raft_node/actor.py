@@ -158,7 +158,10 @@ class RaftNode(Actor):
             election_timeout=self._election_timeout,
             round_trip=lambda: self._peers.longest_round_trip() + self._log.sync_ns / 1e9,
         )
-        self._election_timer = ElectionTimer(self._node)
+        self._election_timer = ElectionTimer(
+            self._node,
+            lambda: self._peers.answered_after(time.monotonic() - self._election_timeout),
+        )
         self._stalls = Stalls(self, self._node, self._tick_length)
         self._elections.alone(self._applied.conf_state.voters)
         while self._ready.process():

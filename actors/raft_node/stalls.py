@@ -6,7 +6,7 @@ own clients get no answers. The leader therefore transfers leadership if
 
 - its sync of the Raft log is behind that of followers who form a quorum without it,
 - its applier is behind another voter's, or
-- its lessor or its transport has stopped, and the supervisor's restart has not helped.
+- its lessor or its transport has stopped, and a restart of that actor will not help.
 
 "Behind" is relative (raft/lag.py), so a cluster whose members are all slow keeps its leader. All
 waits are counted in Raft ticks, and so exclude the time in which the raft node itself did not run.
@@ -24,32 +24,46 @@ from trouped.raft.lag import Lag
 from trouped.raft.quorum import joint_committed_index
 from trouped.raft.raw_node import RawNode
 from trouped.transport.peers.timing import PING_HEARTBEATS
+from trouped.transport.shm.table import SharedTable
 
 PATIENCE_ELECTION_TIMEOUTS: Final = 1.5
 """The shortest wait that counts as a stall. A follower's election timeout is as long on average."""
-STOPPED_SECONDS: Final = 6.0
-"""How long the lessor or the transport may make no progress. The supervisor kills it after 4 s."""
+IDLE_SECONDS: Final = 1.5
+"""An actor that has made no progress for this long has stopped. An idle one wakes every second."""
+RESTART_FACTOR: Final = 4
+"""One stopped actor gets this much longer, because the supervisor restarts it after 4 s."""
+NEEDED_ACTORS: Final = ("lessor", "transport")
+"""The actors that renew leases for the clients of all members."""
 
 
-class _Neighbour:
-    """Counts the ticks for which another actor of this member has made no progress."""
+class _Neighbours:
+    """Counts the ticks for which each of the member's other actors has made no progress."""
 
-    def __init__(self, process: ProcessState, limit_ticks: int) -> None:
-        self._process = process
-        self._limit_ticks = limit_ticks
-        self._progress = self._idle_ticks = 0
+    def __init__(self, shm: SharedTable, limit_ticks: int) -> None:
+        names = [
+            name for name in shm.names if name in (*NEEDED_ACTORS, "applier") or "gateway" in name
+        ]
+        self._processes = {name: ProcessState(shm, name) for name in names}
+        self._progressed = dict.fromkeys(names, (0, 0))  # the progress, and the tick it was made at
+        self._now = 0
+        self.limit_ticks = limit_ticks
 
-    def has_stopped(self) -> bool:
-        """Advance by one tick, and return whether the actor has been idle for too long."""
-        progress = self._process.progress
-        if progress != self._progress or not self._process.incarnation:
-            self._progress, self._idle_ticks = progress, 0
-        self._idle_ticks += 1
-        return self._idle_ticks > self._limit_ticks
+    def tick(self) -> str:
+        """Advance by one tick. Return a needed actor that a restart will not help, or "".
 
-    def double_limit(self) -> None:
-        """Wait longer next time, in case every leader needs this long to load the leases."""
-        self._limit_ticks *= 2
+        That is the case if the actor is still stopped after its restart was due. It is also the
+        case if a second actor has stopped with it, as happens when reads from the disk hang.
+        """
+        self._now += 1
+        stopped = {}
+        for name, process in self._processes.items():
+            progress, since = self._progressed[name]
+            if process.progress != progress or not process.incarnation:
+                self._progressed[name] = process.progress, self._now
+            elif self._now - since > self.limit_ticks:
+                stopped[name] = self._now - since
+        limit = 0 if len(stopped) > 1 else RESTART_FACTOR * self.limit_ticks
+        return next((name for name in NEEDED_ACTORS if stopped.get(name, 0) > limit), "")
 
 
 class Stalls:
@@ -63,12 +77,7 @@ class Stalls:
         patience = ceil(PATIENCE_ELECTION_TIMEOUTS * node.raft.election_timeout)
         self._syncs = Lag(patience)
         self._applies = Lag(patience, report_ticks=PING_HEARTBEATS)
-        limit = max(patience, ceil(STOPPED_SECONDS / tick_seconds))
-        self._neighbours = {
-            name: _Neighbour(ProcessState(actor.shm, name), limit)
-            for name in ("lessor", "transport")
-            if name in actor.shm.names
-        }
+        self._neighbours = _Neighbours(actor.shm, max(patience, ceil(IDLE_SECONDS / tick_seconds)))
         self._tried: set[int] = set()  # the successors that did not take over in this term
         self.is_applier_behind = False
         """Whether another voter's applier is far ahead of this member's, in any role."""
@@ -76,7 +85,7 @@ class Stalls:
     def tick(self, applicable_index: int, applied_index: int) -> None:
         """Advance by one Raft tick, and start a leadership transfer if this leader is stalled."""
         self._check_applier(applicable_index, applied_index)
-        stopped = [name for name, each in self._neighbours.items() if each.has_stopped()]
+        stopped = self._neighbours.tick()
         syncs, applies = self._syncs, self._applies
         if not self._node.is_leader:
             syncs.clear()
@@ -87,9 +96,10 @@ class Stalls:
             self._hand_over(applies.awaited, f"the applier is {self._seconds(applies)} behind")
         elif stopped:
             was_first_attempt = not self._tried
-            self._hand_over(self._node.raft.log.committed, f"the {stopped[0]} makes no progress")
-            if was_first_attempt and self._tried:
-                self._neighbours[stopped[0]].double_limit()
+            self._hand_over(self._node.raft.log.committed, f"the {stopped} makes no progress")
+            if stopped == "lessor" and was_first_attempt and self._tried:
+                # Every leader may need this long, to load millions of leases.
+                self._neighbours.limit_ticks *= 2
 
     def _check_applier(self, applicable_index: int, applied_index: int) -> None:
         applies, was_behind = self._applies, self.is_applier_behind

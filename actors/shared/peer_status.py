@@ -32,6 +32,11 @@ class PeerStatus:
         since = self.active_since()
         return min(filter(since.get, members), key=lambda member: since[member], default=0)
 
+    def answered_after(self, seconds: float) -> list[int]:
+        """Return the peers that have answered a ping after this time (CLOCK_MONOTONIC)."""
+        after_ns = max(0.0, seconds * 1e9)
+        return [peer.id for peer in self._transport.peers() if peer.answered_ns > after_ns]
+
     def index_of(self, member: int) -> int:
         """Return the applied index that a peer last reported; 0 while it is not responding."""
         indexes = {peer.id: peer.applied_index for peer in self._transport.peers()}

@@ -22,6 +22,8 @@ class PeerStatus(NamedTuple):
     """Since when the peer has been responding (CLOCK_MONOTONIC, ns); 0 while it is not."""
     round_trip_ns: int = 0
     applied_index: int = 0
+    answered_ns: int = 0
+    """When the peer last answered a ping (CLOCK_MONOTONIC, ns)."""
 
 
 _ROW: Final = len(PeerStatus._fields)

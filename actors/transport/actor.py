@@ -517,6 +517,7 @@ class Transport(Actor):
                 int((link.active_since or 0) * 1e9),
                 int(link.round_trip_seconds * 1e9),
                 link.applied_index,
+                int(link.answered * 1e9),
             )
             for link in links
         ]

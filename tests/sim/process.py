@@ -492,13 +492,22 @@ def _database() -> Any:
     return MACHINE.process.member.database
 
 
-def _reported_index(_: PeerStatus, id_: int) -> int:
-    """Stand in for PeerStatus.index_of: the applied index of a peer that answers pings."""
+def _answering_pings() -> dict[int, Member]:
+    """Return the peers that the running member's transport reaches in both directions."""
     member = MACHINE.process.member
-    peer = member.cluster.members.get(id_)
-    if peer is None or not peer.power or member.cluster.network.is_cut(id_, member.id):
-        return 0
-    return peer.database.store.committed.state.progress.applied_index
+    is_cut = member.cluster.network.is_cut
+    return {
+        id_: peer
+        for id_, peer in member.cluster.members.items()
+        if peer is not member and peer.power
+        if not is_cut(id_, member.id) and not is_cut(member.id, id_)
+    }
+
+
+def _reported_index(_: PeerStatus, id_: int) -> int:
+    """Stand in for PeerStatus.index_of."""
+    peer = _answering_pings().get(id_)
+    return peer.database.store.committed.state.progress.applied_index if peer else 0
 
 
 def _remember(past: Past, members: dict[int, Facts], change: MemberChange) -> Past:
@@ -557,6 +566,7 @@ def installed() -> Iterator[None]:
         (admission, "LEAVE_SECONDS", inf),  # a removed member stays and disrupts
         (PeerStatus, "longest_active", lambda _, members: min(members, default=0)),
         (PeerStatus, "index_of", _reported_index),
+        (PeerStatus, "answered_after", lambda *_: _answering_pings()),
         (conf_changes, "Reader", lambda directory: SimReader(_database())),
         (machine, "remember", _remember),
         (raft_node, "random", chance),

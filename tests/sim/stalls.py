@@ -10,7 +10,7 @@ from tests.sim.process import set_sizes
 ELECTION_SECONDS = 1.0
 HANG_SECONDS = 7.0
 SLOW_SECONDS = 40.0
-ELECTION_SECONDS_MAX = 90.0
+ELECTION_SECONDS_MAX = 60.0
 
 
 def applied_index(member: Member) -> int:
@@ -96,6 +96,9 @@ class AllDisksAreSlow(Stalling):
         index = self.write(leader)
         require(self.leader_applies(index, 3 * (seconds + jitter)), "slow disks commit nothing")
         leader.kill(power=False)
+        if world.often(0.5):  # a fast candidate has to wait for the votes of the others
+            fast = world.chance.choice([member for member in members if member.power])
+            fast.least_sync = fast.slow_sync = 0.0
         require(
             self.leader_applies(index + 1, ELECTION_SECONDS_MAX), "slow members elect no leader"
         )
