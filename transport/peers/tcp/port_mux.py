@@ -22,6 +22,7 @@ from typing import Final
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.tcp.connection import hand_over
 from trouped.transport.peers.zeromq.connection import Poll
+from trouped.transport.peers.zeromq.inbound_limit import InboundPairs, descriptor_share
 from trouped.transport.peers.zeromq.relay import RESOURCE_ERRNOS, Pair, SocketRelay
 
 SILENCE_SECONDS: Final = 0.05
@@ -30,6 +31,8 @@ HEAD_BYTES_MAX: Final = 16 * 1024
 HEAD_SECONDS: Final = 5.0
 HTTP_REQUESTS_MAX: Final = 64
 """The limit on incomplete HTTP requests. A new request beyond it evicts the oldest."""
+UNROUTED_MAX: Final = 256
+"""The limit on connections that are silent or wait for the relay. Beyond it, accepting pauses."""
 
 
 class PortMux:
@@ -52,7 +55,9 @@ class PortMux:
         self._http_handler = http_handler
         self._silent: dict[socket.socket, float] = {}
         self._http_requests: dict[socket.socket, tuple[float, bytearray]] = {}
-        self._socket_relay: SocketRelay | None = None
+        self._relayed: InboundPairs | None = None
+        self._http_requests_max = descriptor_share(8, HTTP_REQUESTS_MAX)
+        self._unrouted_max = descriptor_share(32, UNROUTED_MAX)
 
     def open(self, descriptors: Sequence[int]) -> None:
         """Take over listening descriptors and start accepting connections.
@@ -75,9 +80,9 @@ class PortMux:
             self._pop_silent(connection).close()
         for connection in list(self._http_requests):
             self._close_http(connection)
-        if self._socket_relay is not None:
-            self._socket_relay.stop()
-            self._socket_relay.close()
+        if self._relayed is not None:
+            self._relayed.relay.stop()
+            self._relayed.relay.close()
         self.inner.unlink(missing_ok=True)
 
     def tick(self, now: float) -> None:
@@ -85,8 +90,8 @@ class PortMux:
 
         A connection that has sent nothing is relayed to ZeroMQ, and a slow HTTP request is closed.
         """
-        if self._socket_relay is not None and self._socket_relay.failure is not None:
-            raise self._socket_relay.failure
+        if self._relayed is not None and self._relayed.relay.failure is not None:
+            raise self._relayed.relay.failure
         if self._paused:
             self._watch()
         for connection in [
@@ -113,6 +118,11 @@ class PortMux:
     def _accept(self, listener: socket.socket) -> None:
         for _ in range(ACCEPTS_PER_POLL):
             if self._paused:
+                return
+            backlog = 0 if self._relayed is None else self._relayed.relay.backlog
+            if len(self._silent) + backlog >= self._unrouted_max:
+                self._pause()
+                self._poll.wake_at(time.monotonic() + SILENCE_SECONDS)
                 return
             try:
                 connection, _ = listener.accept()
@@ -152,7 +162,7 @@ class PortMux:
         if first == GREETING:
             hand_over(connection, self._run_dir, is_secure=False)
         elif self._http_handler is not None and first[:1].isupper():  # an HTTP method
-            if len(self._http_requests) >= HTTP_REQUESTS_MAX:
+            if len(self._http_requests) >= self._http_requests_max:
                 self._close_http(next(iter(self._http_requests)))
             self._http_requests[connection] = time.monotonic() + HEAD_SECONDS, bytearray()
             self._poll.watch(
@@ -187,8 +197,8 @@ class PortMux:
     def _relay_to_zeromq(self, connection: socket.socket) -> None:
         """Relay a connection to ZeroMQ. If resources are exhausted, close it; the peer retries."""
         try:
-            if self._socket_relay is None:
-                self._socket_relay = SocketRelay()
+            if self._relayed is None:
+                self._relayed = InboundPairs(SocketRelay())
             inner = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         except OSError as error:
             connection.close()
@@ -203,5 +213,4 @@ class PortMux:
             inner.close()
             connection.close()
             return
-        pair = Pair(self._socket_relay, inner, connection)
-        self._socket_relay.call(lambda: pair.begin(b""))
+        self._relayed.begin(Pair(self._relayed.relay, inner, connection), b"")

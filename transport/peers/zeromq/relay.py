@@ -46,6 +46,11 @@ class Pair:
         self._relay = relay
         self._ends = (_End(first, relay.would_block), _End(second, relay.would_block))
 
+    @property
+    def remote_bytes(self) -> int:
+        """How many bytes have been relayed from the second socket."""
+        return self._ends[1].received_bytes
+
     def begin(self, for_first: bytes) -> None:
         """Start relaying, after sending the bytes `for_first` to the first socket.
 
@@ -92,7 +97,7 @@ class Pair:
 class _End:
     """One socket of a pair, and the data waiting to be written to it."""
 
-    __slots__ = ("_would_block", "interest", "on_ready", "socket", "waiting")
+    __slots__ = ("_would_block", "interest", "on_ready", "received_bytes", "socket", "waiting")
 
     on_ready: Callable[[int], None]
 
@@ -101,6 +106,7 @@ class _End:
         self._would_block = would_block
         self.waiting = _NOTHING
         self.interest = _READ
+        self.received_bytes = 0
 
     def send(self) -> None:
         while self.waiting:
@@ -121,6 +127,7 @@ class _End:
                 break
             if not data:
                 return False
+            self.received_bytes += len(data)
             other.waiting = memoryview(data)
             other.send()
             if len(data) < SHORT_READ_BYTES:
@@ -153,6 +160,11 @@ class SocketRelay:
         self.watch(self._wake_receiver, self._on_wake)
         self._thread = threading.Thread(target=self._run, name="relay", daemon=True)
         self._thread.start()
+
+    @property
+    def backlog(self) -> int:
+        """The number of functions that `call` has scheduled, and that have not started yet."""
+        return self._calls.qsize()
 
     def call(self, function: Callable[[], None]) -> None:
         """Schedule a function to run on the relay thread."""

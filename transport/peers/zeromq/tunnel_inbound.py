@@ -23,6 +23,7 @@ from trouped.transport.peers.reject_log import INBOUND_REJECTED, RefusalLog, rem
 from trouped.transport.peers.security import Security
 from trouped.transport.peers.tcp.connection import RefusedError, hand_over
 from trouped.transport.peers.timing import Timing
+from trouped.transport.peers.zeromq.inbound_limit import InboundPairs
 from trouped.transport.peers.zeromq.relay import READ_BYTES, Pair
 from trouped.transport.peers.zeromq.tunnel_fallback import PlaintextFallback
 from trouped.transport.peers.zeromq.tunnel_workers import TunnelWorkers
@@ -50,6 +51,7 @@ class InboundTunnel:
         """The number of connections rejected so far."""
         self._lock = threading.Lock()  # guards `refused`
         self._workers = workers
+        self._relayed = InboundPairs(workers.relay)
         self._fallback = fallback
         self._refusals = refusals
         self._security = security
@@ -110,5 +112,5 @@ class InboundTunnel:
         with self._workers.closing_on_error(local):
             local.connect(str(self._zeromq_path))
         pair = Pair(self._workers.relay, local, remote)
-        self._workers.relay.call(lambda: pair.begin(already_read))
+        self._relayed.begin(pair, already_read)
         return pair

@@ -17,6 +17,7 @@ from typing import Final
 
 from trouped.transport.peers.security import Security
 from trouped.transport.peers.tcp.connection import RefusedError
+from trouped.transport.peers.zeromq.inbound_limit import descriptor_share
 from trouped.transport.peers.zeromq.relay import RESOURCE_ERRNOS, SocketRelay
 
 INBOUND_HANDSHAKES_MAX: Final = 64
@@ -35,6 +36,7 @@ class TunnelWorkers:
     def __init__(self, security: Security) -> None:
         self.relay = SocketRelay(_WOULD_BLOCK)
         self._security = security
+        self._inbound_max = descriptor_share(16, INBOUND_HANDSHAKES_MAX)
         self._closing = threading.Event()
         self._lock = threading.Lock()  # guards the next three
         self._threads: set[threading.Thread] = set()
@@ -146,15 +148,15 @@ class TunnelWorkers:
     def abortable(self, connection: socket.socket, *, is_inbound: bool) -> Iterator[None]:
         """Register a handshake in progress, so that another thread can abort it.
 
-        `close` aborts all registered handshakes. When there are more than INBOUND_HANDSHAKES_MAX
-        inbound handshakes, the oldest of them is aborted.
+        `close` aborts all registered handshakes. When there are too many inbound handshakes, the
+        oldest of them is aborted.
         """
         registered = self._inbound if is_inbound else self._outbound
         with self.closing_on_error(connection):
             handle = connection.dup()  # the TLS socket will take over the original descriptor
         with self._lock:
             registered[handle] = None
-            if len(self._inbound) > INBOUND_HANDSHAKES_MAX:
+            if len(self._inbound) > self._inbound_max:
                 _shut_down(next(iter(self._inbound)))
             if self._closing.is_set():
                 _shut_down(handle)
