@@ -6,6 +6,7 @@ import errno
 import json
 import re
 import socket
+import subprocess
 import tarfile
 from base64 import b64decode
 from pathlib import Path
@@ -19,7 +20,7 @@ from tests.support.member.v2_client import V2Client
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.member import Member, distro_binary
+from trouped.pytest_trouped.member import Member, distro_binary, trouped_binary
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 
@@ -31,14 +32,19 @@ class Copy(Member):
         return [self.binary, f"--data-dir={self.data_dir}", *self.flags]
 
 
-def members(version: str, kind: str, directory: Path) -> tuple[list[Copy], dict[str, Any]]:
-    """Unpack an archive, and return its members (not started) and the recorded responses."""
-    recorded = json.loads((samples(version) / f"{kind}.json").read_text())
+def unpack(version: str, kind: str, directory: Path) -> dict[str, Any]:
+    """Unpack an archive, and return the responses that were recorded with it."""
     with tarfile.open(samples(version) / f"{kind}.tar.xz") as archive:
         # Debian 12's Python has no filters yet.
         archive.extractall(
             directory, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {})
         )
+    return json.loads((samples(version) / f"{kind}.json").read_text())
+
+
+def members(version: str, kind: str, directory: Path) -> tuple[list[Copy], dict[str, Any]]:
+    """Unpack an archive, and return its members (not started) and the recorded responses."""
+    recorded = unpack(version, kind, directory)
     found = []
     for flags in (
         recorded["flags"] if isinstance(recorded["flags"][0], list) else [recorded["flags"]]
@@ -52,11 +58,11 @@ def members(version: str, kind: str, directory: Path) -> tuple[list[Copy], dict[
     return found, recorded
 
 
-def assert_whole(client: Client, version: str, recorded: dict[str, Any]) -> None:
-    """Check that a member's keys, leases, hash and member list match the recorded ones."""
+def assert_keys(client: Client, revision: int, recorded: list[dict[str, Any]]) -> None:
+    """Check that a member is at a revision, and has exactly the recorded keys."""
     every = pb.RangeRequest(key=b"\0", range_end=b"\0")
     now = client.call(every, pb.RangeResponse)
-    assert now.header.revision == recorded["revision"]
+    assert now.header.revision == revision
     assert [
         (kv.key, kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
         for kv in now.kvs
@@ -67,8 +73,13 @@ def assert_whole(client: Client, version: str, recorded: dict[str, Any]) -> None
             *(kv[name] for name in ("create_revision", "mod_revision", "version")),
             kv.get("lease", 0),
         )
-        for kv in recorded["kvs"]
+        for kv in recorded
     ]
+
+
+def assert_whole(client: Client, version: str, recorded: dict[str, Any]) -> None:
+    """Check that a member's keys, leases, hash and member list match the recorded ones."""
+    assert_keys(client, recorded["revision"], recorded["kvs"])
     for lease in recorded["leases"]:
         request = pb.LeaseTimeToLiveRequest(ID=lease["id"], keys=True)
         found = client.call(request, pb.LeaseTimeToLiveResponse)
@@ -130,3 +141,21 @@ def test_released_data_opens_with_all_its_content(version: str, kind: str, tmp_p
     finally:
         for member in found:
             member.stop()
+
+
+@pytest.mark.parametrize("revision", [158, 188])
+def test_the_released_continuous_backup_restores_whole(revision: int, tmp_path: Path) -> None:
+    backup = tmp_path / "backup"
+    recorded = unpack("0.3", "backup", backup)["kvs_by_revision"][str(revision)]
+    member = Member(tmp_path / "restored")
+    command = [Path(trouped_binary()).with_name("troupectl"), "backup"]
+
+    subprocess.run([*command, "verify", backup], check=True, timeout=120)
+    options = [f"--to-revision={revision}", f"--data-dir={member.data_dir}"]
+    subprocess.run([*command, "restore", backup, *options], check=True, timeout=120)
+
+    try:
+        with Client(member.start().endpoint) as client:
+            assert_keys(client, revision, recorded)
+    finally:
+        member.stop()

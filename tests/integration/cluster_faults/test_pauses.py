@@ -29,6 +29,7 @@ CALL_SECONDS = 1.0
 FROZEN_SECONDS = 3 * ELECTION_SECONDS
 SLOW_SYNC_SECONDS = 0.5  # the fsync time of a slow disk
 FROZEN_ACTORS = ("raft-node", "applier", "transport", "gateway-0", "snapshotter", "lessor")
+NEEDED_TO_LEAD = ("raft-node", "transport", "applier")
 DATA_LOSS_STATUS = 74
 
 
@@ -182,13 +183,13 @@ def test_history_stays_linearizable_with_a_frozen_actor_of_the_leader(
     )
     with timing_checks():
         assert healed <= 4 * ELECTION_SECONDS + watch.waited
-        if actor not in ("raft-node", "transport"):  # these two carry the leader's messages
+        if actor not in NEEDED_TO_LEAD:
             assert passed == 0
 
 
 @pytest.mark.parametrize("victims", rarely("follower", "all", "leader", often=1))
 @retry_if_starved
-def test_slow_syncs_lose_no_write_and_cause_no_election(
+def test_slow_syncs_lose_no_write_and_replace_only_a_slow_leader_of_fast_followers(
     cluster: Cluster, history: History, watch: Stopwatch, victims: str
 ) -> None:
     if not cluster.is_trouped:
@@ -211,7 +212,7 @@ def test_slow_syncs_lose_no_write_and_cause_no_election(
         f"{healed:.2f} s after"
     )
     with timing_checks():
-        assert cluster.term() == term
+        assert cluster.term() <= term + (victims == "leader")
         assert gap < 3 * SLOW_SYNC_SECONDS + watch.waited
         assert healed <= 4 * ELECTION_SECONDS + watch.waited
         if victims == "follower":
@@ -274,7 +275,7 @@ def test_20_freezes_heal_within_election_timeouts(
     if not cluster.is_trouped and what != "member":
         pytest.skip("only trouped has actors")
     chance, rounds = Random(8), Rounds()
-    deaf = what in ("member", "raft-node", "transport")  # these carry the leader's messages
+    deposes = what in ("member", *NEEDED_TO_LEAD)
     for number in range(ROUNDS_SLOW):
         with under_load(cluster, history, seed=number, interval=PROBE_SECONDS) as (_, probe):
             leader, term = cluster.leader(), cluster.term()
@@ -282,7 +283,7 @@ def test_20_freezes_heal_within_election_timeouts(
             with cluster.frozen(victim, None if what == "member" else what):
                 time.sleep(chance.uniform(0.0, 4 * ELECTION_SECONDS))
             rounds.healed.append(healed_after(cluster, time.monotonic(), probe))
-            allowed = SPLIT_TERMS if victim is leader and deaf else 0
+            allowed = SPLIT_TERMS if victim is leader and deposes else 0
             rounds.terms.append((cluster.term() - term, allowed))
 
     rounds.check(what)
@@ -310,9 +311,7 @@ def test_20_times_slow_syncs_heal_within_election_timeouts(
             for member in chosen:
                 set_disk_faults(cluster, member)
             rounds.healed.append(healed_after(cluster, time.monotonic(), probe))
-            # A follower's first slow sync blocks it (ready.py), here for an election timeout. A
-            # leader that hears from no follower for that long steps down.
-            rounds.terms.append((cluster.term() - term, SPLIT_TERMS if victims == "all" else 0))
+            rounds.terms.append((cluster.term() - term, int(victims == "leader")))  # it hands over
 
     rounds.check(f"slow syncs of {victims}")
 

@@ -53,6 +53,7 @@ def test_files_that_are_named_exist(path: Path) -> None:
     named = re.findall(r"`((?:[a-z_.]+/)+[\w.]*|[a-z_/]+\.(?:py|md|yaml))`", path.read_text())
     near = [ROOT, path.parent, ROOT / "actors", *ROOT.glob("actors/*/")]
 
+    assert [name for name in named if name.startswith("../")] == []  # a clone has nothing beside it
     assert [name for name in named if not any((folder / name).exists() for folder in near)] == []
 
 

@@ -1,0 +1,91 @@
+"""Slow disks and appliers delay campaigns and resignations, but only for a bounded time."""
+
+from __future__ import annotations
+
+import pytest
+
+from trouped.raft.config import Config
+from trouped.raft.election_timer import EXTENSIONS_MAX, HEAD_START_TIMEOUTS, ElectionTimer
+from trouped.raft.messages import MsgVote, MsgVoteResp
+from trouped.raft.raw_node import RawNode
+from trouped.raft.roles import CANDIDATE, FOLLOWER
+from trouped.raft.state import ConfState
+from trouped.raft.storage import MemoryStorage
+
+TIMEOUT = 10
+TICKS_MAX = 1000
+
+
+@pytest.fixture
+def node() -> RawNode:
+    """The first of three voters. Its election timeout is not randomized."""
+    storage = MemoryStorage(conf_state=ConfState((1, 2, 3)))
+    options = {"pre_vote": True, "check_quorum": True, "async_storage_writes": True}
+    return RawNode(
+        Config(
+            id=1,
+            election_tick=TIMEOUT,
+            heartbeat_tick=1,
+            storage=storage,
+            rng=lambda _: 0,
+            **options,
+        )
+    )
+
+
+def ticks_in_role(
+    node: RawNode, reachable: tuple[int, ...] = (), *, syncs: int = 0, is_behind: bool = False
+) -> int:
+    """Return after how many ticks the node's role changes, while `syncs` never finish."""
+    timer, role = ElectionTimer(node, lambda: reachable), node.raft.state
+    for ticks in range(1, TICKS_MAX):
+        timer.tick(syncs, 0, is_applier_behind=is_behind)
+        if node.raft.state is not role:
+            return ticks
+    return TICKS_MAX
+
+
+def answer(node: RawNode, *voters: int, reject: bool = False) -> None:
+    for voter in voters:
+        node.step(MsgVoteResp(1, voter, node.raft.term, reject))
+
+
+def test_a_healthy_follower_campaigns_on_time(node: RawNode) -> None:
+    assert ticks_in_role(node, (2, 3)) == TIMEOUT
+
+
+def test_a_follower_whose_sync_hangs_never_campaigns(node: RawNode) -> None:
+    assert ticks_in_role(node, (2, 3), syncs=1) == TICKS_MAX
+
+
+def test_a_follower_whose_applier_is_behind_campaigns_last(node: RawNode) -> None:
+    assert ticks_in_role(node, (2, 3), is_behind=True) == (1 + HEAD_START_TIMEOUTS) * TIMEOUT
+
+
+def test_a_candidate_waits_for_reachable_voters_and_asks_again(node: RawNode) -> None:
+    node.campaign(force=True)
+    answer(node, 1)
+
+    assert ticks_in_role(node, (2,)) == (1 + EXTENSIONS_MAX) * TIMEOUT
+    asked = [each.term for each in node.raft.msgs if type(each) is MsgVote and each.to == 2]
+    assert asked == [1] * (1 + EXTENSIONS_MAX)
+
+
+def test_a_split_vote_does_not_wait_for_a_hung_voter(node: RawNode) -> None:
+    node.campaign(force=True)
+    answer(node, 1)
+    answer(node, 2, reject=True)
+
+    assert node.raft.state is CANDIDATE
+    assert ticks_in_role(node, (2, 3)) == TIMEOUT
+
+
+@pytest.mark.parametrize(("reachable", "extensions"), [((), 0), ((3,), EXTENSIONS_MAX)])
+def test_a_leader_waits_only_for_silent_followers_that_answer_pings(
+    node: RawNode, reachable: tuple[int, ...], extensions: int
+) -> None:
+    node.campaign(force=True)
+    answer(node, 1, 2)
+
+    assert ticks_in_role(node, reachable) == TIMEOUT + extensions * (TIMEOUT - 1)
+    assert node.raft.state is FOLLOWER
