@@ -32,12 +32,14 @@ IDLE_SECONDS: Final = 1.5
 """An actor that has made no progress for this long has stopped. An idle one wakes every second."""
 RESTART_FACTOR: Final = 4
 """One stopped actor gets this much longer, because the supervisor restarts it after 4 s."""
+BACKOFF_FACTOR: Final = 50
+"""For how many times its own length a doubled limit stays in force."""
 NEEDED_ACTORS: Final = ("lessor", "transport")
 """The actors that renew leases for the clients of all members."""
 
 
 class _Neighbours:
-    """Counts the ticks for which each of the member's other actors has made no progress."""
+    """Counts the ticks for which each of a leader's other actors has made no progress."""
 
     def __init__(self, shm: SharedTable, limit_ticks: int) -> None:
         names = [
@@ -45,25 +47,35 @@ class _Neighbours:
         ]
         self._processes = {name: ProcessState(shm, name) for name in names}
         self._progressed = dict.fromkeys(names, (0, 0))  # the progress, and the tick it was made at
-        self._now = 0
-        self.limit_ticks = limit_ticks
+        self._now = self._backs_off_until = 0
+        self._limit_ticks = self._first_limit_ticks = limit_ticks
 
-    def tick(self) -> str:
+    def tick(self, *, leads: bool) -> str:
         """Advance by one tick. Return a needed actor that a restart will not help, or "".
 
         That is the case if the actor is still stopped after its restart was due. It is also the
         case if a second actor has stopped with it, as happens when reads from the disk hang.
         """
         self._now += 1
+        if self._now > self._backs_off_until:
+            self._limit_ticks = self._first_limit_ticks
         stopped = {}
         for name, process in self._processes.items():
             progress, since = self._progressed[name]
-            if process.progress != progress or not process.incarnation:
-                self._progressed[name] = process.progress, self._now
-            elif self._now - since > self.limit_ticks:
+            if not leads or not progress or process.progress != progress:
+                self._progressed[name] = process.progress if leads else 0, self._now
+            elif self._now - since > self._limit_ticks:
                 stopped[name] = self._now - since
-        limit = 0 if len(stopped) > 1 else RESTART_FACTOR * self.limit_ticks
+        limit = 0 if len(stopped) > 1 else RESTART_FACTOR * self._limit_ticks
         return next((name for name in NEEDED_ACTORS if stopped.get(name, 0) > limit), "")
+
+    def back_off(self) -> None:
+        """Wait twice as long in the next terms, since no peer's figures prove that it is faster.
+
+        Every leader may need this long, for example to load millions of leases.
+        """
+        self._limit_ticks *= 2
+        self._backs_off_until = self._now + BACKOFF_FACTOR * self._limit_ticks
 
 
 class Stalls:
@@ -85,7 +97,7 @@ class Stalls:
     def tick(self, applicable_index: int, applied_index: int) -> None:
         """Advance by one Raft tick, and start a leadership transfer if this leader is stalled."""
         self._check_applier(applicable_index, applied_index)
-        stopped = self._neighbours.tick()
+        stopped = self._neighbours.tick(leads=self._node.is_leader)
         syncs, applies = self._syncs, self._applies
         if not self._node.is_leader:
             syncs.clear()
@@ -97,9 +109,8 @@ class Stalls:
         elif stopped:
             was_first_attempt = not self._tried
             self._hand_over(self._node.raft.log.committed, f"the {stopped} makes no progress")
-            if stopped == "lessor" and was_first_attempt and self._tried:
-                # Every leader may need this long, to load millions of leases.
-                self._neighbours.limit_ticks *= 2
+            if was_first_attempt and self._tried:
+                self._neighbours.back_off()
 
     def _check_applier(self, applicable_index: int, applied_index: int) -> None:
         applies, was_behind = self._applies, self.is_applier_behind

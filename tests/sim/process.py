@@ -584,6 +584,7 @@ def installed() -> Iterator[None]:
         (replay, "os", elsewhere),
         (replay.Opening, "_read_tail", _read_tail),
         (disk_space, "Ballast", _Ballast),
+        (disk_space.DiskSpace, "measure", lambda disk, store: disk.publish()),
         (applier, "open_or_create", lambda directory: _database().open()),
         (applier, "SqliteStore", lambda store: _database().adopt(store)),
         (applier, "generation", lambda directory: _database().current),
