@@ -141,7 +141,7 @@ def fill_until_log_is_compacted(cluster: Cluster, leader: ClusterMember) -> None
     cluster.wait_for(needs_snapshot, "the log is cut")
 
 
-@pytest.mark.alone  # a busy link is redialled, which makes more frames stale
+@pytest.mark.alone  # a busy link is redialled, which loses frames
 @pytest.mark.long
 @retry_if_starved
 def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
@@ -192,6 +192,7 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
             cluster.wait_applied()
             assert len(cluster.hashes()) == 1
             assert forger.forged.replayed_chunks == FORGED
+            assert rejected(victim, "malformed") <= rejected(victim, "stale") <= FORGED
             check_no_errors(load.errors)
             with timing_checks():
                 assert installed(victim) == 1

@@ -16,7 +16,13 @@ import zmq
 
 from trouped.actors.snapshotter.peer_messages import Chunk, TransferError, decode, encode
 from trouped.pytest_trouped.cluster import ClusterMember
-from trouped.transport.peers.frame import HEADER, Header, decode_payloads, encode_frame
+from trouped.transport.peers.frame import (
+    CONNECTION_OF_LANE,
+    HEADER,
+    Header,
+    decode_payloads,
+    encode_frame,
+)
 from trouped.transport.peers.lanes import Lane
 
 SESSION: Final = 1  # a real transport picks 64 random bits
@@ -157,14 +163,15 @@ class ChunkForger:
 
     def _forge(self, body: bytes) -> list[bytes]:
         header = Header(*HEADER.unpack_from(body))
-        if header.lane != Lane.SNAPSHOT:
+        # The lanes of one connection share a counter, so the debug lane is renumbered too.
+        if CONNECTION_OF_LANE.get(header.lane) != CONNECTION_OF_LANE[Lane.SNAPSHOT]:
             return [body]
         payloads = decode_payloads(body, header.payload_count)
         assert payloads is not None
         session = header.sender, header.session
         frames = [_frame(self._added[session], header, payloads)]
         for payload in payloads:
-            chunk = _chunk(payload)
+            chunk = _chunk(payload) if header.lane == Lane.SNAPSHOT else None
             if chunk is None or self.forged.replayed_chunks == self._times:
                 continue
             shorter = encode(Chunk(chunk.id, chunk.offset, chunk.crc, chunk.data[:-7]))
