@@ -113,6 +113,9 @@ class Renewals:
         self.latencies: list[float] = []
         self.answered = 0
         self.lost: set[int] = set()
+        self.early: set[int] = set()
+        """The lost leases whose last successful renewal was less than a TTL ago."""
+        self._safe_until: dict[int, float] = {}
         self.flat_out = False
         self._leases = leases
         self._next = 0
@@ -133,9 +136,14 @@ class Renewals:
 
     def _take(self, message: bytes, now: float) -> None:
         answer = rpc_pb2.LeaseKeepAliveResponse.FromString(message)
-        if answer.TTL <= 0:
+        due = self._due.popleft()
+        if answer.TTL > 0:
+            self._safe_until[answer.ID] = due + answer.TTL
+        else:
             self.lost.add(answer.ID)
-        self.latencies.append(now - self._due.popleft())
+            if now < self._safe_until.get(answer.ID, 0.0):
+                self.early.add(answer.ID)
+        self.latencies.append(now - due)
         self.answered += 1
         if self.flat_out:
             self.renew(now)
@@ -211,6 +219,7 @@ async def kept(member: Member, size: Size) -> dict[str, float]:
         "fast_per_second": fast / took,
         "fast_us_per_renewal": 1e6 * spent / max(fast, 1),
         "lost": len(lost),
+        "early": len(set().union(*(stream.early for stream in streams))),
     }
 
 

@@ -138,6 +138,7 @@ def test_a_stall_delays_every_put_that_was_due_in_it() -> None:
         shown = sum(count for _, count, _ in result.timeline)
         worst = max(result.timeline, key=lambda each: each[2])
         assert worst[2] == pytest.approx(result.max, abs=0.001)
+        assert shown <= result.all_ops
         with timing_checks():
             assert result.max >= 390
             assert result.p90 > 200  # 80 of 200 were due in the stall
@@ -145,7 +146,7 @@ def test_a_stall_delays_every_put_that_was_due_in_it() -> None:
             due = 200 * result.seconds
             # None is left out because the server was slow. One may be due at each end of the run.
             assert due - 5 <= result.all_ops <= due + 2
-            assert result.all_ops - 1 <= shown <= result.all_ops
+            assert result.all_ops - 1 <= shown
             assert worst[0] <= 0.3  # the bin of the time it was due, not of its answer
 
 

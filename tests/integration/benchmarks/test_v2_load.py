@@ -96,9 +96,9 @@ def test_a_timed_load_counts_what_was_answered_in_its_window(site: Site) -> None
     asked = site.asked.total()
     assert {method for method, _, _ in site.asked} <= {"GET"}
     assert result.all_ops == asked
+    assert not result.ops or 0 < result.p50 <= result.max
     with timing_checks():
         assert 0 < result.ops < result.all_ops
-        assert 0 < result.p50 <= result.max
 
 
 @pytest.mark.long

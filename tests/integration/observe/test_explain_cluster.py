@@ -153,8 +153,11 @@ def test_a_follower_waits_for_its_leader(cluster: Cluster, slow_disks: Callable[
 
     one = slow_put(cluster, asked, since)
 
+    _, waits, named = one["verdict"].partition("in raft-node, waiting for the leader: ")
     with timing_checks():
-        assert one["verdict"].endswith(f"in raft-node, waiting for the leader: {name}")
+        assert waits, one
+        assert cluster.leader() is leader
+    assert named == name
 
 
 def test_a_linearizable_read_is_named_and_waits_for_a_quorum(cluster: Cluster) -> None:

@@ -25,7 +25,6 @@ BETWEEN: Final = 40  # filler writes that separate an episode's watches from the
 AHEAD_MAX: Final = 10
 EXPIRY_SECONDS: Final = 60.0
 _NUMBERS = re.compile(rb"\d+|(?<=\W)/[^\" ]*")
-_TIMES = re.compile(rb'("ttl":|"expiration":)[^,}]+')
 _KIND = re.compile(rb'{"(?:action":"|errorCode":)(\w+)')
 
 
@@ -37,11 +36,6 @@ class DifferenceError(AssertionError):
         bodies = (_NUMBERS.sub(b"", answer.body[:80]) for answer in (ours, theirs))
         names = {name for name, _ in ours.headers.items() ^ theirs.headers.items()}
         self.kind = (ours.status, theirs.status, *bodies, *sorted(names - IDENTITY - FRAMING))
-        self.is_only_in_times = (
-            ours.status == theirs.status
-            and ours.body != theirs.body
-            and _TIMES.sub(rb"\1", ours.body) == _TIMES.sub(rb"\1", theirs.body)
-        )
 
 
 @dataclass

@@ -9,11 +9,10 @@ from typing import Final
 import pytest
 
 from tests.compat.differential.v2.comparison import alike
-from tests.compat.differential.v2.pair import DifferenceError, Pair
+from tests.compat.differential.v2.pair import Pair
 from tests.compat.differential.v2.steps import Answer, Server, Step
 from tests.compat.differential.v2.workload import Workload
 from tests.support.retry import detect_starvation, retry_if_starved
-from tests.support.timing import TimingError
 from trouped.pytest_trouped.member import Member, distro_binary
 
 FLAGS: Final = ("--enable-v2=true",)
@@ -43,12 +42,7 @@ def test_every_answer_of_the_v2_api_is_etcds(tmp_path: Path, seed: int, requests
         pair = Pair(Server(member.endpoint), Server(reference.endpoint))
         workload = Workload(seed)
         while pair.outcome.requests < requests:
-            try:
-                pair.play(workload.episode(EPISODE))
-            except DifferenceError as error:
-                if error.is_only_in_times:  # one server handled a request much later
-                    raise TimingError(str(error)) from error
-                raise
+            pair.play(workload.episode(EPISODE))
 
     print(f"seed {seed}: {pair.outcome.requests} requests, {dict(pair.outcome.allowed)}")  # noqa: T201
 
