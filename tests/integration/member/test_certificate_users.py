@@ -69,6 +69,7 @@ def test_a_client_is_authenticated_by_its_certificates_common_name(tmp_path: Pat
                 "Auth/AuthEnable": pb.AuthEnableRequest(),
             }.items():
                 assert ask(method, request) == "", method
+            assert as_json(member, root, "/v3/auth/status", "{}").startswith("HTTP/1.1 400")
             assert ask("Auth/UserAdd", pb.AuthUserAddRequest(name="alice", options=NONE)) == ""
             grant = pb.AuthUserGrantRoleRequest(user="alice", role="r")
             assert ask("Auth/UserGrantRole", grant) == ""
@@ -92,3 +93,6 @@ def test_a_client_is_authenticated_by_its_certificates_common_name(tmp_path: Pat
             [TROUPECTL, "health", f"--data-dir={member.data_dir}", "--timeout=60"], check=False
         )
         assert checked.returncode == 0
+
+        member.restart()
+        assert as_json(member, root, "/v3/auth/status", "{}").startswith("HTTP/1.1 400")

@@ -59,7 +59,8 @@ def test_a_member_logs_the_lines_that_tools_wait_for(tmp_path: Path) -> None:
 
 def test_start_and_restart_are_logged_with_etcds_fields(tmp_path: Path) -> None:
     ready = MESSAGES[0]
-    with Member(tmp_path) as member, Client(member.endpoint) as client:
+    flags = ["--bootstrap-defrag-threshold-megabytes=1000"]
+    with Member(tmp_path, flags=flags) as member, Client(member.endpoint) as client:
         eventually(lambda: ready in messages(member), ready)
         new = [json.loads(line) for line in member.log.splitlines()]
         header = client.call(pb.PutRequest(key=b"a"), pb.PutResponse).header
@@ -77,6 +78,9 @@ def test_start_and_restart_are_logged_with_etcds_fields(tmp_path: Path) -> None:
         assert began.items() >= identity.items()
         (published,) = (line for line in lines if line["msg"].startswith("published local"))
         assert published.items() >= identity.items()
+        (start,) = (line for line in lines if line["msg"] == "starting an etcd server")
+        assert start["v2-deprecation"] == "write-only"
+        assert [line["msg"] for line in lines].count("Skipping defragmentation") == 1
 
 
 def test_flags_without_effect_are_logged(tmp_path: Path) -> None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import random
 import socket
+import ssl
 import subprocess
 import urllib.request
+import warnings
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -24,6 +26,7 @@ from tests.support.supervisor.toys import eventually
 from tests.support.watch.streams import Stream, Watches, plain
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.grpc.call import PREFIX
+from trouped.proxy.grpc.server import common_name_in
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, distro_binary, free_port, trouped_binary
@@ -488,6 +491,32 @@ def test_tls_is_spoken_on_both_sides(tmp_path: Path) -> None:
         assert refusal(*to_members, *named) == (
             f"cert has non empty Common Name (server): {server.cert}\n"
         )
+
+
+def test_an_unusual_certificate_is_read_without_a_python_warning(tmp_path: Path) -> None:
+    pair = Authority(tmp_path).issue("USA")
+    common_name, country = b"\x06\x03\x55\x04\x03\x0c\x03USA", b"\x06\x03\x55\x04\x06\x0c\x03USA"
+    der = ssl.PEM_cert_to_DER_cert(pair.cert.read_text())
+    assert common_name in der
+    pair.cert.write_text(ssl.DER_cert_to_PEM_cert(der.replace(common_name, country)))
+
+    with warnings.catch_warnings(action="error"):
+        assert common_name_in(str(pair.cert)) == ""
+
+
+def test_metrics_are_fetched_without_the_http_proxy(
+    member: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{free_port()}")
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    with (
+        Proxy(tmp_path, "grpc-proxy", f"--endpoints={member.endpoint}") as proxy,
+        direct.open(f"http://{proxy.endpoint}/metrics", timeout=30) as page,
+    ):
+        assert b"etcd_server_has_leader" in page.read()
 
 
 def refusal(*flags: str) -> str:

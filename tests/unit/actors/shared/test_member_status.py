@@ -2,14 +2,31 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 from tests.support.actors.shm import make_shm
+from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.member_status import STALL_NS, SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.transport.shm.table import Cell
 
 NOW = 100 * STALL_NS
+
+
+def test_auth_state_comes_from_the_database_until_the_applier_has_published_it(
+    tmp_path: Path,
+) -> None:
+    shm, enabled, disabled_later = make_shm(tmp_path), 2 * 5 + 1, 2 * 6
+    status = SharedMemberStatus(shm, 0)
+    view = SimpleNamespace(auth=enabled, members=list, alarms=list, cluster_version=str)
+
+    status.refresh(SimpleNamespace(sizes=lambda: (0, 0), view=lambda: nullcontext(view)))
+    assert status.auth_enabled
+
+    shm.set("applier", ApplierState.auth.cell, disabled_later)
+    assert not status.auth_enabled
 
 
 def test_raft_log_is_stalled_when_one_message_or_sync_takes_long(tmp_path: Path) -> None:

@@ -342,3 +342,17 @@ def test_an_answer_to_a_gateway_that_has_died_confirms_nothing_of_its_successor(
 
     assert len(after) == 1
     assert asked == sorted(asked)
+
+
+def test_reads_are_stalled_while_the_oldest_is_unconfirmed_or_unapplied() -> None:
+    reads, call = Reads(Reader(), lambda read_id: None, TIMEOUT_SECONDS), Asker()
+    reads.add(call, call.serve, serializable=False)
+    reads.flush(10.0)
+    assert [reads.is_stalled(now, 1.0) for now in (10.5, 11.0)] == [False, True]
+
+    reads.confirmed(1, 5)
+    assert reads.is_stalled(11.0, 1.0)
+
+    reads.reader.applied_index = 5
+    reads.wake()
+    assert not reads.is_stalled(11.0, 1.0)
