@@ -5,7 +5,7 @@ progress that other actors normally announce by message, such as newly applied e
 message is lost, a client is therefore delayed by at most one tick.
 
 While nothing happens (rest.py), most ticks only keep the clocks: the heartbeat for the other
-gateways, and the watches' progress notifications.
+gateways and the watches' progress notifications.
 """
 
 from __future__ import annotations
