@@ -67,7 +67,8 @@ class DebugService:
         config = self._context.config
         if config.unsafe_debug_on_metrics_urls:
             return Privilege.NONE
-        if self._applier.auth & 1:
+        auth = self._applier.auth
+        if auth & 1 or not auth:  # 0 until the applier has read the database
             return Privilege.ROOT
         return Privilege.CERTIFICATE if config.requires_client_certificates else Privilege.NONE
 

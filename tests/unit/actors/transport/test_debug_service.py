@@ -13,14 +13,15 @@ from tests.support.observe.fake_member import FakeMember, LogFile
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.transport.debug_service import DebugService
 from trouped.base.actor_config import ActorConfig
+from trouped.kv.auth.state import FRESH
 from trouped.observe.cluster.members import encode_query
 from trouped.observe.cluster.queries import Privilege
 from trouped.transport.local.context import ActorContext
 
 
-def ask(folder: Path, body: bytes, *, auth: bool = False, **settings: Any) -> dict[str, Any]:
+def ask(folder: Path, body: bytes, *, auth: int = FRESH, **settings: Any) -> dict[str, Any]:
     fake = FakeMember(folder)
-    fake.shm.set("applier", ApplierState.auth.cell, int(auth))
+    fake.shm.set("applier", ApplierState.auth.cell, auth)
     context = ActorContext(
         name="transport",
         module="",
@@ -45,8 +46,9 @@ def ask(folder: Path, body: bytes, *, auth: bool = False, **settings: Any) -> di
     [
         ({}, Privilege.NONE),
         ({"requires_client_certificates": True}, Privilege.CERTIFICATE),
-        ({"auth": True}, Privilege.ROOT),
-        ({"auth": True, "unsafe_debug_on_metrics_urls": True}, Privilege.NONE),
+        ({"auth": FRESH + 1}, Privilege.ROOT),
+        ({"auth": 0}, Privilege.ROOT),  # the applier has not started yet
+        ({"auth": FRESH + 1, "unsafe_debug_on_metrics_urls": True}, Privilege.NONE),
     ],
 )
 def test_query_needs_the_privilege_that_the_members_own_routes_need(
