@@ -5,7 +5,8 @@ as text and as one line of JSON.
 
 `--seeds A..B` requires all of them. The exit status is 1 if any seed failed, if time ran out before
 the last one, or if a long run did not reach every coverage point in POINTS. `--seeds A..` runs as
-many seeds as the time allows. `--manage-members` simulates members that lose their disks.
+many seeds as the time allows. `--manage-members` simulates members that lose their disks, and
+`--mistakes` adds a second cluster and the mistakes of operators.
 """
 
 from __future__ import annotations
@@ -19,9 +20,11 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import count
+from math import inf
 from threading import Semaphore
 from typing import Any, Final
 
+from tests.sim import mistakes
 from tests.sim.cluster import Cluster, Report, run_seed
 from tests.sim.replacement import Replacing
 
@@ -63,6 +66,8 @@ POINTS: Final = (
 """The coverage points that a long run must reach."""
 LONG_RUN: Final = 1000
 """A run with at least this many seeds must reach every coverage point."""
+COVERAGE: Final = {Cluster: (POINTS, LONG_RUN), mistakes.Mistakes: (mistakes.POINTS, 200)}
+"""The coverage points of each kind of cluster, and the number of seeds that must reach them."""
 
 
 def _numbers(text: str) -> range | count[int]:
@@ -103,8 +108,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--minutes", type=float, default=10.0, help="a bound")
     parser.add_argument("--jobs", type=int, default=1, help="processes")
     parser.add_argument("--manage-members", action="store_true", help="also lose disks")
+    parser.add_argument("--mistakes", action="store_true", help="also make operators' mistakes")
     options = parser.parse_args(arguments)
     make = Replacing if options.manage_members else Cluster
+    make = mistakes.Mistakes if options.mistakes else make
     if options.seed is not None:
         report = run_seed(options.seed, tracing=True, make=make)
         _print("\n".join(report.log))
@@ -121,11 +128,13 @@ def _many(seeds: range | count[int], minutes: float, jobs: int, make: type[Clust
         todo.done()
         if report.error:
             again = f"make sim SEED={report.seed}"
-            if make is Replacing:
-                again = f"python -m tests.sim --manage-members --seed {report.seed}"
+            if make is not Cluster:
+                mode = "--manage-members" if make is Replacing else "--mistakes"
+                again = f"python -m tests.sim {mode} --seed {report.seed}"
             _print(f"seed {report.seed} failed: {report.error}\n{again}")
         reports.append(report)
-    summary = summarize(reports, time.monotonic() - started)
+    points, long_run = COVERAGE.get(make, (POINTS, inf))
+    summary = summarize(reports, time.monotonic() - started, points)
     for kind, times in sorted(summary["faults"].items()):
         _print(f"{times:9d} {kind}")
     _print("points not reached: " + (", ".join(summary["points_missing"]) or "none"))
@@ -138,7 +147,7 @@ def _many(seeds: range | count[int], minutes: float, jobs: int, make: type[Clust
     unfinished = isinstance(seeds, range) and todo.over
     if unfinished:
         _print(f"{minutes:g} minutes were over before the last seed")
-    unmet = make is Cluster and len(reports) >= LONG_RUN and summary["points_missing"]
+    unmet = len(reports) >= long_run and summary["points_missing"]
     return int(bool(summary["failed"] or unfinished or unmet))
 
 
@@ -151,15 +160,17 @@ def _reports(seeds: Iterable[int], jobs: int, make: type[Cluster]) -> Iterator[R
         yield from pool.imap_unordered(run, seeds)
 
 
-def summarize(reports: list[Report], seconds: float) -> dict[str, Any]:
-    """Return the summary of many runs."""
+def summarize(
+    reports: list[Report], seconds: float, wanted: Sequence[str] = POINTS
+) -> dict[str, Any]:
+    """Return the summary of many runs, which should have reached the `wanted` points."""
     faults: Counter[str] = Counter()
     points: Counter[str] = Counter()
     for report in reports:
         faults += report.faults
         points += report.points
     recoveries = sorted(report.recovery_seconds for report in reports if not report.error)
-    missing = [point for point in POINTS if not points[point]]
+    missing = [point for point in wanted if not points[point]]
     return {
         "seeds": len(reports),
         "failed": [report.seed for report in reports if report.error],
@@ -175,7 +186,7 @@ def summarize(reports: list[Report], seconds: float) -> dict[str, Any]:
         "faults": dict(sorted(faults.items())),
         "points": dict(sorted(points.items())),
         "points_missing": missing,
-        "points_reached": f"{len(POINTS) - len(missing)} of {len(POINTS)}",
+        "points_reached": f"{len(wanted) - len(missing)} of {len(wanted)}",
     }
 
 

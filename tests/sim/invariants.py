@@ -165,6 +165,11 @@ class Invariants:
                 require(storage.term(index) >= term, text)
         self._leading.pop(member.id, None)
 
+    def forget(self, member: Member) -> None:
+        """Release a member from its promises, because its data directory has been rolled back."""
+        self._votes = {key: to for key, to in self._votes.items() if key[0] != member.id}
+        self._acks.pop(member.id, None)
+
     # --- the applier ------------------------------------------------------------------------------
 
     def applied(self, member: Member) -> None:

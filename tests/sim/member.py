@@ -90,6 +90,10 @@ class Member:
         self._began = self.world.now, self.local_now()
         self.rate = rate
 
+    def step_clock(self, seconds: float) -> None:
+        """Let the clock jump forwards, as it does when a paused machine resumes."""
+        self._began = self.world.now, self.local_now() + seconds
+
     # --- life -------------------------------------------------------------------------------------
 
     def create(self, founders: Sequence[int]) -> None:

@@ -36,6 +36,7 @@ from trouped.actors.raft_node import (
     elections,
     leadership,
     peer_connections,
+    recovery,
 )
 from trouped.actors.raft_node import log as raft_log
 from trouped.actors.raft_node.batching import reads
@@ -563,6 +564,7 @@ def installed() -> Iterator[None]:
         (Actor, "__init__", _construct),
         (Actor, "on_receive", _receive),
         (raft_node, "recover", lambda context, log, at: MACHINE.process.member.recover(at)),
+        (recovery, "mark", lambda data_dir, marker: None),
         (admission, "LEAVE_SECONDS", inf),  # a removed member stays and disrupts
         (PeerStatus, "longest_active", lambda _, members: min(members, default=0)),
         (PeerStatus, "index_of", _reported_index),

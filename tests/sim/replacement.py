@@ -281,6 +281,8 @@ class Replacing(Cluster):
 
     def _on_request(self, host: Host, message: tuple[Host, JoinRequest]) -> None:
         source, request = message
+        if source.cluster is not self:
+            self.world.point("request from another cluster")
         if host.asker is not None:
             report = host.asker.answer(request, host.now)
         elif host.member and host.member.node and (transport := self._transport(host.member)):
@@ -336,13 +338,13 @@ class Replacing(Cluster):
                 elif now - transport.heard[id_] > ELECTION_SECONDS:
                     transport.responding_since.pop(id_, None)
                     if host is not None and host.asker is not None and passes:
-                        host.asker.hear_of(self.id, self._listed(member).values(), member.id)
+                        host.asker.hear_of(self.id, self.listed(member).values(), member.id)
             if member.id in listed and listed[member.id].is_learner:
                 change = transport.steps.promotion(self._local_state(member, transport))
                 self._propose(member, transport, change)
         self.world.after(PING_SECONDS, self._ping)
 
-    def _listed(self, member: Member) -> dict[int, Facts]:
+    def listed(self, member: Member) -> dict[int, Facts]:
         """Return a member's list, with the client URLs that real gateways would have published."""
         return {
             id_: replaced(facts, client_urls=("c",)) if id_ in self._published else facts
@@ -362,7 +364,7 @@ class Replacing(Cluster):
             cluster_id=self.id,
             leader=node.core.raft.lead if node else 0,
             index=state.progress.applied_index,
-            members=self._listed(member),
+            members=self.listed(member),
             past=state.past,
             peers=peers,
             is_pristine=node is not None and node.core.raft.term == 1,
