@@ -53,6 +53,11 @@ class Invariants:
         self.elections = 0
         self.last_index = 0
 
+    @property
+    def last_leader_term(self) -> int:
+        """The highest term that has had a leader."""
+        return max(self._leaders, default=0)
+
     # --- the raft node ----------------------------------------------------------------------------
 
     def raft_turn(self, member: Member) -> None:

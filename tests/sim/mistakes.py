@@ -59,7 +59,7 @@ class Operated(Replacing):
     def forced(self, member: Supervised, removed: list[int]) -> None:
         """Check that --force-new-cluster has removed no member that has data."""
         if removed:
-            kept = [id_ for id_ in removed if not self.members[id_].is_wiped]
+            kept = [one for one in self.members.values() if one.id in removed and not one.is_wiped]
             require(not kept, f"{member} forces a new cluster without {kept}, which have data")
             is_left_on = member.force_was_set
             self.world.point("cluster forced" + " by a flag that was left on" * is_left_on)
@@ -99,8 +99,9 @@ class Mistakes(Operated):
     fault_seconds = (16.0, 30.0)
     mistakes: tuple[str, ...] = (
         *("mistype", "swap_addresses", "step_clock", "clone", "roll_back", "mount_old_volume"),
-        *("lose_quorum", "restart", "restart", "remove_force_flag"),
+        *("lose_quorum", "lose_quorum", "restart", "remove_force_flag"),
     )
+    """The mistakes of which each seed picks some."""
     shares_token_chance = 0.25
     other: Neighbour
 
@@ -109,6 +110,10 @@ class Mistakes(Operated):
         world, on_point = self.world, self.world.on_point
         self.other = Neighbour(self, self.token if world.often(self.shares_token_chance) else "new")
         world.on_point = lambda name, member: member.cluster is self and on_point(name, member)
+        count = min(len(self.mistakes), world.chance.choice((2, 4, len(self.mistakes))))
+        self._chosen = world.chance.sample(self.mistakes, count)
+        if "lose_quorum" in self._chosen:
+            self._chosen.append("restart")
         self._volumes: dict[Member, Volume] = {}
         self._last_members: dict[str, Member] = {}  # by URL: the member whose disk was lost
 
@@ -127,7 +132,7 @@ class Mistakes(Operated):
             is_grown = len(host.member.database.durable.state.conf_state.voters) >= 3
             if is_grown and host.member not in self._volumes:
                 self._volumes[host.member] = host.member.copy_volume()
-        getattr(self, f"_{self.world.chance.choice(self.mistakes)}")()
+        getattr(self, f"_{self.world.chance.choice(self._chosen)}")()
         self.world.after(self.world.chance.expovariate(1.2), self._operate)
 
     def _running_hosts(self) -> list[Host]:
@@ -285,14 +290,17 @@ class Mistakes(Operated):
 
     def _lose_quorum(self) -> None:
         """Wipe all members but the leader, and restart all hosts with --force-new-cluster."""
-        leader, hosts = self.leader(), list(self.hosts.values())
-        if leader is None or self.suspect_member or self.token == self.other.token:
-            return
-        if not all(host.member and host.member.node for host in hosts):
+        leader = self.leader()
+        if leader is None or self.suspect_member or self._duplicates():
             return
         raft = leader.node.core.raft
-        is_whole = raft.tracker.config.voters == {host.member.id for host in hosts}
-        if not is_whole or any(host.member.node.core.raft.term > raft.term for host in hosts):
+        config = raft.tracker.config
+        is_settled = raft.pending_conf_index <= raft.log.applied and not config.learners
+        has_all = raft.term == self.invariants.last_leader_term
+        if (
+            not (is_settled and has_all and len(config.voters) > 1)
+            or self.token == self.other.token
+        ):
             return
         self.world.fault("quorum lost", f"{leader} survives")
         self.survivor, self.has_force_flag = leader, True
@@ -300,8 +308,8 @@ class Mistakes(Operated):
         self._volumes.clear()
         leader.kill(power=False)
         with leader.stopped():  # an orderly stop syncs the Raft log
-            for host in hosts:
-                if host.member is not leader:
+            for host in self.hosts.values():
+                if host.member not in (leader, None):
                     self.wipe(host)
         self.world.after(self.world.chance.uniform(0.0, 3.0), self._restart_survivor, leader)
 
@@ -338,5 +346,5 @@ class LeavesTheFlagOn(Mistakes):
 
     faults = ("weather",)
     fault_seconds = (30.0,)
-    mistakes = ("lose_quorum", "restart", "step_clock", "step_clock")
+    mistakes = ("lose_quorum", "step_clock")
     shares_token_chance = 0.0

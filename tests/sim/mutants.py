@@ -12,6 +12,8 @@ from typing import Any, Final
 
 import trouped.actors.raft_node.log
 import trouped.kv.apply
+import trouped.kv.join.joiner
+import trouped.kv.join.recognition
 import trouped.kv.machine
 import trouped.raft.follower
 import trouped.raft.lag
@@ -33,6 +35,7 @@ from trouped.kv.batch import Batch
 from trouped.kv.join.joiner import Founding, Joiner
 from trouped.kv.join.protocol import JoinReport
 from trouped.kv.join.steps import JoinSteps
+from trouped.kv.join.survey import Survey, Verdict
 from trouped.kv.session import Sessions
 from trouped.kv.store import Session
 from trouped.raft.messages import MsgStorageAppend, MsgVoteResp
@@ -335,11 +338,40 @@ def slow_leaders_always_hand_over() -> list[Change]:
     return [(trouped.raft.lag, "SLOWER_FACTOR", 0)]
 
 
+def the_token_is_ignored() -> list[Change]:
+    """A joiner takes a cluster with any token for its own."""
+    mismatch = trouped.kv.join.recognition.mismatch
+
+    def tolerant(*arguments: Any) -> str:
+        reason = mismatch(*arguments)
+        return "" if reason == trouped.kv.join.recognition.OTHER_TOKEN else reason
+
+    return [(trouped.kv.join.joiner, "mismatch", tolerant)]
+
+
+def every_start_forces_a_new_cluster() -> list[Change]:
+    """A member obeys --force-new-cluster whenever it is set, without asking its peers."""
+    return [(Survey, "decide", lambda self, now: Verdict(self._survivor.is_member, "it is set"))]
+
+
+def a_forgotten_flag_counts_as_new() -> list[Change]:
+    """A member asks its peers, but does not remember that --force-new-cluster was already set."""
+    construct = Survey.__init__
+
+    def forgetful(self: Survey, survivor: Any, **options: Any) -> None:
+        construct(self, survivor, **(options | {"is_left_on": False}))
+
+    return [(Survey, "__init__", forgetful)]
+
+
 MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
     commit_without_quorum,
     joiners_keep_the_old_id,
     a_majority_founds_a_cluster,
     live_members_are_replaced,
+    the_token_is_ignored,
+    every_start_forces_a_new_cluster,
+    a_forgotten_flag_counts_as_new,
     votes_before_fsync,
     acknowledgements_before_fsync,
     reads_without_a_round,

@@ -164,7 +164,8 @@ class Replacing(Cluster):
         raft = leader.node.core.raft
         left = [one.member for one in self.hosts.values() if one.member and one is not host]
         ids = {member.id for member in left}
-        configs = [set(raft.tracker.config.voters)]
+        config = raft.tracker.config
+        configs = [set(config.voters), {*config.voters, *config.learners}]  # one may be promoted
         configs += [set(member.database.durable.state.conf_state.voters) for member in left]
         is_settled = raft.pending_conf_index <= raft.log.applied
         return is_settled and all(len(ids & one) >= quorum(len(one)) for one in configs)

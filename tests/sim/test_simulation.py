@@ -9,6 +9,7 @@ from typing import Final
 import pytest
 
 from tests.sim.cluster import Cluster, run_seed
+from tests.sim.mistakes import LeavesTheFlagOn, Mistakes, MistypesAddresses
 from tests.sim.mutants import MUTANTS, Change, planted
 from tests.sim.replacement import LosesItsMajority, Replacing, StartsEmpty
 from tests.sim.stalls import AllDisksAreSlow, LeaderStalls
@@ -26,6 +27,9 @@ QUICK: Final = {
     "commit_without_quorum": 8,
     "joiners_keep_the_old_id": 0,
     "a_majority_founds_a_cluster": 0,
+    "the_token_is_ignored": 1,
+    "every_start_forces_a_new_cluster": 4,
+    "a_forgotten_flag_counts_as_new": 0,
     "copies_are_not_looked_up": 2,
     "reads_before_the_first_commit": 12,
     "changes_of_members_are_not_looked_up": 30,
@@ -86,6 +90,9 @@ RARE: Final = {
     "live_members_are_replaced": Replacing,
     "stalled_leaders_stay": LeaderStalls,
     "slow_leaders_always_hand_over": AllDisksAreSlow,
+    "the_token_is_ignored": MistypesAddresses,
+    "every_start_forces_a_new_cluster": LeavesTheFlagOn,
+    "a_forgotten_flag_counts_as_new": LeavesTheFlagOn,
 }
 """Mutants that rarely or never show in the plain cluster, with clusters in which they do."""
 
@@ -159,6 +166,23 @@ def test_a_leader_is_replaced_only_if_it_alone_stalls(make: type[Cluster], seed:
     report = run_seed(seed, make=make)
 
     assert not report.error, report.error
+
+
+@pytest.mark.parametrize(
+    ("make", "point"),
+    [
+        (MistypesAddresses, "request from another cluster"),
+        (LeavesTheFlagOn, "--force-new-cluster had no effect"),
+        pytest.param(Mistakes, "rolled-back member stopped", marks=pytest.mark.long),
+    ],
+)
+def test_the_mistakes_of_operators_lose_nothing(make: type[Cluster], point: str) -> None:
+    for seed in range(100):
+        report = run_seed(seed, make=make)
+        assert not report.error, f"seed {seed}: {report.error}"
+        if report.points[point]:
+            return
+    pytest.fail(f"no seed reached the point: {point}")
 
 
 def caught_at(mutant: Callable[[], list[Change]], seeds: Iterable[int]) -> int | None:
