@@ -31,6 +31,7 @@ services:
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
       - --manage-members
+      - --force-new-cluster=${FORCE_NEW_CLUSTER:-false}
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
@@ -57,6 +58,7 @@ services:
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
       - --manage-members
+      - --force-new-cluster=${FORCE_NEW_CLUSTER:-false}
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
@@ -83,6 +85,7 @@ services:
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
       - --manage-members
+      - --force-new-cluster=${FORCE_NEW_CLUSTER:-false}
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation

@@ -45,6 +45,7 @@ services:
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
       - --manage-members
+      - --force-new-cluster=${FORCE_NEW_CLUSTER:-false}
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
@@ -71,6 +72,7 @@ services:
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
       - --manage-members
+      - --force-new-cluster=${FORCE_NEW_CLUSTER:-false}
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation
@@ -95,6 +97,7 @@ services:
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
       - --manage-members
+      - --force-new-cluster=${FORCE_NEW_CLUSTER:-false}
       - --manage-space
       - --audit-log=/var/lib/trouped/audit.log
       - --enable-log-rotation

@@ -21,11 +21,12 @@ be connected to this member.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 from trouped.storage.fs.failures import LostDataError
 from trouped.transport.peers.frame import MembershipStatus
+from trouped.transport.peers.peer import PeerMember
 
 REMOVED_EXIT_CODE: Final = 79
 LEAVE_SECONDS: Final = 1.0
@@ -36,6 +37,25 @@ class MemberRemovedError(Exception):
 
     def __init__(self) -> None:
         super().__init__("the member has been permanently removed from the cluster")
+
+
+def check_own_data(
+    member_id: int, name: str, urls: Collection[str], members: Sequence[PeerMember]
+) -> None:
+    """Raise LostDataError if a member was started on the data directory of one of its peers.
+
+    `member_id` and `members` come from that directory, and `name` and `urls` from the flags. Such a
+    process gets no messages, while the cluster counts on the member at its address.
+    """
+    at_address = [one for one in members if not set(one.urls).isdisjoint(urls)]
+    owner = next((one for one in members if one.id == member_id), None)
+    if owner is None or owner.name in ("", name) or owner in at_address:
+        return
+    if any(one.name == name for one in at_address):
+        raise LostDataError(
+            f"this data directory belongs to member {owner.name}, but the flags are those of "
+            f"{name}. Start with {name}'s data directory, or move this one away and replace {name}"
+        )
 
 
 class Admission:

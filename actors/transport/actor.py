@@ -41,6 +41,7 @@ from trouped.actors.metrics.layout import (
     PeerMetric,
     TransportMetric,
 )
+from trouped.actors.peering.admission import check_own_data
 from trouped.actors.peering.joining import has_join_info, read_join_info
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, is_marked, mark
 from trouped.actors.runtime.base import Actor, handles, run
@@ -366,7 +367,7 @@ class Transport(Actor):
                     for member in view.members()
                 ]
             if self._peers is None and (members or has_join_info(self.context.data_dir)):
-                self._start()
+                self._start(members)
             if self._peers is not None:
                 unknown_peers = self._accepted_unknown_peers(members, past.removed, now)
                 self._peers.cluster_version = pack_version(version) if version else 0
@@ -433,14 +434,17 @@ class Transport(Actor):
         self._markers.add(marker)
         return True
 
-    def _start(self) -> None:
+    def _start(self, members: list[PeerMember]) -> None:
         """Start listening, once the raft node has published the member and cluster ids."""
         member_id = self._raft.member_id
         cluster_id = self._raft.cluster_id
         if member_id and cluster_id:
+            config = self.context.config
+            urls = config.initial_cluster.get(config.name, ())
+            check_own_data(member_id, config.name, urls, members)
             sockets = self.context.sockets.get("peer", ())
             settings = self._settings(member_id, cluster_id, sockets)
-            if self.context.config.speaks_peer_tls:
+            if config.speaks_peer_tls:
                 settings = self._with_tls(settings)
             self._peers = Peers(settings, self.actor_inbox, self.log)
             self._peers.heard_directly = self._raft.heard_seconds

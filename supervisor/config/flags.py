@@ -267,7 +267,7 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "initial-cluster-token",
             _S,
             "etcd-cluster",
-            "Token that distinguishes this cluster from others with the same URLs.",
+            "Token that identifies this cluster. A member joins only a cluster with its token.",
         ),
         Flag(
             "strict-reconfig-check",
@@ -615,7 +615,7 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "force-new-cluster",
             _B,
             "false",
-            "Start a new single-member cluster from this member's data.",
+            "Start a new single-member cluster from this member's data, if the quorum is lost.",
         ),
         Flag("unsafe-no-fsync", _B, "false", "Disable fsync, which loses data on power failure."),
     ),

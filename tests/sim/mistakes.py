@@ -98,8 +98,8 @@ class Mistakes(Operated):
     sizes = (3, 3, 3, 5)
     fault_seconds = (16.0, 30.0)
     mistakes: tuple[str, ...] = (
-        *("mistype", "swap_addresses", "step_clock", "clone", "roll_back", "mount_old_volume"),
-        *("lose_quorum", "lose_quorum", "restart", "remove_force_flag"),
+        *("mistype", "swap_addresses", "step_clock", "clone", "mount_old_volume"),
+        *("roll_back", "roll_back", "lose_quorum", "lose_quorum", "restart", "remove_force_flag"),
     )
     """The mistakes of which each seed picks some."""
     shares_token_chance = 0.25
@@ -141,6 +141,11 @@ class Mistakes(Operated):
     def _any_host(self) -> Host:
         hosts = [*self.hosts.values(), *self.other.hosts.values()]
         return self.world.chance.choice([host for host in hosts if not host.is_duplicate])
+
+    def wipe_one(self) -> None:
+        """Lose fewer disks than the nemesis asks for, as most mistakes need a whole cluster."""
+        if self.world.often(0.3):
+            super().wipe_one()
 
     def wipe(self, host: Host) -> None:
         """Destroy a member's disk, or so it seems: the volume may be mounted again."""

@@ -135,6 +135,14 @@ def test_an_outdated_volume_stops_its_member_with_an_error(tmp_path: Path) -> No
         member.spawn()
         ids(cluster)
         wipe(member)
+        other = cluster.others(member)[0]
+        with cluster.frozen(other):
+            shutil.copytree(other.data_dir, member.data_dir)
+        member.spawn()
+        assert exit_code(member) == STORAGE_EXIT_CODE
+        assert f"belongs to member {other.name}" in member.log
+
+        wipe(member)
         late.rename(member.data_dir)
         member.spawn()
 
