@@ -12,6 +12,8 @@ The rules follow etcd's quotaAlarmer:
 4. A refused client is answered only after the alarm has been applied, so that the client finds the
    alarm if it lists alarms at once.
 5. A request that adds no data is never refused.
+6. Unlike in etcd, a large write is not proposed while an alarm is raised. It would be refused when
+   applied, but only after taking space in every member's Raft log.
 
 The same estimate bounds the writes in flight on a volume with little space. A write beyond that
 bound is refused with `too many requests`, and raises no alarm.
@@ -23,7 +25,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from trouped.actors.gateway.kv.proposals import Answer, Proposals
+from trouped.actors.gateway.kv.proposals import LARGE_BATCH_BYTES, Answer, Proposals
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType
 from trouped.kv.batch import Op
 from trouped.kv.errors import NO_SPACE, REQUEST_TOO_MANY_REQUESTS, Status
@@ -66,10 +68,16 @@ class SpaceQuota:
         self._free_estimate = -1
         self._waiting: list[Answer] = []
         self._raising = False
+        self._is_alarmed = False
 
     def seen(self, used: int) -> None:
         """Reset the estimate of the remaining quota, given that the database uses `used` bytes."""
-        self._free_estimate = min(self._limit + EMPTY_BYTES - used - NEAR_BYTES, self._room())
+        self._is_alarmed = bool(self._alarmed_members())
+        self._estimate(used)
+
+    def _estimate(self, used: int) -> None:
+        quota_room = self._limit + EMPTY_BYTES - used - NEAR_BYTES
+        self._free_estimate = -1 if self._is_alarmed else min(quota_room, self._room())
 
     def refuses(self, op: int, request: bytes, answer: Answer) -> bool:
         """Whether a request that adds data would exceed the quota.
@@ -85,9 +93,14 @@ class SpaceQuota:
         if not wanted:
             return False
         _, used = self._reader.sizes()
-        self.seen(used)
+        is_large = wanted >= LARGE_BATCH_BYTES
+        if is_large:
+            self._is_alarmed = bool(self._alarmed_members())
+        self._estimate(used)
         if used + wanted >= self._limit + EMPTY_BYTES:
             self._refuse(answer)
+        elif self._is_alarmed and is_large:
+            answer.fail(NO_SPACE)
         elif self._free_estimate < 0 and self._room() < 0:
             answer.fail(REQUEST_TOO_MANY_REQUESTS)
         else:
@@ -96,7 +109,8 @@ class SpaceQuota:
         return True
 
     def _refuse(self, answer: Answer) -> None:
-        if (not self._raising and self._is_raised()) or len(self._waiting) >= WAITING_MAX:
+        is_raised = not self._raising and self._member_id in self._alarmed_members()
+        if is_raised or len(self._waiting) >= WAITING_MAX:
             answer.fail(NO_SPACE)
             return
         self._waiting.append(answer)
@@ -107,9 +121,9 @@ class SpaceQuota:
             )
             self._propose(Op.ALARM, alarm.SerializeToString(), _AlarmResult(self))
 
-    def _is_raised(self) -> bool:
+    def _alarmed_members(self) -> list[int]:
         with self._reader.view() as view:
-            return (self._member_id, AlarmType.NOSPACE) in view.alarms()
+            return [member for member, kind in view.alarms() if kind == AlarmType.NOSPACE]
 
     def raised(self) -> None:
         """Fail the requests that exceeded the quota and were waiting for the NOSPACE alarm.

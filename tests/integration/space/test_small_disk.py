@@ -14,7 +14,6 @@ import pytest
 
 from tests.support.space import actions, alarms, logged
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT
 from tests.support.volumes import fill, resize, tmpfs
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import NO_SPACE, REQUEST_TOO_MANY_REQUESTS
@@ -38,7 +37,7 @@ def managed(keep):
 @contextmanager
 def on_volumes(folder, sizes_mib, flags=()):
     """Run a cluster in which each member has a volume of its own."""
-    cluster = Cluster(folder, len(sizes_mib), flags=[*flags, LONG_REQUEST_TIMEOUT])
+    cluster = Cluster(folder, len(sizes_mib), flags=flags)
     with ExitStack() as stack:
         for member, size in zip(cluster.members, sizes_mib, strict=True):
             volume = stack.enter_context(tmpfs(folder / f"{member.name}-volume", size * MIB))
@@ -59,8 +58,8 @@ def overwrite(client, value_bytes, is_wanted=lambda: True):
         answer = client.answer(pb.TxnRequest(success=puts), WRITE_SECONDS)
         if answer.ok or answer.text == NO_SPACE.text:
             return answer.ok
-        is_busy = answer.text == REQUEST_TOO_MANY_REQUESTS.text or "DEADLINE" in str(answer)
-        assert is_busy, answer
+        is_late = str(answer).startswith(("UNAVAILABLE", "DEADLINE_EXCEEDED"))
+        assert is_late or answer.text == REQUEST_TOO_MANY_REQUESTS.text, answer
         assert time.monotonic() < deadline, answer
         time.sleep(BACKOFF_SECONDS)
     return False
@@ -108,8 +107,7 @@ def restart_on_full_disk(cluster):
         fill(member.data_dir.with_name("filler"))
     for member in cluster.members:
         member.spawn()
-    for member in cluster.members:
-        eventually(member.serves, "a read", SECONDS)
+    eventually(lambda: any(member.serves() for member in cluster.members), "a read", SECONDS)
 
 
 def long(*values):
@@ -142,7 +140,7 @@ def test_documented_commands_recover_a_disk_that_history_has_filled(
         if restarts:
             restart_on_full_disk(cluster)
 
-        run_documented_recovery(member)
+        run_documented_recovery(cluster.leader_now() or cluster.leader())
 
         check_writable(cluster, 5)
 

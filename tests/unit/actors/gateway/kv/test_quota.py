@@ -180,3 +180,15 @@ def test_writes_in_flight_are_bounded_on_a_small_volume(limit: int) -> None:
     assert (asker.failures, database.proposed) == ([REQUEST_TOO_MANY_REQUESTS], [])
     database.room = 2500
     assert not database.quota.refuses(Op.PUT, large, Asker())
+
+
+def test_large_write_is_not_proposed_while_another_member_has_an_alarm() -> None:
+    database, asker = Database(), Asker()
+    large = PutRequest(key=b"key", value=bytes(100_000)).SerializeToString()
+    database.raised.append((OWN + 1, AlarmType.NOSPACE))
+    database.quota.seen(database.used)
+
+    assert database.quota.refuses(Op.PUT, large, asker)
+    assert (asker.failures, database.proposed) == ([NO_SPACE], [])
+    database.raised.clear()
+    assert not database.quota.refuses(Op.PUT, large, Asker())
