@@ -169,7 +169,7 @@ class Relay:
         while True:
             if status := self.refusal() or self.breakdown():
                 raise EtcdError(status)
-            token = await self._token_of(caller)
+            token = await self._token_of(caller, method)
             self._subscribe()
             if is_write:
                 await replica.until(lambda: replica.state.phase != Phase.FENCING)
@@ -190,14 +190,18 @@ class Relay:
                     raise EtcdError(errors.by_text(error.code, error.text)) from None
             await asyncio.sleep(RETRY_SECONDS)
 
-    async def _token_of(self, caller: Any) -> str:
+    async def _token_of(self, caller: Any, method: str) -> str:
         """Return the token that the source has issued to the caller; "" while auth is disabled."""
         identity, replica = getattr(caller, "identity", None), self._replica
         token: str = identity.source_token if identity is not None else ""
         if token or replica.is_promoted:
             return token
-        if self._config.follow_cert:
-            await self.catch_up()  # trouped before 0.3 takes our certificate for the caller's
+        if identity is None and method == "Auth/AuthStatus":  # some versions need no token for it
+            return ""
+        # Authentication may just have been disabled. Or it may just have been enabled, in a trouped
+        # before 0.3, which takes our certificate for the caller's.
+        if replica.auth & 1 or self._config.follow_cert:
+            await self.catch_up()
         if not replica.auth & 1 or replica.is_promoted:
             return ""
         if identity is not None:

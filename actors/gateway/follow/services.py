@@ -84,6 +84,7 @@ class FollowingServices:
                 return
             if is_write:
                 await self._confirm_user_change()
+                await self._has_users()  # for the client's next serializable read or watch
             backend.reply(call, *response)
 
         if self._replica.is_promoted:
@@ -137,7 +138,7 @@ class FollowingServices:
             raise EtcdError(by_text(error.code, error.text)) from None
 
     async def _has_users(self) -> bool:
-        """Wait briefly for the source's users, because the one that logs in may be new."""
+        """Wait briefly for the source's present users, and return whether they have arrived."""
         try:
             async with asyncio.timeout(self._patience()):
                 await self._relay.catch_up_with_users()
