@@ -135,8 +135,7 @@ class RaftLog:
                 self.wal.append(entries, self._unwritten)
                 break
             except WalSpaceError as error:
-                self._out_of_space(str(error))
-                time.sleep(SPACE_RETRY_SECONDS)
+                self._wait_for_space(error)
         self._writes.observe(self.wal.write_ns)
         self._unwritten = None
         self._out_of_space("")
@@ -145,6 +144,13 @@ class RaftLog:
                 self._forget_from(entries[0].index)
             self.storage.append(entries)
             self._note_appended(entries)
+
+    def _wait_for_space(self, error: WalSpaceError) -> None:
+        """Pause before a retry, and release the segments that a restart would not need."""
+        self._out_of_space(str(error))
+        with suppress(WalSpaceError):  # releasing renames a segment, which may need free space
+            self.wal.release(self.snapshot_index, min(2, self._max_wals))
+        time.sleep(SPACE_RETRY_SECONDS)
 
     def _forget_from(self, index: int) -> None:
         """Stop accounting for the entries from `index` on, which a new leader is replacing."""
@@ -169,8 +175,7 @@ class RaftLog:
                 self.wal.save_snapshot(metadata)
                 break
             except WalSpaceError as error:
-                self._out_of_space(str(error))
-                time.sleep(SPACE_RETRY_SECONDS)
+                self._wait_for_space(error)
         self._out_of_space("")
         failpoints.hit("raftAfterSaveSnap")
         failpoints.hit("raftBeforeApplySnap")
