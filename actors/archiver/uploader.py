@@ -106,9 +106,9 @@ class Uploader:
 
     def _follow(self, standing: Standing) -> None:
         now_ms = self._clock.steady_ms()
-        if now_ms < self._due_ms or not self._is_ready(standing):
+        if now_ms < self._due_ms or not (standing.leader and self._is_ready(standing)):
             return
-        self._has_followed = self._has_followed or standing.leader not in (0, standing.member_id)
+        self._has_followed = self._has_followed or standing.leader != standing.member_id
         self._due_ms = now_ms + CHECK_MS
         try:
             self._observer.check(self._opened(), standing.cluster_id)

@@ -14,19 +14,22 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from itertools import accumulate, pairwise
+from itertools import accumulate, pairwise, product
 from typing import Final
 
 from trouped.base.records import frozen, slotted
 from trouped.storage.archive.errors import ArchiveError
-from trouped.storage.archive.periods import STEP_MS, PeriodStart
+from trouped.storage.archive.periods import PeriodStart
 from trouped.storage.archive.segment import Header, Position
 from trouped.storage.archive.snapshots import Snapshot
 
 SETTLED_MS: Final = 60_000
-"""A clock that has not been stepped for this long is believed, unless it is set back later."""
+"""A clock that has been in use for this long is believed, unless it is overruled."""
+LASTING_MS: Final = 600_000
+"""Until a clock has been in use for this long, the clocks before and after it can overrule it."""
 SKEW_MS: Final = 3_000
-"""The difference between two machines' clocks that counts as normal."""
+"""The difference between two machines' clocks that counts as normal. So does such a step."""
+_NEIGHBOURS: Final = 8
 
 
 def format_time(time_ms: int) -> str:
@@ -57,10 +60,15 @@ class Timeline:
         self.periods = periods
         self.now_ms = now_ms
         self._sequences = [period.sequence for period in periods]
-        firsts = [number for number, one in enumerate(periods) if not number or one.step_ms is None]
+        firsts = [number for number, one in enumerate(periods) if abs(one.step_ms or 0) < SKEW_MS]
+        floor_ms, weights = 0, []
         for first, end in pairwise([*firsts, len(periods)]):
-            _correct(periods[first:end], now_ms)
-        for period in _longest_in_order(periods, now_ms):
+            _correct(periods[first:end], floor_ms, now_ms)
+            for period in periods[first:end]:
+                is_plausible = _is_plausible(period, floor_ms, now_ms)
+                weights.append((period.held_ms + SKEW_MS) * (1 if is_plausible else 1e-9))
+                floor_ms = period.last_ms if is_plausible else floor_ms
+        for period in _heaviest_in_order(periods, weights):
             period.is_trusted = True
 
     def period_of(self, sequence: int) -> Period:
@@ -88,10 +96,13 @@ class Timeline:
             if following.step_ms and abs(following.first_ms - period.last_ms) >= SETTLED_MS:
                 return Moment(self, period, time_ms, is_uncertain=True)
         is_ambiguous = any(
-            other is not period and other.first_ms + SKEW_MS < time_ms < other.last_ms - SKEW_MS
+            min(time_ms, period.last_ms) + SKEW_MS < other.last_ms <= self.now_ms + SKEW_MS
+            and (other.sequence < period.sequence or other.first_ms + SKEW_MS < time_ms)
             for other in self.periods
+            if other is not period
         )
-        return Moment(self, period, time_ms, is_ambiguous or abs(period.correction_ms) >= STEP_MS)
+        is_off = abs(period.correction_ms) >= SKEW_MS or time_ms > self.now_ms + SKEW_MS
+        return Moment(self, period, time_ms, is_ambiguous or is_off)
 
 
 def undated(revision: int, time_ms: int) -> ArchiveError:
@@ -178,16 +189,22 @@ def timeline_of(
     return Timeline(periods, now_ms)
 
 
-def _correct(linked: Sequence[Period], now_ms: int) -> None:
-    """Correct the periods of one machine whose clocks are not believed."""
+def _is_plausible(period: Period, floor_ms: int, now_ms: int) -> bool:
+    """Return whether a period is neither in the future, nor briefly behind the earlier ones."""
+    is_behind = period.first_ms < floor_ms - SKEW_MS and period.held_ms < LASTING_MS
+    return period.last_ms <= now_ms + SKEW_MS and not is_behind
+
+
+def _correct(linked: Sequence[Period], floor_ms: int, now_ms: int) -> None:
+    """Correct those periods of one machine whose clocks are not believed."""
     offsets = list(accumulate((period.step_ms or 0 for period in linked[1:]), initial=0))
-    candidates = [
-        number for number in range(len(linked)) if not _is_undone(linked, offsets, number)
-    ]
-    past = [number for number in candidates if linked[number].last_ms <= now_ms + SKEW_MS]
-    believed = [number for number in past or candidates if linked[number].held_ms >= SETTLED_MS]
+    kept = [number for number in range(len(linked)) if not _is_undone(linked, offsets, number)]
+    past = [number for number in kept if linked[number].last_ms <= now_ms + SKEW_MS]
+    plausible = [number for number in past if _is_plausible(linked[number], floor_ms, now_ms)]
+    settled = [one for one in plausible or past or kept if linked[one].held_ms >= SETTLED_MS]
+    believed = [one for one in settled if linked[one].held_ms >= LASTING_MS or one == settled[-1]]
     if not believed:  # a clock that is ahead cannot date a write before it was made
-        believed = [max(past, key=offsets.__getitem__)] if past else candidates[-1:]
+        believed = [max(past, key=offsets.__getitem__)] if past else kept[-1:]
     for number, period in enumerate(linked):
         nearest = believed[max(0, bisect_right(believed, number) - 1)]
         period.correction_ms = offsets[nearest] - offsets[number]
@@ -197,25 +214,19 @@ def _correct(linked: Sequence[Period], now_ms: int) -> None:
 
 def _is_undone(linked: Sequence[Period], offsets: Sequence[int], number: int) -> bool:
     """Return whether a period is a temporary departure from a clock that was used around it."""
-    for before in range(number):
-        if abs(offsets[before] - offsets[number]) < STEP_MS:
-            continue
-        for after in range(number + 1, len(linked)):
-            if (
-                abs(offsets[before] - offsets[after])
-                < SKEW_MS
-                < abs(offsets[after] - offsets[number])
-            ):
-                around_ms = linked[before].held_ms + linked[after].held_ms
-                if linked[number].held_ms < max(SETTLED_MS, around_ms):
-                    return True
-    return False
+    earlier = range(max(0, number - _NEIGHBOURS), number)
+    later = range(number + 1, min(len(linked), number + 1 + _NEIGHBOURS))
+    return any(
+        abs(offsets[before] - offsets[after]) < SKEW_MS <= abs(offsets[after] - offsets[number])
+        and linked[number].held_ms < max(LASTING_MS, linked[before].held_ms + linked[after].held_ms)
+        for before, after in product(earlier, later)
+    )
 
 
-def _longest_in_order(periods: Sequence[Period], now_ms: int) -> list[Period]:
-    """Return the periods that are in order and last longest. Those in the future hardly count."""
+def _heaviest_in_order(periods: Sequence[Period], weights: Sequence[float]) -> list[Period]:
+    """Return the series of periods that is in order of time and has the greatest weight."""
     best: list[tuple[float, int]] = []  # for a series that ends here: weight, previous period
-    for period in periods:
+    for period, own in zip(periods, weights, strict=True):
         weight, previous = max(
             (
                 (best[number][0], number)
@@ -225,7 +236,6 @@ def _longest_in_order(periods: Sequence[Period], now_ms: int) -> list[Period]:
             ),
             default=(0.0, -1),
         )
-        own = (period.held_ms + SKEW_MS) * (1e-9 if period.last_ms > now_ms + SKEW_MS else 1)
         best.append((weight + own, previous))
     series, number = [], max(range(len(best)), key=lambda one: (best[one][0], one))
     while number >= 0:
