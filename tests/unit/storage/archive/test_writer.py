@@ -16,7 +16,7 @@ from trouped.storage.archive.directory import DirectoryBucket
 from trouped.storage.archive.errors import ArchiveError, NameTakenError
 from trouped.storage.archive.rebuild import Rebuild, Target, scratch_database
 from trouped.storage.archive.retention import Retention, expire
-from trouped.storage.archive.segment import list_sequences
+from trouped.storage.archive.segment import list_sequences, segment_name
 from trouped.storage.archive.snapshots import list_snapshots
 from trouped.storage.db.database import open_current
 from trouped.storage.db.store import SqliteStore
@@ -267,3 +267,27 @@ def test_damaged_last_segment_starts_a_new_chain(source, tmp_path):
     source.archive()
     max((tmp_path / "archive/segments").iterdir()).write_bytes(b"")
     assert "truncated" in source.archive().gap
+
+
+def test_all_that_precedes_a_huge_delete_is_archived(source, bucket, tmp_path, monkeypatch):
+    source.apply(Op.PUT, *(pb.PutRequest(key=b"k%d" % number) for number in range(100)))
+    source.archive()
+    monkeypatch.setattr(changes, "SEGMENT_BYTES", 500)
+    monkeypatch.setattr(changes, "REVISION_BYTES_MAX", 2000)
+    revision = source.put(b"last")
+    source.apply(Op.LEASE_GRANT, pb.LeaseGrantRequest(ID=1, TTL=9))
+    before = source.state()
+    source.apply(Op.DELETE_RANGE, pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
+    assert source.archive().gap == f"revision {revision + 1} is too large for a segment"
+    assert restored(bucket, tmp_path, revision=revision) == before
+
+
+def test_destination_that_has_lost_its_last_segment_gets_no_hole(source, bucket, tmp_path):
+    running = source.writer()
+    source.put(b"a")
+    bucket.delete([segment_name(running.append(()).head.sequence)])
+    source.put(b"b")
+    with pytest.raises(ArchiveError, match=r"replaced.* is missing"):
+        running.append(())
+    assert not source.archive().gap
+    assert restored(bucket, tmp_path) == source.state()

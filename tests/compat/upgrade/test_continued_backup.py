@@ -1,0 +1,77 @@
+"""Release 0.3 and this one continue and read each other's continuous backup."""
+
+from __future__ import annotations
+
+import subprocess
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from tests.compat.upgrade.rolling_upgrade_setup import of_release
+from tests.support.backup.checks import wait_archived
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.cluster import Cluster
+from trouped.pytest_trouped.member import trouped_binary
+from trouped.storage.archive.catalog import list_chains
+from trouped.storage.archive.directory import DirectoryBucket
+from trouped.storage.archive.snapshots import list_snapshots
+
+pytestmark = [pytest.mark.e2e, pytest.mark.long]
+
+
+def backup(binary, *arguments):
+    command = [Path(binary).with_name("troupectl"), "backup", *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def lead(cluster, member):
+    request = pb.MoveLeaderRequest(targetID=cluster.status(member).header.member_id)
+    cluster.client(cluster.leader()).answer(request)
+    return cluster.leader() is member
+
+
+def test_leaders_of_both_releases_take_turns_in_one_chain(released, tmp_path):
+    old, new, folder = released("0.3"), trouped_binary(), tmp_path / "archive"
+    bucket, points = DirectoryBucket(folder), []
+    flags = [f"--backup-url=file://{folder}", "--backup-interval=100ms"]
+    flags += ["--backup-snapshot-interval=2s"]
+
+    def write_as(member):
+        cluster.wait_for(lambda: lead(cluster, member), "the transfer")
+        client, value = cluster.client(member), b"%d" % len(points)
+        client.call(pb.LeaseGrantRequest(TTL=600), pb.LeaseGrantResponse)
+        revision = client.put(b"key", value)
+        wait_archived(cluster, bucket, revision)
+        points.append((revision, datetime.now(UTC).isoformat(), f"key\n{value.decode()}\n"))
+
+    def replace(member, binary):
+        member.terminate(30)
+        member.binary = binary
+        member.spawn()
+        member.wait_ready()
+
+    with of_release(Cluster(tmp_path / "cluster", flags=flags), old) as cluster:
+        first, second, third = cluster.members
+        wait_archived(cluster, bucket)
+        write_as(first)
+        replace(second, new)
+        for member in (second, first, second):
+            write_as(member)
+        replace(second, old)  # on a database that this release has written
+        write_as(second)
+        for member in (first, second, third):
+            replace(member, new)
+        write_as(third)
+        count = len(list_snapshots(bucket))
+        cluster.wait_for(lambda: len(list_snapshots(bucket)) > count, "another snapshot")
+        assert not any("actor crashed" in member.log for member in cluster.members)
+
+    assert len(list_chains(bucket)) == 1
+    for binary in (old, new):
+        assert backup(binary, "verify", folder).endswith(": OK\n")
+        assert backup(binary, "export", folder) == points[-1][2]
+    for revision, time, keys in points:
+        assert backup(new, "export", folder, f"--to-time={time}") == keys, revision

@@ -1,0 +1,30 @@
+"""Seeds of the model test of archiving, and the mutants that it must catch."""
+
+import pytest
+
+from tests.support.backup.model import run_seed
+from tests.support.backup.mutants import MUTANTS
+
+pytestmark = pytest.mark.thorough
+SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 16))]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_backup_survives_mistakes(tmp_path, seed):
+    run_seed(tmp_path, seed)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", MUTANTS)
+def test_mutant_is_caught(tmp_path, monkeypatch, name):
+    changes, finding = MUTANTS[name]
+    for change in changes:
+        monkeypatch.setattr(*change)
+
+    def run_seeds():
+        for seed in range(20):
+            (tmp_path / str(seed)).mkdir()
+            run_seed(tmp_path / str(seed), seed)
+
+    with pytest.raises(AssertionError, match=finding):
+        run_seeds()

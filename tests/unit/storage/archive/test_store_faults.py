@@ -1,0 +1,123 @@
+"""Restores and `verify` on a store that lists badly, has an unreadable object, or expires some."""
+
+from threading import Event
+
+import pytest
+
+from tests.support.backup.fakes import MemoryBucket
+from tests.support.backup.source import restored
+from trouped.cli.tools import backup
+from trouped.storage.archive.catalog import list_chains
+from trouped.storage.archive.errors import ArchiveError
+from trouped.storage.archive.retention import Retention, expire
+from trouped.storage.archive.segment import segment_name
+from trouped.storage.archive.snapshots import list_snapshots
+
+
+@pytest.fixture
+def bucket():
+    return MemoryBucket()
+
+
+@pytest.fixture
+def states(source):
+    """The state at each revision. Each has its own segment, and revision 6 a second snapshot."""
+    states = {}
+    for number in range(9):
+        revision = source.put(value=b"%d" % number)
+        states[revision] = source.state()
+        source.archive()
+        if revision == 6:
+            source.snapshot()
+    return states
+
+
+@pytest.fixture
+def command(bucket, monkeypatch, capfd):
+    monkeypatch.setattr(backup, "open_bucket", lambda _: bucket)
+
+    def run(name, *flags):
+        return backup.run([name, "/", *flags]), *capfd.readouterr()
+
+    return run
+
+
+@pytest.mark.parametrize("unlisted", [[], [8], [7, 8, 9, 10]])
+def test_listing_may_be_unsorted_and_incomplete(source, states, bucket, tmp_path, unlisted):
+    bucket.unlisted = set(map(segment_name, unlisted))
+    assert restored(bucket, tmp_path) == states[10]
+    source.put()
+    assert source.archive().head.sequence == 11
+
+
+def test_verify_finds_damage_in_an_unlisted_segment(states, bucket, command):
+    bucket.unlisted = {segment_name(10)}
+    bucket.objects[segment_name(10)] = b"damaged"
+    code, output, _ = command("verify")
+    assert (code, segment_name(10) in output) == (1, True)
+
+
+def test_verify_loads_every_snapshot(states, bucket, command):
+    older, newer = (snapshot.name for snapshot in list_snapshots(bucket))
+    bucket.objects[newer] = bucket.objects[older]
+    code, output, _ = command("verify")
+    assert (code, f"{newer} holds revision 1" in output) == (1, True)
+
+
+def test_unreadable_object_blocks_only_what_needs_it(states, bucket, tmp_path, command):
+    bucket.unreadable = {bucket.newest("snapshots"), segment_name(10)}
+    assert restored(bucket, tmp_path, revision=9) == states[9]
+    with pytest.raises(ArchiveError, match="error; the last restorable revision before it is 9"):
+        restored(bucket, tmp_path)
+    code, output, _ = command("verify")
+    assert (code, output.count("input/output error")) == (1, 2)
+
+
+def test_unreadable_snapshot_that_is_ahead_of_the_segments_is_missed(source, bucket, tmp_path):
+    source.put()
+    bucket.unreadable = {source.snapshot().name}
+    with pytest.raises(ArchiveError, match="last restorable revision before it is 1"):
+        restored(bucket, tmp_path)
+
+
+def test_restore_does_not_wait_for_a_download_that_it_does_not_need(states, bucket, tmp_path):
+    read, released = bucket.read, Event()
+
+    def hanging(name):
+        if name == segment_name(5):
+            released.wait()
+        return read(name)
+
+    bucket.read = hanging
+    try:
+        assert restored(bucket, tmp_path, revision=2) == states[2]
+    finally:
+        released.set()
+
+
+@pytest.mark.parametrize("name", ["verify", "export"])
+def test_objects_that_expire_during_a_command_are_not_damage(source, states, bucket, command, name):
+    read = bucket.read
+
+    def racing(wanted):
+        if wanted.startswith("snapshots/"):
+            bucket.read = read
+            expire(bucket, Retention(1, 1), source.snapshot(), age_ms=1)
+        return read(wanted)
+
+    bucket.read = racing
+    code, _, errors = command(name)
+    assert (code, "expired meanwhile" in errors) == (0, True)
+
+
+def test_interrupted_expiry_leaves_a_sound_backup(states, bucket, command):
+    def delete_one(names):
+        if names:
+            del bucket.objects[names[0]]
+            raise ArchiveError("interrupted")
+
+    bucket.delete = delete_one
+    for _ in range(3):
+        with pytest.raises(ArchiveError, match="interrupted"):
+            expire(bucket, Retention(1, 1), list_snapshots(bucket)[-1], age_ms=1)
+        assert (command("verify")[0], list_chains(bucket)[0].start[0]) == (0, 6)
