@@ -3,6 +3,7 @@
 No reading of the time of day can make a snapshot expire. The age of the newest snapshot is what the
 archiver has measured in steady time. Each earlier snapshot is at most one snapshot interval older
 than the next, whatever their names say, so a wrong clock adds at most one interval to an age.
+One interval is therefore left uncounted.
 """
 
 from __future__ import annotations

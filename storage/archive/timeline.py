@@ -15,7 +15,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from itertools import accumulate, pairwise, product
-from typing import Final
+from typing import Final, NamedTuple
 
 from trouped.base.records import frozen, slotted
 from trouped.storage.archive.errors import ArchiveError
@@ -95,14 +95,19 @@ class Timeline:
                 raise undated(following.start.revision, following.first_ms)
             if following.step_ms and abs(following.first_ms - period.last_ms) >= SETTLED_MS:
                 return Moment(self, period, time_ms, is_uncertain=True)
-        is_ambiguous = any(
-            min(time_ms, period.last_ms) + SKEW_MS < other.last_ms <= self.now_ms + SKEW_MS
-            and (other.sequence < period.sequence or other.first_ms + SKEW_MS < time_ms)
-            for other in self.periods
-            if other is not period
-        )
         is_off = abs(period.correction_ms) >= SKEW_MS or time_ms > self.now_ms + SKEW_MS
-        return Moment(self, period, time_ms, is_ambiguous or is_off)
+        others = (other for other in self.periods if other is not period)
+        is_disputed = any(self._disputes(other, period, time_ms) for other in others)
+        return Moment(self, period, time_ms, is_off or is_disputed)
+
+    def _disputes(self, other: Period, chosen: Period, time_ms: int) -> bool:
+        """Return whether the clock of another period could place a time elsewhere."""
+        if abs(other.correction_ms) >= SKEW_MS and (
+            other.first_ms <= time_ms + other.correction_ms <= other.last_ms
+        ):
+            return True
+        is_later = min(time_ms, chosen.last_ms) + SKEW_MS < other.last_ms <= self.now_ms + SKEW_MS
+        return is_later and (other.sequence < chosen.sequence or other.first_ms + SKEW_MS < time_ms)
 
 
 def undated(revision: int, time_ms: int) -> ArchiveError:
@@ -195,31 +200,46 @@ def _is_plausible(period: Period, floor_ms: int, now_ms: int) -> bool:
     return period.last_ms <= now_ms + SKEW_MS and not is_behind
 
 
+class _Clock(NamedTuple):
+    """The clock of a period: its offset from a machine's first clock, and its total time in use."""
+
+    offset_ms: int
+    held_ms: int
+
+    def equals(self, other: _Clock) -> bool:
+        return abs(self.offset_ms - other.offset_ms) < SKEW_MS
+
+
 def _correct(linked: Sequence[Period], floor_ms: int, now_ms: int) -> None:
     """Correct those periods of one machine whose clocks are not believed."""
-    offsets = list(accumulate((period.step_ms or 0 for period in linked[1:]), initial=0))
-    kept = [number for number in range(len(linked)) if not _is_undone(linked, offsets, number)]
+    offsets = accumulate((period.step_ms or 0 for period in linked[1:]), initial=0)
+    uses = [_Clock(offset, period.held_ms) for offset, period in zip(offsets, linked, strict=True)]
+    clocks = [
+        _Clock(use.offset_ms, sum(other.held_ms for other in uses if other.equals(use)))
+        for use in uses
+    ]
+    kept = [number for number in range(len(linked)) if not _is_undone(clocks, number)]
     past = [number for number in kept if linked[number].last_ms <= now_ms + SKEW_MS]
     plausible = [number for number in past if _is_plausible(linked[number], floor_ms, now_ms)]
-    settled = [one for one in plausible or past or kept if linked[one].held_ms >= SETTLED_MS]
-    believed = [one for one in settled if linked[one].held_ms >= LASTING_MS or one == settled[-1]]
+    settled = [one for one in plausible or past or kept if clocks[one].held_ms >= SETTLED_MS]
+    believed = [one for one in settled if clocks[one].held_ms >= LASTING_MS or one == settled[-1]]
     if not believed:  # a clock that is ahead cannot date a write before it was made
-        believed = [max(past, key=offsets.__getitem__)] if past else kept[-1:]
+        believed = [max(past, key=clocks.__getitem__)] if past else kept[-1:]
     for number, period in enumerate(linked):
         nearest = believed[max(0, bisect_right(believed, number) - 1)]
-        period.correction_ms = offsets[nearest] - offsets[number]
+        period.correction_ms = clocks[nearest].offset_ms - clocks[number].offset_ms
         period.first_ms += period.correction_ms
         period.last_ms += period.correction_ms
 
 
-def _is_undone(linked: Sequence[Period], offsets: Sequence[int], number: int) -> bool:
+def _is_undone(clocks: Sequence[_Clock], number: int) -> bool:
     """Return whether a period is a temporary departure from a clock that was used around it."""
-    earlier = range(max(0, number - _NEIGHBOURS), number)
-    later = range(number + 1, min(len(linked), number + 1 + _NEIGHBOURS))
+    own = clocks[number]
+    is_brief = own.held_ms < LASTING_MS and not own.equals(clocks[-1])
+    earlier = clocks[max(0, number - _NEIGHBOURS) : number]
     return any(
-        abs(offsets[before] - offsets[after]) < SKEW_MS <= abs(offsets[after] - offsets[number])
-        and linked[number].held_ms < max(LASTING_MS, linked[before].held_ms + linked[after].held_ms)
-        for before, after in product(earlier, later)
+        before.equals(after) and not own.equals(after) and (is_brief or own.held_ms < after.held_ms)
+        for before, after in product(earlier, clocks[number + 1 : number + 1 + _NEIGHBOURS])
     )
 
 

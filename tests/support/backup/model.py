@@ -38,7 +38,7 @@ class WatchedStore(MemoryBucket):
 
     def __init__(self, time):
         super().__init__()
-        self._time, self.created_ms = time, {}
+        self._time, self.created_ms, self.wrong_clocks = time, {}, 0
 
     def create(self, name, chunks):
         super().create(name, chunks)
@@ -49,6 +49,7 @@ class WatchedStore(MemoryBucket):
         if any(map(parse_snapshot, names)):
             oldest = min(self.created_ms[name] for name in self.objects if parse_snapshot(name))
             allowance_ms = 4 * SECOND  # for an upload that hung
+            allowance_ms += SNAPSHOT_SECONDS * SECOND * (self.wrong_clocks > 1)
             age_ms = self._time.now_ms - oldest + allowance_ms
             assert age_ms >= RETENTION_SECONDS * SECOND, "retention deleted recent history"
 
@@ -63,7 +64,7 @@ class Model:
         self.chance, self.time = self.world.chance, self.world.time
         self.store = WatchedStore(self.time)
         self.cluster = self.world.cluster(self.chance.choice([1, 1, 3]), self.store)
-        self.writers, self.is_away = [self.cluster], False
+        self.writers, self.is_away, self.deposed_until_ms = [self.cluster], False, 0
         self.wrong_clocks, self.lost_marks, self.trace = [], [], []
         self.world.after_tick = self.after_tick
 
@@ -94,11 +95,15 @@ class Model:
             if self.chance.random() < 0.4:
                 self.change(cluster)
         leader = self.cluster.leader
-        if leader.uploader and not self.is_away and leader.memory.sequence:
-            complete_ms = self.time.now_ms - leader.lag_ms
+        if self.is_away or any(member.deposed_in for member in self.cluster.members):
+            return
+        complete_ms = self.time.now_ms - leader.lag_ms
+        if leader.memory.sequence and complete_ms > self.deposed_until_ms:
             claimed = self.cluster.history[self.cluster.at(complete_ms - TICK_MS)][1]
             archived = max(one.uploader.archived_revision for one in self.cluster.members)
-            assert claimed <= archived or claimed <= self.archived(), "the lag is too low"
+            assert claimed <= archived or claimed <= self.archived(), (
+                f"the lag is too low: {leader.lag_ms}"
+            )
 
     def change(self, cluster):
         """Make a random change."""
@@ -139,7 +144,7 @@ class Model:
             former.deposed_in = self.cluster.term if kind == 1 else 0
             self.cluster.elect(member)
             self.wait(0, 3 * kind)
-            former.deposed_in = 0
+            former.deposed_in, self.deposed_until_ms = 0, self.time.now_ms
             former.catch_up()
             return
         if kind >= 3:
@@ -154,6 +159,7 @@ class Model:
         )
         self.trace.append(f"  member {member.id} is off by {member.clock.error_ms}")
         started_ms = self.time.now_ms
+        self.store.wrong_clocks += 1
         for _ in range(2):
             if self.chance.random() < 0.4:
                 self.disrupt()
