@@ -71,6 +71,7 @@ class Memory:
             }
         )
         partial = self._path.with_name(f".{FILE_NAME}")
+        partial.touch(0o600)
         partial.write_bytes(zlib.compress(data, 1))  # for its checksum
         partial.replace(self._path)
 

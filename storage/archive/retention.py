@@ -26,7 +26,7 @@ class Retention(NamedTuple):
     interval_ms: int
 
     def oldest_needed(self, snapshots: Sequence[Snapshot], age_ms: int) -> Snapshot | None:
-        """Return the newest snapshot that precedes the period. The last one is `age_ms` old."""
+        """Return the newest snapshot that precedes the period. The last is `age_ms` or older."""
         if age_ms >= self.period_ms:
             return snapshots[-1]
         age_ms -= self.interval_ms  # the most that a wrong clock can have added
@@ -44,7 +44,7 @@ def expire(bucket: Bucket, retention: Retention, newest: Snapshot, age_ms: int) 
     segments that follow it.
     """
     snapshots = [snapshot for snapshot in list_snapshots(bucket) if snapshot <= newest]
-    if not retention.period_ms or newest not in snapshots:
+    if not retention.period_ms or not snapshots:
         return
     oldest = retention.oldest_needed(snapshots, age_ms)
     if oldest is None:

@@ -95,6 +95,33 @@ def test_compaction_during_an_outage_starts_a_new_chain(tmp_path, url, bucket):
 
 
 @pytest.mark.long
+def test_started_copy_is_refused_and_the_lag_survives_a_restart(tmp_path, url, bucket):
+    flags = [f"--backup-url={url}", "--backup-interval=100ms"]
+    with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
+        (member,) = cluster.members
+        client = cluster.client(member)
+        wait_archived(cluster, bucket, client.put(b"shared", b""))
+        copy = Cluster(tmp_path / "copy", 1, flags=flags)
+        member.stop()
+        shutil.copytree(member.data_dir / "member", copy.members[0].data_dir / "member")
+        with copy:
+            member.start()
+            copy.client(copy.members[0]).put(b"rehearsal", b"")
+            cluster.wait_for(lambda: "its own --backup-url" in copy.members[0].log, "the refusal")
+        wait_archived(cluster, bucket, client.put(b"production", b""))
+        assert troupectl("backup", "export", url).stdout.split() == ["production", "shared"]
+
+        shutil.rmtree(tmp_path / "archive/partial")
+        (tmp_path / "archive/partial").touch()  # no object can be written
+        client.put(b"lagging", b"")
+        cluster.wait_for(lambda: metric(member, "lag_seconds") > 3, "lag")
+        member.stop()
+        member.start()
+        cluster.wait_for(lambda: metric(member, "failures_total") > 0, "a failure")
+        assert metric(member, "lag_seconds") > 3
+
+
+@pytest.mark.long
 def test_old_objects_expire(tmp_path, url, bucket):
     flags = [f"--backup-url={url}", "--backup-snapshot-interval=1s", "--backup-retention=1ms"]
     with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:

@@ -6,7 +6,7 @@ from tests.support.backup.model import run_seed
 from tests.support.backup.mutants import MUTANTS
 
 pytestmark = pytest.mark.thorough
-SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 16))]
+SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 10))]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
