@@ -72,9 +72,11 @@ def test_a_cluster_of_0_3_replaces_members_while_mixed_and_checks_the_token_once
         cluster.client(first).put(b"kept", b"1")
         assert OTHER_TOKEN in refusal(newcomer(cluster, "m4", first, "a"), new, "trial")
 
-        first.binary = new
-        replace(cluster, first)  # a joiner of this release, and a leader of 0.3
+        second.flags = [*MANAGED, "--force-new-cluster"]  # left on, which 0.3 has not recorded
         upgrade(cluster, second)
+        assert "--force-new-cluster has no effect" in second.log
+        first.binary = new
+        replace(cluster, first)  # a joiner of this release, beside a member of 0.3
         replace(cluster, third)  # a joiner of 0.3, and a leader of this release
         upgrade(cluster, third)
         cluster.wait_for(lambda: recorded_release(cluster.leader()) == RELEASE, "all are upgraded")

@@ -88,12 +88,14 @@ def test_a_forgotten_force_new_cluster_waits_for_the_next_lost_quorum(tmp_path: 
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("tls", [[], pytest.param(["--peer-auto-tls"], marks=pytest.mark.slow)])
 def test_force_new_cluster_spares_a_quorum_and_works_after_a_start_without_it(
-    tmp_path: Path,
+    tmp_path: Path, tls: list[str]
 ) -> None:
-    with Cluster(tmp_path, flags=FAST) as cluster:
+    flags = [*FAST, *tls]
+    with Cluster(tmp_path, flags=flags) as cluster:
         first, second, third = cluster.members
-        first.flags = [*FAST, FORCE]
+        first.flags = [*flags, FORCE]
         restart(first)
         wait_logged(cluster, first, NO_EFFECT)
         cluster.wait_ready()
@@ -101,10 +103,10 @@ def test_force_new_cluster_spares_a_quorum_and_works_after_a_start_without_it(
 
         wipe(second)
         wipe(third)
-        first.flags = list(FAST)
+        first.flags = flags
         restart(first)
         wait_logged(cluster, first, "restarting local member")
-        first.flags = [*FAST, FORCE]
+        first.flags = [*flags, FORCE]
         restart(first)
 
         first.wait_ready()
