@@ -8,12 +8,17 @@ from pathlib import Path
 
 import pytest
 
+from tests.compat.upgrade.releases import samples
 from tests.compat.upgrade.rolling_upgrade_setup import of_release
-from tests.support.backup.checks import wait_archived
+from tests.support.backup.checks import restorable_revision, wait_archived
+from tests.support.backup.source import restored, state_of
+from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
-from trouped.pytest_trouped.member import trouped_binary
+from trouped.pytest_trouped.member import Member, trouped_binary
 from trouped.storage.archive.catalog import list_chains
+from trouped.storage.archive.clock import now_ms
 from trouped.storage.archive.directory import DirectoryBucket
 from trouped.storage.archive.snapshots import list_snapshots
 
@@ -31,6 +36,27 @@ def lead(cluster, member):
     request = pb.MoveLeaderRequest(targetID=cluster.status(member).header.member_id)
     cluster.client(cluster.leader()).answer(request)
     return cluster.leader() is member
+
+
+def test_released_member_continues_its_released_backup(tmp_path):
+    folder = tmp_path / "archive"
+    bucket, member = DirectoryBucket(folder), Member(tmp_path, name="m1")
+    member.flags = [f"--backup-url=file://{folder}", "--backup-interval=100ms"]
+    for kind, target in (("backup", folder), ("single", tmp_path)):
+        target.mkdir(exist_ok=True)
+        subprocess.run(["tar", "xf", samples("0.3") / f"{kind}.tar.xz", "-C", target], check=True)
+    old = restored(bucket, tmp_path, revision=158)
+    try:
+        with Client(member.start().endpoint) as client:
+            revision = client.put(b"/new", b"")
+        eventually(lambda: restorable_revision(bucket) == revision, "the upload", 60.0)
+    finally:
+        member.stop()
+
+    assert [(chain.start[0], chain.end[0]) for chain in list_chains(bucket)] == [(2, 189)]
+    assert backup(trouped_binary(), "verify", folder).endswith(": OK\n")
+    assert restored(bucket, tmp_path, revision=158) == old
+    assert restored(bucket, tmp_path, time_ms=now_ms()) == state_of(member.data_dir / "member/db")
 
 
 def test_leaders_of_both_releases_take_turns_in_one_chain(released, tmp_path):
