@@ -118,10 +118,11 @@ class Source:
     async def _verify_any(self) -> Connection | SourceError:
         """Verify a connection. After a failure it is closed, so that the next address is tried."""
         self._trust.revoke()
-        failure = SourceError("--follow is not set")
-        for _ in self._upstream.endpoints:
+        failure, addresses = SourceError("--follow is not set"), len(self._upstream.endpoints)
+        for _ in range(addresses):
             try:
                 grpc = await self._dial()
+                await self._await_own_cluster()
             except UnreachableError as error:
                 return error
             if self._connection is None or self._connection.grpc is not grpc:
@@ -130,23 +131,27 @@ class Source:
                 return await self._verify(self._connection)
             except SourceError as error:
                 failure = error
-            if isinstance(failure, DivergedError) or failure.code == Code.UNAVAILABLE:
+            if addresses > 1 or failure.code == Code.UNAVAILABLE:
                 grpc.close()
-            if failure.code != Code.UNAVAILABLE:
+            if isinstance(failure, DivergedError):
                 break
         self._refused_until = _now() + REFUSAL_SECONDS
         return failure
 
+    async def _await_own_cluster(self) -> None:
+        """A member that is behind would compare revisions that a restored source still has."""
+        if self._catch_up is not None:
+            try:
+                await self._catch_up()
+            except EtcdError as error:
+                raise UnreachableError(error.status.text, error.status.code) from None
+
     async def _verify(self, connection: Connection) -> Connection:
+        state = self._replica.refresh()
         try:
             async with asyncio.timeout(CALL_SECONDS):
-                if self._catch_up is not None:
-                    await self._catch_up()
-                state = self._replica.refresh()
                 await check_identity(connection, state)
                 term, self._doubt = await check_history(connection, self._replica)
-        except EtcdError as error:
-            raise SourceError(error.status.text) from None
         except TimeoutError:
             text = f"the source did not answer within {CALL_SECONDS:g} s"
             raise SourceError(text, Code.UNAVAILABLE) from None

@@ -33,6 +33,8 @@ PROBE_KEY: Final = b"\0"
 PROXIED: Final = (b"grpcgateway-accept", b"*/*")
 """The header with which a source does not take our certificate's Common Name for the caller."""
 NEEDS_LEADER: Final = (b"hasleader", b"true")
+OPEN_STREAMS: Final = ("Watch/Watch", "Lease/LeaseKeepAlive")
+"""The calls that are not half-closed, because grpc-proxy would cancel them."""
 _NEEDS_LOGIN: Final = frozenset(
     status.text
     for status in (
@@ -173,7 +175,7 @@ class Connection:
     ) -> Responses:
         """Start a call, and send its only request."""
         responses = Responses(self.grpc, method, headers, limit)
-        responses.call.send(data, last=method != "Watch/Watch")
+        responses.call.send(data, last=method not in OPEN_STREAMS)
         return responses
 
     async def unary(self, method: str, data: bytes, headers: Sequence[Header] = ()) -> bytes:
@@ -182,7 +184,8 @@ class Connection:
             message = await responses.next()
             if message is None:
                 raise SourceError("the source ended a call without a response", Code.UNAVAILABLE)
-            await responses.next()  # the status
+            if method not in OPEN_STREAMS:
+                await responses.next()  # the status
             return message
 
     def credentials(self) -> tuple[Header, ...]:

@@ -13,13 +13,10 @@ from trouped.actors.source.connection import DivergedError, SourceError, probe
 from trouped.actors.source.replica import Replica
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
-from trouped.kv.follow.auth_polls import AuthPolls
+from trouped.kv.follow.auth_polls import AuthPolls, covers
 from trouped.kv.follow.identity import Position
 from trouped.kv.follow.state import NOTE_RELEASE, Step, note_step
 
-RECENT_SECONDS: Final = 1.0
-NOTE_SECONDS: Final = 0.05
-"""The longest wait for the note of another process whose question may have moved the index."""
 _PROBE: Final = probe().SerializeToString()
 
 
@@ -53,13 +50,19 @@ class SourceUsers:
     async def at(self, position: Position) -> int:
         """Return the auth state at a position, or a later one."""
         polls, replica = self._polls, self._replica
-        is_recent = asyncio.get_running_loop().time() < polls.asked_at + RECENT_SECONDS
-        note = replica.refresh().note
-        if polls.known(position, note) is None and note and is_recent and polls.is_idle(position):
+        earlier = replica.refresh().note
+        if auth := polls.known(position, earlier):
+            return auth
+        if earlier and (seconds := polls.patience(position, asyncio.get_running_loop().time())):
             with suppress(TimeoutError):
-                async with asyncio.timeout(NOTE_SECONDS * random.uniform(0.5, 1)):
-                    await replica.until(lambda: bool(polls.known(position, replica.state.note)))
-        return polls.known(position, replica.state.note) or await self.ask(position)
+                async with asyncio.timeout(seconds * random.random()):
+                    await replica.until(
+                        lambda: (
+                            replica.state.note != earlier and covers(replica.state.note, position)
+                        )
+                    )
+                return self.newest
+        return await self.ask(position)
 
     async def poll(self) -> int:
         """Return an auth state that the source has had. If the source is idle, it may be old."""

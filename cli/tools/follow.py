@@ -79,7 +79,7 @@ def _lines(report: Report) -> list[str]:
             f"Revision:  {report['revision']}, the source's up to {report['final_revision']}"
         )
     elif report["lag"] is None:
-        lines.append(f"Revision:  {report['revision']}; the source does not answer")
+        lines.append(f"Revision:  {report['revision']}; the source's is not known")
     else:
         lines.append(f"Revision:  {report['revision']}, {report['lag']} behind the source")
     compared = report["comparison"]

@@ -19,6 +19,14 @@ LOGGED_PROOFS: Final = 2
 FREE_POLLS: Final = 3
 PAUSE_SECONDS: Final = (60.0, 10.0)
 """The pause between fruitless polls of an idle source, without and with authentication."""
+RECENT_SECONDS: Final = 1.0
+PATIENCE_SECONDS: Final = 0.05
+PATIENCE_SECONDS_MAX: Final = 0.4
+
+
+def covers(note: AuthNote, position: Position) -> bool:
+    """Whether a note that was made just now is for a position, or for a later one."""
+    return note[0] == position.term and note[1] >= position.index
 
 
 class AuthPolls:
@@ -26,7 +34,7 @@ class AuthPolls:
 
     def __init__(self) -> None:
         self.note: AuthNote = ()
-        self.asked_at = -inf
+        self._asked_at = -inf
         self._logged = 0.0
         self._fruitless = 0
 
@@ -39,6 +47,15 @@ class AuthPolls:
         """Whether no key has changed since this process last asked."""
         return bool(self.note) and self.note[2] == position.revision
 
+    def patience(self, position: Position, now: float) -> float:
+        """Return the longest wait for the note of another process that may have asked.
+
+        Processes that keep asking at the same time make each other's answers old, so they back off.
+        """
+        if not self.is_idle(position) or now >= self._asked_at + RECENT_SECONDS:
+            return 0.0
+        return min(PATIENCE_SECONDS * self._fruitless, PATIENCE_SECONDS_MAX)
+
     def may_poll(self, position: Position, now: float) -> bool:
         """Whether to ask although no client waits.
 
@@ -46,7 +63,7 @@ class AuthPolls:
         """
         if self._fruitless < FREE_POLLS or not self.is_idle(position):
             return True
-        return now >= self.asked_at + PAUSE_SECONDS[self.note[3] & 1]
+        return now >= self._asked_at + PAUSE_SECONDS[self.note[3] & 1]
 
     def record(self, before: Position, auth: int, after: Position | None, now: float) -> None:
         """Record the answer to a question that was asked between two positions, if both are known.
@@ -55,7 +72,7 @@ class AuthPolls:
         which does not, it may be a change that the answer misses.
         """
         is_fruitless = self.is_idle(before) and self.note[3] == auth
-        if is_fruitless and now < self.asked_at + 2 * PAUSE_SECONDS[auth & 1]:
+        if is_fruitless and now < self._asked_at + 2 * PAUSE_SECONDS[auth & 1]:
             self._fruitless += 1
         else:
             self._fruitless = 0
@@ -66,4 +83,4 @@ class AuthPolls:
             elif after.index == before.index + 1:
                 self._logged += 1
                 place = after if self._logged >= LOGGED_PROOFS else before
-        self.note, self.asked_at = (place.term, place.index, place.revision, auth), now
+        self.note, self._asked_at = (place.term, place.index, place.revision, auth), now

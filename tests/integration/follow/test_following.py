@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-import subprocess
 import time
 import urllib.error
 import urllib.request
@@ -13,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.certificates import Authority
-from tests.support.follow.clusters import Target, etcd_cluster, fences, fill
+from tests.support.follow.clusters import Target, etcd_cluster, etcdctl, fences, fill
 from tests.support.follow.load import keep_alive
 from tests.support.member.patched import patched_trouped
 from tests.support.member.scrapes import families, scrape
@@ -28,20 +27,12 @@ from trouped.kv import errors
 from trouped.kv.follow.state import FORCE_BUMP
 from trouped.observe.member_view import ObserveError
 from trouped.pytest_trouped.cluster import Cluster
-from trouped.pytest_trouped.member import distro_binary
 from trouped.storage.read.reader import Reader
 from trouped.supervisor.local.member import MemberError
 from trouped.supervisor.local.ports import free_port
 
 pytestmark = pytest.mark.e2e
 SECRET = "correct-horse-battery"
-
-
-def etcdctl(cluster, *arguments):
-    command = [distro_binary("etcdctl"), f"--endpoints={cluster.endpoints[0]}", *arguments]
-    command += ["--dial-timeout=30s", "--command-timeout=30s"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
-    return done.stdout if done.returncode == 0 else f"FAILED {done.stderr}"
 
 
 def clients(*clusters):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 import urllib.request
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,6 +14,7 @@ from tests.support.space import troupectl
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.member import distro_binary
 from trouped.supervisor.local.ports import free_port
 
 TXN_OPS = 125
@@ -62,6 +64,16 @@ class Target(Cluster):
         done = self.follow(*arguments, "--write-out=json")
         assert done.returncode == 0, f"{done.stderr}\n{self.log_ends()}"
         return json.loads(done.stdout)
+
+
+def etcdctl(cluster: Cluster, *arguments: str, text: str = "") -> str:
+    """Run etcdctl with the input `text`; return its output, or FAILED and its error."""
+    command = [distro_binary("etcdctl"), f"--endpoints={cluster.endpoints[0]}", *arguments]
+    command += ["--dial-timeout=30s", "--command-timeout=30s"]
+    done = subprocess.run(
+        command, input=text, capture_output=True, text=True, timeout=90, check=False
+    )
+    return done.stdout if done.returncode == 0 else f"FAILED {done.stderr}"
 
 
 def fill(client: Client, keys: int) -> None:
