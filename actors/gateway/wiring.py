@@ -123,6 +123,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
         hot=HotSampler(router, resources.guard, actor.loop),
         refresh_metrics=refresh_metrics,
     )
+    _add_following_watches(backend, router)
     endpoints = _http_endpoints(resources, components, passwords)
     endpoints.add_key_routes = partial(_add_key_routes, resources)
     if config.enable_v2:
@@ -164,6 +165,15 @@ def _add_following(backend: GatewayBackend, router: dict[bytes, Method]) -> dict
     assert isinstance(backend, FollowingBackend)
     FollowingServices(backend).wrap(router)
     return FollowControl(backend).methods()
+
+
+def _add_following_watches(backend: GatewayBackend, router: dict[bytes, Method]) -> None:
+    if type(backend) is not GatewayBackend:
+        from trouped.actors.gateway.follow.backend import FollowingBackend
+        from trouped.actors.gateway.follow.services import FollowingServices
+
+        assert isinstance(backend, FollowingBackend)
+        FollowingServices(backend).wrap_watch(router)
 
 
 def _grpc_router(

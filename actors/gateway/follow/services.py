@@ -69,6 +69,9 @@ class FollowingServices:
             method = router[path]
             assert method.message is not None
             method.message = partial(self._once_copied, method.message)
+
+    def wrap_watch(self, router: Mapping[bytes, Method]) -> None:
+        """Wrap the handler of watches. Call this last, because --enable-faults replaces it."""
         watch = router[b"/etcdserverpb.Watch/Watch"]
         assert watch.opened is not None
         watch.opened = partial(self._watch, watch.opened)
