@@ -91,7 +91,8 @@ class Timeline:
         period = next((one for one in begun if one.last_ms >= time_ms), begun[-1])
         following = next((one for one in self.periods if one.sequence > period.sequence), None)
         if following is not None and period.last_ms < time_ms:
-            if not following.is_trusted or time_ms <= self.now_ms < following.first_ms - SKEW_MS:
+            is_in_future = time_ms <= self.now_ms < following.first_ms - SKEW_MS
+            if not following.is_trusted or is_in_future or self._is_undercut(following, period):
                 raise undated(following.start.revision, following.first_ms)
             if following.step_ms and abs(following.first_ms - period.last_ms) >= SETTLED_MS:
                 return Moment(self, period, time_ms, is_uncertain=True)
@@ -99,6 +100,14 @@ class Timeline:
         others = (other for other in self.periods if other is not period)
         is_disputed = any(self._disputes(other, period, time_ms) for other in others)
         return Moment(self, period, time_ms, is_off or is_disputed)
+
+    def _is_undercut(self, period: Period, previous: Period) -> bool:
+        """Return whether a later period lies between these two in time, as if `period` is ahead."""
+        return any(
+            other.sequence > period.sequence
+            and previous.last_ms - SKEW_MS <= other.first_ms < period.first_ms - SKEW_MS
+            for other in self.periods
+        )
 
     def _disputes(self, other: Period, chosen: Period, time_ms: int) -> bool:
         """Return whether the clock of another period could place a time elsewhere."""

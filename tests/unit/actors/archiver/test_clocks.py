@@ -60,6 +60,21 @@ def test_time_that_a_leader_with_a_wrong_clock_has_dated_is_refused(world, trio,
     check_times(trio, (before[0] - SECOND, before[1]), after)
 
 
+def test_leader_whose_clock_was_ahead_is_noticed_after_that_time_has_come(world, trio):
+    write(trio)
+    first, second, _ = trio.members
+    second.clock.error_ms = HOUR
+    trio.elect(second)
+    during_ms, _ = write(trio, 10)
+    trio.elect(first)
+    after_ms, _ = write(trio)
+    trio.stop()
+    world.time.now_ms += DAY
+    for time_ms in (during_ms, after_ms):
+        with pytest.raises(ArchiveError, match="use --to-revision"):
+            world.restored(trio.store, time_ms=time_ms)
+
+
 @pytest.mark.parametrize("error_ms", [30 * DAY, -30 * DAY])
 def test_snapshots_go_on_and_none_expires(world, cluster, error_ms):
     world.config.backup_retention_seconds = 50
