@@ -15,7 +15,7 @@ from trouped.storage.archive.snapshots import Snapshot, list_snapshots
 from trouped.storage.archive.timeline import Timeline, timeline_of
 
 UNREADABLE_SEGMENTS_MAX: Final = 3
-"""If more segments in a row cannot be read, the destination has failed, and not an object."""
+"""If more segments in a row cannot be read, the search for the end of their chain is given up."""
 
 
 @frozen
@@ -25,7 +25,7 @@ class Chain:
     number: int
     last_sequence: int
     head: Header | None
-    """The header of the last intact segment; None if there is none."""
+    """The header of the last intact segment; None if none was found."""
     snapshots: Sequence[Snapshot]
     holes: int
     """The number of segments that are missing after the first snapshot, or damaged at the end."""
@@ -96,5 +96,5 @@ def _last_intact(bucket: Bucket, sequences: Sequence[int]) -> Header | None:
         except ArchiveError:
             unreadable += 1
             if unreadable > UNREADABLE_SEGMENTS_MAX:
-                raise
+                break
     return None

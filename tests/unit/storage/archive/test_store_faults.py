@@ -73,6 +73,25 @@ def test_unreadable_object_blocks_only_what_needs_it(states, bucket, tmp_path, c
     assert (code, output.count("input/output error")) == (1, 2)
 
 
+def test_many_unreadable_segments_block_only_what_needs_them(
+    source, states, bucket, tmp_path, command
+):
+    bucket.unreadable = set(map(segment_name, range(5, 11)))
+    assert restored(bucket, tmp_path, revision=4) == states[4]
+    with pytest.raises(ArchiveError, match="error; the last restorable revision before it is 6"):
+        restored(bucket, tmp_path)
+
+    unreadable, bucket.unreadable = bucket.unreadable, set()
+    source.put()
+    source.put()
+    source.compact()
+    assert source.archive().gap
+    source.snapshot()
+    bucket.unreadable = unreadable
+    assert restored(bucket, tmp_path) == source.state()
+    assert command("verify")[0] == 1
+
+
 def test_unreadable_snapshot_that_is_ahead_of_the_segments_is_missed(source, bucket, tmp_path):
     source.put()
     bucket.unreadable = {source.snapshot().name}
