@@ -177,8 +177,9 @@ groups:
       - alert: TroupedBackupSnapshotOld
         # Release 0.3 does not report its snapshot interval, so the default is assumed for it.
         expr: >-
-          time() - (trouped_backup_snapshot_timestamp_seconds > 0)
+          time() - trouped_backup_snapshot_timestamp_seconds
           > 2 * (trouped_backup_snapshot_interval_seconds or 0 * trouped_backup_archiving + 3600)
+          and trouped_backup_snapshot_timestamp_seconds > 0
         for: 15m
         labels: {severity: warning}
         annotations:
