@@ -236,7 +236,7 @@ class Applier(Actor):
         """Begin a transaction and execute the waiting entries in it, unless one is open."""
         if self._transaction is not None or not self._waiting:
             return
-        if time.monotonic() < self._disk.retry_at:
+        if not self._disk.may_begin(self._store, self._waiting):
             return
         entries, machine = self._waiting, self._machine
         started = time.monotonic_ns()

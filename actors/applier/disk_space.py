@@ -24,6 +24,8 @@ from trouped.storage.db.volume import allocate_for_checkpoint, measure
 
 RETRY_SECONDS_MIN: Final = 0.05
 RETRY_SECONDS_MAX: Final = 1.0
+HOLD_SECONDS: Final = 5.0
+HELD_BYTES_MIN: Final = 64 << 10
 NEARLY_FULL: Final = (
     "the disk is nearly full, so writes are refused; free some space, enlarge the volume, or run "
     "`etcdctl compact` and `etcdctl defrag`"
@@ -41,6 +43,7 @@ class DiskSpace:
         self.ballast = Ballast(directory)
         self.retry_at = 0.0
         """No transaction begins before this time (CLOCK_MONOTONIC, in seconds)."""
+        self._held_since: float | None = None
         self._retry_pause = RETRY_SECONDS_MIN
         self._has_failed = False  # whether the last transaction found the disk full
         self._is_full = False
@@ -93,6 +96,37 @@ class DiskSpace:
     def publish(self) -> None:
         """Tell the gateways whether to refuse writes."""
         self._shared.no_space = self._is_full or not self.ballast.present
+
+    def may_begin(self, store: SqliteStore, entries: list[Entry]) -> bool:
+        """Return whether a transaction may begin now.
+
+        On a full disk, large entries wait a while for the space that their checkpoint will need.
+        The Raft log gives up space only after a checkpoint, so one that cannot finish is final.
+        """
+        now = time.monotonic()
+        if now < self.retry_at:
+            return False
+        if not self._is_full or self._can_checkpoint(store, self.fitting(entries)):
+            self._held_since = None
+            return True
+        if self._held_since is None:
+            self._held_since = now
+        if now >= self._held_since + HOLD_SECONDS:
+            return True
+        if now >= self._held_since + HOLD_SECONDS / 2:
+            self.ballast.release()
+        self.retry_at = now + RETRY_SECONDS_MIN
+        self._actor.actor_inbox.wake_at(self.retry_at)
+        return False
+
+    def _can_checkpoint(self, store: SqliteStore, entries: list[Entry]) -> bool:
+        added = sum(len(entry.data) for entry in entries)
+        size, used = store.sizes()
+        needed = used + added + added // PARTS
+        if added < HELD_BYTES_MIN or needed <= size:
+            return True
+        allocate_for_checkpoint(store.path, needed, above_bytes=0)
+        return measure(store.path, needed, self._raft_log).available_bytes >= 0
 
     def fitting(self, entries: list[Entry]) -> list[Entry]:
         """Return the first entries, as many as the SQLite WAL can take in one transaction."""

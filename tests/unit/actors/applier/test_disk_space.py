@@ -5,7 +5,7 @@ import os
 import pytest
 
 from tests.support.actors.applier import Bench, opening, put
-from trouped.actors.applier import maintenance
+from trouped.actors.applier import disk_space, maintenance
 from trouped.actors.messages import Applied, Prune, Pruned
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftStateWriter
@@ -87,6 +87,19 @@ def test_other_programs_cannot_take_the_space_that_a_checkpoint_needs(bench, tmp
         assert measure(store.path, size, tmp_path / "absent").available_bytes < 2996 * MIB
     else:
         assert measure(store.path, size, tmp_path / "absent").available_bytes == 3000 * MIB
+
+
+def test_large_entries_wait_a_while_for_the_space_of_their_checkpoint(bench, monkeypatch):
+    monkeypatch.setattr(disk_space, "allocate_for_checkpoint", lambda *_, above_bytes: None)
+    monkeypatch.setattr(disk_space, "RETRY_SECONDS_MIN", 0)
+    bench.leave(0)
+    bench.put(1)
+    assert bench.value(b"k") is None
+
+    monkeypatch.setattr(disk_space, "HOLD_SECONDS", 0)
+    bench.actor.flush(Flush())
+
+    assert bench.value(b"k") == VALUE
 
 
 def test_ballast_makes_way_for_the_raft_log(bench):
