@@ -400,8 +400,9 @@ def test_a_member_restarted_on_a_disk_without_any_space_serves_linearizable_read
         member = Member(tmp_path / "m")
         member.data_dir = disk / "m1.etcd"
         with member:
-            wait_for_segments(member, 2)  # a restart would free a half-allocated segment
             with Client(member.endpoint) as client:
+                client.put(b"large", bytes(10_000))  # an idle member prepares no second segment
+                wait_for_segments(member, 2)  # a restart would free a half-allocated segment
                 acknowledged = put_all(client, b"before/", 50)
                 fill(disk / "filler")
                 acknowledged |= put_until_refused(client, b"full/")[0]

@@ -143,3 +143,12 @@ def test_next_run_predicts_the_compaction() -> None:
     revision.poll(7.0, 5000, 0, leads=True)
     assert revision.next_run == 7.0 + REVISION_INTERVAL_SECONDS
     assert (periodic.mode, revision.mode) == ("periodic", "revision")
+
+
+def test_jump_of_the_clock_does_not_age_the_history() -> None:
+    periodic = Periodic(100)
+
+    assert not any(
+        periodic.poll(second + 86400 * (second >= 5), 1 + second, 0, leads=True)
+        for second in range(90)
+    )
