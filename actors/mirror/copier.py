@@ -67,6 +67,8 @@ class Copier:
     async def follow_keys(self, before_replay: Callable[[], Awaitable[None]]) -> None:
         """Copy the source if that is not done yet, and then replay its revisions forever."""
         replica = self._replica
+        if replica.refresh().phase == Phase.COPYING:
+            await self._source.check_addresses()
         start = await self._source.read()
         is_copied = replica.refresh().phase != Phase.COPYING
         after = replica.revision if is_copied else start.revision

@@ -34,7 +34,12 @@ from trouped.actors.source.connection import (
     tls_context,
 )
 from trouped.actors.source.replica import Replica
-from trouped.actors.source.verification import check_cluster, check_history, check_identity
+from trouped.actors.source.verification import (
+    check_cluster,
+    check_history,
+    check_identity,
+    cluster_id_of,
+)
 from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import Code, EtcdError
@@ -168,6 +173,29 @@ class Source:
             text = f"the source is unreachable: {self._upstream.error}"
             raise UnreachableError(text, Code.UNAVAILABLE)
         return grpc
+
+    async def check_addresses(self) -> None:
+        """Raise SourceError if the addresses that answer belong to more than one cluster."""
+        endpoints = sorted(self._upstream.endpoints)
+        if len(endpoints) == 1:
+            return
+        ids = await asyncio.gather(*map(self._cluster_id_at, endpoints))
+        found = {one: at.address for at, one in zip(endpoints, ids, strict=True) if one}
+        if len(found) > 1:
+            listed = ", ".join(f"{address} is cluster {one:x}" for one, address in found.items())
+            raise SourceError(f"--follow must name members of one cluster, but {listed}")
+
+    async def _cluster_id_at(self, endpoint: Endpoint) -> int:
+        """Return 0 if the member does not answer."""
+        if (grpc := await self._upstream.dial(endpoint)) is None:
+            return 0
+        try:
+            async with asyncio.timeout(DIAL_SECONDS):
+                return await cluster_id_of(Connection(grpc, self._config))
+        except (SourceError, TimeoutError):
+            return 0
+        finally:
+            grpc.close()
 
     def distrust(self) -> None:
         """Verify the source again before the next call."""

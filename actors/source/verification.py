@@ -60,10 +60,11 @@ async def check_identity(connection: Connection, state: FollowState) -> None:
     else:
         if migration_id == state.migration_id:
             raise SourceError(LOOP, Code.UNAVAILABLE)
-    check_cluster(state, await _cluster_id(connection))
+    check_cluster(state, await cluster_id_of(connection))
 
 
-async def _cluster_id(connection: Connection) -> int:
+async def cluster_id_of(connection: Connection) -> int:
+    """Return a server's cluster id. Raises SourceError."""
     try:
         data = await connection.unary("KV/Range", probe().SerializeToString())
         return parse(pb.RangeResponse, data).header.cluster_id

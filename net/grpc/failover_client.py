@@ -118,6 +118,11 @@ class Upstream:
         if len(self._waiting) == 1:
             self._start(self._connect())
 
+    async def dial(self, endpoint: Endpoint) -> GrpcClientConnection | None:
+        """Return a separate connection to one member, which the caller must close, or None."""
+        dialled = await self._dial(endpoint, probe=False)
+        return dialled[1] if dialled else None
+
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
