@@ -95,7 +95,7 @@ class Hashes:
                     await asyncio.sleep(RETRY_SECONDS)
                     found = await self._hash_copied()
             if found is not None:
-                if found.problem:
+                if found.problem and not await self._are_empty(found.revision):
                     raise DivergedError(found.problem)
                 self._audited = verifications
         finally:
@@ -103,6 +103,14 @@ class Hashes:
                 self._rests_until = max(self._rests_until, self._now() + RETRY_SECONDS)
             self._attempt.set_result(None)
             self._attempt = asyncio.Future()
+
+    async def _are_empty(self, revision: int) -> bool:
+        """Whether neither side has a key. etcd's hash then depends on its compaction's progress."""
+        count = pb.RangeRequest(key=b"\0", range_end=b"\0", revision=revision, count_only=True)
+        ours = self._replica.range(count)
+        if ours is None or ours.count:
+            return False
+        return not (await self._source.request("KV/Range", count, pb.RangeResponse)).count
 
     async def _hash_copied(self) -> Comparison | None:
         replica = self._replica

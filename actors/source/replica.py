@@ -58,7 +58,7 @@ class Replica:
         return self.state.phase == Phase.PROMOTED
 
     def range(self, request: RangeRequest) -> RangeResponse | None:
-        """Read one key at a revision that has been copied; None if that has been compacted."""
+        """Read keys at a revision that has been copied; None if that has been compacted."""
         with self.reader.view() as view:
             if request.revision < view.compact_revision:
                 return None
