@@ -88,12 +88,20 @@ def is_same_answer(ours: pb.RangeResponse, theirs: pb.RangeResponse) -> bool:
 
 
 def first_put(method: str, request: bytes, response: bytes) -> pb.PutRequest | None:
-    """Return a put that the source has executed for a forwarded request, if there is one."""
+    """Return a put that a forwarded request has left in the source, if that is certain.
+
+    A txn may delete the key that it has put, with a range that has no end.
+    """
     if method == "KV/Put":
         return pb.PutRequest.FromString(request)
     if method == "KV/Txn":
         txn = pb.TxnRequest.FromString(request)
         branch = txn.success if pb.TxnResponse.FromString(response).succeeded else txn.failure
+        if any(
+            op.HasField("request_txn") or op.request_delete_range.range_end == b"\0"
+            for op in branch
+        ):
+            return None
         return next((op.request_put for op in branch if op.HasField("request_put")), None)
     return None
 
