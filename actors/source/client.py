@@ -45,7 +45,7 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import Code, EtcdError
 from trouped.kv.follow.fences import alarmed
 from trouped.kv.follow.identity import Position, Trust
-from trouped.kv.follow.state import Phase, has_ended
+from trouped.kv.follow.state import OVERTAKEN, Phase, has_ended
 from trouped.net.grpc.client import GrpcClientConnection
 from trouped.net.grpc.failover_client import Endpoint, Upstream
 
@@ -220,9 +220,15 @@ class Source:
         return response
 
     async def confirm(self, stream: Responses) -> None:
-        """Raise SourceError unless what has arrived on a stream is known to be from the source."""
+        """Raise SourceError unless what has arrived on a stream is known to be from the source.
+
+        A stream outlives its credentials. Once those are refused, users can no longer be copied, so
+        new keys would be served with old permissions, or with none.
+        """
         if (await self.verified(needs_history=False)).grpc is not stream.connection:
             raise SourceError("the connection to the source has changed", Code.UNAVAILABLE)
+        if self._doubt and not self._doubt.startswith(OVERTAKEN):
+            raise SourceError(self._doubt)
 
     async def answers(self, seconds: float) -> bool:
         """Return whether a server that may be the source is running, whatever its history."""
