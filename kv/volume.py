@@ -68,8 +68,8 @@ class Volume:
 
     @property
     def is_mostly_own(self) -> bool:
-        """Whether the member's files take more of the volume than all others."""
-        return self._own_bytes > self.other_bytes
+        """Whether the database dwarfs all other files, so that none is a temporary copy of it."""
+        return self.database_bytes > 2 * self.other_bytes
 
     @property
     def _own_bytes(self) -> int:

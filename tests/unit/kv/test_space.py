@@ -200,6 +200,20 @@ def test_only_a_growing_database_raises_the_alarm(
     assert policy.poll(1, later).raise_alarm == raises
 
 
+@pytest.mark.parametrize("copied_mib", [0, 50, 100, 150])
+def test_temporary_copy_for_a_backup_raises_no_alarm(copied_mib: int) -> None:
+    volume = Volume(
+        available_bytes=(180 - copied_mib) * MIB,
+        database_bytes=150 * MIB,
+        raft_log_bytes=62 * MIB,
+        other_bytes=(8 + copied_mib) * MIB,
+    )
+    policy = SpacePolicy(QUOTA, 60)
+    policy.poll(0, facts(149, volume=volume))
+
+    assert not policy.poll(1, facts(150, volume=volume)).raise_alarm
+
+
 def test_full_disk_is_defragmented_at_once_and_then_at_intervals() -> None:
     policy, state = SpacePolicy(QUOTA, 60), on_volume(200, 0, free_bytes=20 * MIB)
 
