@@ -102,6 +102,7 @@ class ActorConfig:
     follow_password_file: str = ""
     manage_members: bool = False
     unsafe_rejoin: bool = False
+    force_new_cluster: bool = False  # only if the flag has taken effect at this start
     experimental_direct_peer_links: bool = True
     enable_v2: bool = False
     unsafe_v2_without_users: bool = False

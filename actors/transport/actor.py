@@ -440,8 +440,9 @@ class Transport(Actor):
         cluster_id = self._raft.cluster_id
         if member_id and cluster_id:
             config = self.context.config
-            urls = config.initial_cluster.get(config.name, ())
-            check_own_data(member_id, config.name, urls, members)
+            if not config.force_new_cluster:  # or else `members` may list removed ones
+                urls = config.initial_cluster.get(config.name, ())
+                check_own_data(member_id, config.name, urls, members)
             sockets = self.context.sockets.get("peer", ())
             settings = self._settings(member_id, cluster_id, sockets)
             if config.speaks_peer_tls:

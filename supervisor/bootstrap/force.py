@@ -24,10 +24,10 @@ from trouped.supervisor.startup.remembered_flags import FORCE_WAS_SET
 from trouped.transport.peers.membership.join_channel import JoinChannel
 
 
-def force_if_needed(config: Config, listeners: Sequence[BoundSocket], sink: LogSink) -> None:
+def force_if_needed(config: Config, listeners: Sequence[BoundSocket], sink: LogSink) -> bool:
     """Make this member the only one of its cluster, if the quorum is lost. Raises StartError.
 
-    `listeners` are this member's listening sockets for peers.
+    Returns whether it did. `listeners` are this member's listening sockets for peers.
     """
     data_dir = Path(config.data_dir)
     is_left_on = is_marked(data_dir, FORCE_WAS_SET)
@@ -43,13 +43,14 @@ def force_if_needed(config: Config, listeners: Sequence[BoundSocket], sink: LogS
     if verdict.forces:
         text, names = "forcing a new cluster of this member alone", [f"{one:x}" for one in removed]
         sink.log("warn", text, removed=names, reason=verdict.reason)
-        return
+        return True
     advice = (
         "remove the flag. To force a new cluster all the same, stop the other members, and start "
         "this one with the flag after one start without it, or after deleting "
         f"{data_dir / FORCE_WAS_SET}"
     )
     sink.log("warn", "--force-new-cluster has no effect", reason=verdict.reason, advice=advice)
+    return False
 
 
 def _survey(

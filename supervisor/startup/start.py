@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
+from trouped.base.records import replaced
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.supervisor.config.command_line import Settings
 from trouped.supervisor.config.config import Config
@@ -115,12 +116,14 @@ def start(config: Config, sink: LogSink) -> int:
         from trouped.supervisor.startup.follow import check_follow
 
         check_follow(config)
+    is_forced = False
     if initialized:
-        _prepare_data(config, sink, bound.get("peer", ()))
+        is_forced = _prepare_data(config, sink, bound.get("peer", ()))
     else:
         config = _find_cluster(config, sink, bound.get("peer", ()))
         _rule_out_fallback(config)
     remember_flags(config, sink, initialized=initialized)
+    config = replaced(config, force_new_cluster=is_forced)
     run_dir = run_directory(config, os.environ)
     try:
         return serve(config, sink, lock_fd, bound, run_dir, initialized=initialized, audit=audit)
@@ -200,16 +203,18 @@ def _rule_out_fallback(config: Config) -> None:
         raise StartError(f"cannot write {NO_FALLBACK} in {config.data_dir}: {error}") from None
 
 
-def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) -> None:
+def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) -> bool:
     """Run the optional startup steps on a member's existing data, each only if it was requested.
 
-    The steps are --force-new-cluster, defragmentation and the initial corruption check.
+    The steps are --force-new-cluster, defragmentation and the initial corruption check. Returns
+    whether a new cluster was forced.
     """
     database = config.member_dir / "db"
+    is_forced = False
     if config.force_new_cluster:
         from trouped.supervisor.bootstrap.force import force_if_needed
 
-        force_if_needed(config, peer, sink)
+        is_forced = force_if_needed(config, peer, sink)
     if config.bootstrap_defrag_threshold_megabytes:
         from trouped.supervisor.startup.defrag import defragment_at_start
 
@@ -218,6 +223,7 @@ def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) ->
         from trouped.supervisor.bootstrap.corruption_check import check_with_peers
 
         check_with_peers(config, peer, sink)
+    return is_forced
 
 
 def _with_certificates(config: Config, sink: LogSink, *, initialized: bool) -> Config:

@@ -115,6 +115,22 @@ def test_force_new_cluster_spares_a_quorum_and_works_after_a_start_without_it(
 
 
 @pytest.mark.long
+def test_force_new_cluster_accepts_the_data_directory_of_another_member(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2, flags=FAST) as cluster:
+        first, second = cluster.members
+        cluster.client(first).put(b"kept", b"1")
+        first.terminate()
+        wipe(second)
+        shutil.copytree(first.data_dir, second.data_dir)
+
+        for flags in ([*FAST, FORCE], [*FAST]):
+            second.flags = flags
+            restart(second)
+            second.wait_ready()
+            assert cluster.client(second).get(b"kept") == b"1"
+
+
+@pytest.mark.long
 def test_an_outdated_volume_stops_its_member_with_an_error(tmp_path: Path) -> None:
     with Cluster(tmp_path, flags=MANAGED) as cluster:
         leader, member = cluster.leader(), cluster.followers()[0]
