@@ -14,6 +14,8 @@ Rules:
    nothing, because the peers may be restarting or partitioned. The flag takes effect only if every
    voter is accounted for: it reports, or a joiner of this cluster has its name and address.
 4. Otherwise the flag takes effect when every voter is accounted for, or after SURVEY_ELECTIONS.
+5. A peer that accepts the requests but is not heard is probably answering to this member's previous
+   address, which DNS may give for a while. The member then waits up to UNHEARD_ELECTIONS.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from trouped.kv.reconfiguration import quorum
 
 SURVEY_ELECTIONS: Final = 5
 """The election timeouts for which a member waits for its peers' reports."""
+UNHEARD_ELECTIONS: Final = 60
 
 
 @frozen(kw_only=True)
@@ -78,6 +81,7 @@ class Survey:
         self._is_left_on = is_left_on
         self._began = now
         self._wait_seconds = SURVEY_ELECTIONS * election_seconds
+        self._unheard_seconds = UNHEARD_ELECTIONS * election_seconds
         self._reports: dict[int, JoinReport] = {}
         self._running: set[int] = set()  # the members that have sent anything
         self._claimed: set[int] = set()  # the members in whose place a joiner has asked
@@ -153,8 +157,11 @@ class Survey:
                 if url not in self._own.peer_urls and len(self.contacts) < CONTACTS_MAX:
                     self.contacts.setdefault(url, member.name)
 
-    def decide(self, now: float) -> Verdict | None:
-        """Return the verdict, or None while more reports may change it."""
+    def decide(self, now: float, *, has_unheard_peer: bool = False) -> Verdict | None:
+        """Return the verdict, or None while more reports may change it.
+
+        `has_unheard_peer` is true if a contact accepts the requests, but has never answered.
+        """
         voters = {one.id for one in self._survivor.members.values() if not one.is_learner}
         if objection := self._objection(voters):
             return Verdict(False, objection)
@@ -169,6 +176,8 @@ class Survey:
             return None
         if self._is_left_on:
             return Verdict(False, "the flag was already set at this member's previous start")
+        if has_unheard_peer and waited < self._unheard_seconds:
+            return None
         return Verdict(True, "no quorum of voters with data answers")
 
     def _objection(self, voters: set[int]) -> str:

@@ -66,12 +66,17 @@ def _survey(
     if verdict := survey.decide(now):
         return verdict
     sink.log("info", "--force-new-cluster is set: asking the peers whether the quorum is lost")
+    # The peers answer to the address in their member list, which a copy of the data does not have.
+    advertised = set(map(str, config.initial_advertise_peer_urls))
+    expects_answers = not advertised.isdisjoint(survivor.members[survivor.member_id].peer_urls)
     log = SupervisorLogger(sink)
     with (
         peer_settings(config, listeners, log) as settings,
         closing(JoinChannel(settings, survey, log)) as channel,
     ):
-        while not (verdict := survey.decide(time.monotonic())):
+        while not verdict:
             channel.ask()
             channel.listen(ROUND_SECONDS)
+            is_unheard = expects_answers and channel.has_unheard_peer
+            verdict = survey.decide(time.monotonic(), has_unheard_peer=is_unheard)
     return verdict

@@ -64,6 +64,7 @@ class JoinChannel:
         self._joiner = joiner
         self._log = log
         self._sessions: dict[tuple[str, bytes], int] = {}
+        self._answered: set[int] = set()  # of those sessions
         self._loop = PollLoop()
         self._context: Context = zmq.Context()
         self._tunnel = open_tunnel(self._settings)
@@ -86,6 +87,11 @@ class JoinChannel:
         if self._tunnel is not None:
             self._tunnel.close()
         self._context.term()
+
+    @property
+    def has_unheard_peer(self) -> bool:
+        """Whether a contact accepts the requests, but none of its answers has arrived."""
+        return any(map(self._sender.is_connected, set(self._sessions.values()) - self._answered))
 
     def ask(self) -> None:
         """Send the joiner's current request to all of its contacts."""
@@ -135,6 +141,7 @@ class JoinChannel:
         self._sender.repeat(header.session, asked.reply_urls(self._settings.urls), key, message)
 
     def _on_member_list(self, header: Header, announcement: MemberAnnouncement) -> None:
+        self._answered.update({header.session}.intersection(self._sessions.values()))
         if announcement.join:
             self._joiner.receive(decode_report(announcement))
         elif announcement.members:

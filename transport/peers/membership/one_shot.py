@@ -101,6 +101,10 @@ class OneShotSender:
         """Whether any delivery is in flight."""
         return bool(self._in_flight)
 
+    def is_connected(self, recipient: int) -> bool:
+        """Return whether the delivery to `recipient` has completed its handshake."""
+        return recipient in self._in_flight and self._in_flight[recipient].connection.up
+
     def repeat(
         self, recipient: int, urls: Sequence[str], key: bytes, message: OneShotMessage
     ) -> None:

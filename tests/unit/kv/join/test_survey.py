@@ -12,7 +12,7 @@ from trouped.kv.join.joiner import Joiner
 from trouped.kv.join.protocol import JoinRequest
 from trouped.kv.join.recognition import JoinFlags, token_digest
 from trouped.kv.join.steps import LocalState
-from trouped.kv.join.survey import SURVEY_ELECTIONS, Survey, Survivor
+from trouped.kv.join.survey import SURVEY_ELECTIONS, UNHEARD_ELECTIONS, Survey, Survivor
 
 END = float(SURVEY_ELECTIONS)
 
@@ -129,6 +129,13 @@ def test_a_peer_that_has_just_started_is_awaited() -> None:
     own.answer(next(survey(2, 5).requests(END))[1], END)
 
     assert (forces(own), forces(own, 2 * END)) == (None, True)
+
+
+def test_a_peer_whose_answers_do_not_arrive_is_awaited_longer() -> None:
+    own = survey()
+
+    assert own.decide(UNHEARD_ELECTIONS - 0.1, has_unheard_peer=True) is None
+    assert own.decide(UNHEARD_ELECTIONS, has_unheard_peer=True) == own.decide(END)
 
 
 def test_removed_members_and_other_clusters_do_not_count() -> None:
