@@ -55,9 +55,10 @@ def _remember_token(config: Config, sink: LogSink, *, initialized: bool) -> None
             text = "--initial-cluster-token is ignored: this member first started with another one"
             sink.log("warn", text)
         return
-    # `etcdctl member add` prints no token, so the default says nothing about such a cluster.
+    # `etcdctl member add` prints no token, and a member with data does not need one. In both cases
+    # the default says nothing about the cluster.
     is_added = has_join_info(data_dir) and not read_join_info(data_dir).promotes_itself
-    if is_added and token == DEFAULT_TOKEN:
+    if (is_added or initialized) and token == DEFAULT_TOKEN:
         return
     try:
         record_digest(data_dir, token_digest(token))

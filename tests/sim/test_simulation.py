@@ -24,16 +24,16 @@ FAILED_ONCE: Final = [
 ]
 MUTANT_SEEDS_MAX: Final = 500
 QUICK: Final = {
-    "commit_without_quorum": 8,
+    "commit_without_quorum": 3,
     "joiners_keep_the_old_id": 0,
     "a_majority_founds_a_cluster": 0,
     "the_token_is_ignored": 2,
     "every_start_forces_a_new_cluster": 4,
     "a_forgotten_flag_counts_as_new": 4,
     "copies_are_not_looked_up": 2,
-    "reads_before_the_first_commit": 12,
-    "changes_of_members_are_not_looked_up": 30,
-    "what_was_replaced_is_kept": 30,
+    "reads_before_the_first_commit": 8,
+    "changes_of_members_are_not_looked_up": 45,
+    "what_was_replaced_is_kept": 6,
     "stalled_leaders_stay": 0,
     "slow_leaders_always_hand_over": 0,
 }
