@@ -351,7 +351,8 @@ def test_status_reports_a_leader_without_the_flag(tmp_path):
 
 @pytest.mark.long
 def test_responses_that_wait_for_the_copy_are_limited_in_bytes(tmp_path):
-    with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
+    flags = ["--stuck-detection=false"]  # a restarted mirror would release the responses
+    with etcd_cluster(tmp_path) as source, Target(tmp_path, source, flags=flags) as target:
         (ours,) = clients(target)
         ours.put(b"large", bytes(1 << 20))
         txn = pb.TxnRequest(success=[{"request_range": {"key": b"large"}}] * 3)
