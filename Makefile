@@ -5,7 +5,7 @@ PYTHON ?= python3
 install:        ## an editable install with all development tools
 	$(PYTHON) -m pip install -e '.[dev]'
 
-test:           ## the default suite: about six minutes on 2 cores
+test:           ## the default suite: five to eight minutes on 2 cores
 	$(PYTHON) -m pytest
 
 quick:          ## the fast tests that start no process: about a minute

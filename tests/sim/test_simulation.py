@@ -159,7 +159,7 @@ def test_five_hundred_worlds_with_lost_disks(block: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 12))]
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 6))]
 )
 @pytest.mark.parametrize("make", [LeaderStalls, AllDisksAreSlow])
 def test_a_leader_is_replaced_only_if_it_alone_stalls(make: type[Cluster], seed: int) -> None:

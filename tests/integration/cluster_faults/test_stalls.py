@@ -138,8 +138,9 @@ def test_a_follower_whose_applier_hangs_stops_taking_entries(tmp_path: Path) -> 
         with cluster.frozen(follower, "applier"):
             client.put(b"first", b"")
             eventually(lambda: "the applier is behind" in follower.log, "the stall is noticed")
-            for _ in range(BACKLOG_BYTES_MAX >> 20):
-                client.put(b"large", bytes(1 << 20))
+            unused_put = {"request_put": {"key": b"large", "value": bytes(1 << 20)}}
+            for _ in range(BACKLOG_BYTES_MAX >> 20):  # fills the Raft log, but not the database
+                client.call(pb.TxnRequest(failure=[unused_put]), pb.TxnResponse, 60)
 
             def missed_entries() -> int:
                 for _ in range(50):

@@ -351,16 +351,17 @@ def test_status_reports_a_leader_without_the_flag(tmp_path):
 
 @pytest.mark.long
 def test_responses_that_wait_for_the_copy_are_limited_in_bytes(tmp_path):
-    flags = ["--stuck-detection=false"]  # a restarted mirror would release the responses
+    # A restart of the mirror, or a timeout, would release the responses.
+    flags = ["--stuck-detection=false", LONG_REQUEST_TIMEOUT]
     with etcd_cluster(tmp_path) as source, Target(tmp_path, source, flags=flags) as target:
         (ours,) = clients(target)
         ours.put(b"large", bytes(1 << 20))
         txn = pb.TxnRequest(success=[{"request_range": {"key": b"large"}}] * 3)
         txn.success.add().request_put.key = b"small"
         with target.frozen(target.members[0], "mirror"):
-            pending = [ours.begin(txn) for _ in range(60)]
-            failures = [str(answer) for wait in pending if not (answer := wait()).ok]
-        assert any(DROPPED in failure for failure in failures)
+            pending = [ours.begin(txn, timeout=100) for _ in range(60)]
+            target.wait_for(lambda: DROPPED in str(ours.answer(txn, 3)), "a dropped response")
+        assert all((answer := wait()).ok or DROPPED in str(answer) for wait in pending)
         target.wait_for(lambda: ours.answer(txn).ok, "a large response")
 
 
