@@ -3,7 +3,7 @@
 The database is read in one transaction, so the backup is a point-in-time copy. Rows are streamed to
 the file as they are read.
 
-The backup omits the members, the Raft indexes and the cluster version, which a restore sets anew.
+The backup omits the members, the Raft indexes and the cluster version, which a restore replaces.
 
 trouped deletes compacted history in the background, so the backup may still contain some. The
 backup therefore marks the last compaction as scheduled but not finished, which makes etcd delete
