@@ -1,0 +1,43 @@
+"""Builds a routing table from the RPCs' descriptors, their handlers and a chain of interceptors."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from trouped.net.grpc.call import Method
+from trouped.net.grpc.rpcs import RPCS, Rpc
+
+Handler = Callable[..., Any]
+"""`handler(call, message)`, or `handler(call) -> StreamHandler` if the requests are a stream."""
+Interceptor = Callable[[Rpc, Handler], Handler]
+"""Wraps an RPC's handler, once at startup. Returns the same handler for an RPC that it ignores."""
+
+
+def build_router(
+    services: Mapping[str, object], chain: Sequence[Interceptor] = ()
+) -> dict[bytes, Method]:
+    """Return the methods of `services` by path. A call passes through `chain` from first to last.
+
+    `services` maps a name such as `KV` to an object that has a handler for each of its RPCs.
+    """
+    router = {}
+    for rpc in RPCS.values():
+        if rpc.service in services:
+            handler = getattr(services[rpc.service], rpc.handler_name)
+            for intercept in reversed(chain):
+                handler = intercept(rpc, handler)
+            router[rpc.path] = method_of(rpc, handler)
+    return router
+
+
+def method_of(rpc: Rpc, handler: Handler) -> Method:
+    """Return the routing table's entry for an RPC."""
+    if rpc.signature.streams_requests:
+        method = Method.stream(handler)
+    elif rpc.signature.streams_responses:
+        method = Method.server_stream(handler, ends=rpc.ends)
+    else:
+        method = Method.unary(handler)
+    method.operation = rpc.reads
+    return method
