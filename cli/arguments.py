@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from trouped import __version__
-from trouped.observe.fault_names import VERBS, VERBS_HELP, milliseconds
+from trouped.faults.verbs import VERBS, VERBS_HELP, milliseconds
 from trouped.transport.local.run_directory import ROOT_FILE, find_run_directory
 
 HEALTH_SECONDS: Final = 5.0

@@ -18,12 +18,12 @@ from trouped.base.page_address import page_url
 from trouped.base.redaction import map_strings, printable, redact_urls
 from trouped.cli.output import describe, discard_unwritable_output
 from trouped.cli.privileges import become_data_owner, enter_run_directory
+from trouped.faults import injector
 from trouped.observe import (
     crash,
     edges,
     events,
     explain,
-    fault_client,
     peek,
     peers,
     recorder,
@@ -139,7 +139,7 @@ def _follow_events(view: MemberView, arguments: argparse.Namespace) -> int:
 
 
 def _page(view: MemberView, arguments: argparse.Namespace) -> int:
-    key = fault_client.key(view.run_dir)
+    key = injector.key(view.run_dir)
     url = view.info.get("page_url")
     if url is None:  # the member runs trouped 0.1 or 0.2
         urls = {purpose: view.info.get(f"{purpose}_urls", ()) for purpose in ("http", "metrics")}
@@ -229,7 +229,7 @@ def _trace(view: MemberView, arguments: argparse.Namespace) -> int:
 
 
 def _fault(view: MemberView, arguments: argparse.Namespace) -> int:
-    found = fault_client.inject(
+    found = injector.inject(
         view,
         arguments.verb,
         arguments.target,
@@ -247,9 +247,9 @@ def _fault(view: MemberView, arguments: argparse.Namespace) -> int:
     )
     if not _printed_json(arguments, found):
         if arguments.verb == "list":
-            lines = list(map(fault_client.describe_rule, found["faults"]))
+            lines = list(map(injector.describe_rule, found["faults"]))
         else:
-            lines = [fault_client.describe(arguments.verb, arguments.target, found)]
+            lines = [injector.describe(arguments.verb, arguments.target, found)]
         print("\n".join(map(printable, lines)) or "no client fault is active")
     silent = [
         name for name, answer in found.items() if isinstance(answer, dict) and "error" in answer

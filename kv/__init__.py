@@ -16,9 +16,9 @@ Main modules:
 - writer.py buffers changes, and store.py defines the storage interface.
 - replay.py writes revisions that were recorded in another store.
 - session.py and result_replay.py make each request take effect exactly once.
-- lease_ops.py holds the replicated state of leases, and lease.py the leader's expiry timers.
+- lease_ops.py holds the replicated state of leases.
 - watch.py matches changes to watchers, and cluster.py tracks the members.
-- auth/ holds users and roles, and v2/ the tree of the v2 API.
+- auth/ holds users and roles, v2/ the tree of the v2 API, and migration/ the state of a copy.
 
 Limits: revisions end at 2**39 - 1, one revision holds fewer than 2**24 changes, and a response is
 at most 512 MiB. The result of an existing operation must never change between releases, because

@@ -301,7 +301,7 @@ PASSWORD_CHECKED_EARLY: Final = _error(
     "etcdserver: users have changed since the password was checked",
 )
 
-# A cluster that follows a source (kv/follow/).
+# A cluster that follows a source (kv/migration/).
 FOLLOWING: Final = _error(
     72,
     Code.FAILED_PRECONDITION,

@@ -50,8 +50,8 @@ from trouped.kv.errors import (
     EtcdError,
     RevisionOverflowError,
 )
-from trouped.kv.follow.apply import Migration
 from trouped.kv.lease_ops import LEASE_OPS, Leases
+from trouped.kv.migration.apply import Migration
 from trouped.kv.response_size import RESPONSE_BYTES_MAX, SizeBudget
 from trouped.kv.result_replay import BODY_BYTES_MAX, is_recalled, recall
 from trouped.kv.session import CLOSED, Sessions

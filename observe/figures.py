@@ -13,9 +13,10 @@ from typing import Any, Final
 
 from trouped import __version__
 from trouped.base.records import frozen
-from trouped.observe import edges, fault_client, peers, top
+from trouped.observe import edges, peers, top
 from trouped.observe.member_view import EdgeSample, MemberView, Sample, can_run, pss_bytes
 from trouped.observe.peek import ask_actor
+from trouped.transport.local.run_directory import KEY_FILE
 from trouped.transport.shm.table import Cell
 
 REUSE_SECONDS: Final = 0.4
@@ -86,7 +87,7 @@ class Figures:
         ]
         tree = self._ask_supervisor(before, now)
         writes = max(0, view.applier("requests") - before.view.applier("requests"))
-        faults_enabled = bool(fault_client.key(view.run_dir))
+        faults_enabled = (view.run_dir / KEY_FILE).exists()
         links = peers.rows(peers.samples(view), peers.samples(before.view), seconds)
         figures = {
             "version": __version__,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trouped.kv.hot import Report, merged
+from trouped.observe.hot_counts import Report, merged
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.peek import TIMEOUT_SECONDS, ask_actor
 

@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from trouped.observe.client_faults.spec import SECONDS
-from trouped.observe.fault_client import inject_for_clients
+from trouped.faults.clients.spec import SECONDS
+from trouped.faults.injector import inject_for_clients
 from trouped.observe.member_view import MemberView, ObserveError
 
 Methods = str | Sequence[str]

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from typing import Any, Final
 
-from trouped.observe.fault_client import inject
+from trouped.faults.injector import inject
 from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.client_faults import ClientFaults
 from trouped.transport.shm.table import Cell

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, Protocol
 
-from trouped.observe import fault_client
+from trouped.faults import injector
 from trouped.observe.member_view import ObserveError
 from trouped.scenario.plan import MEMBER_VERBS, Scenario
 from trouped.supervisor.local.cluster import LocalCluster, LocalClusterMember
@@ -73,7 +73,7 @@ class OwnCluster(LocalCluster[LocalClusterMember]):
             if verb in MEMBER_VERBS:
                 await asyncio.to_thread(chosen.kill if verb == "kill-member" else chosen.freeze)
             else:
-                await asyncio.to_thread(fault_client.inject, chosen.view, verb, target, **options)
+                await asyncio.to_thread(injector.inject, chosen.view, verb, target, **options)
         except (MemberError, ObserveError) as error:
             raise FaultError(str(error)) from None
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.observe.client_faults import spec
+from trouped.faults.clients import spec
 from trouped.scenario.checker import model
 from trouped.scenario.checker.calls import check_linearizability
 from trouped.scenario.checker.durability import check_durability

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from trouped.actors.runtime import faults
 from trouped.actors.wire import NEIGHBOURS, WIRE, kind
-from trouped.observe.client_faults import spec
-from trouped.observe.fault_names import EDGES, LINKS
+from trouped.faults.clients import spec
+from trouped.faults.verbs import EDGES, LINKS
 from trouped.scenario.plan import MEMBER_VERBS, Load, Step
 from trouped.scenario.values import Value
 from trouped.supervisor.faults.injection import SYNCING

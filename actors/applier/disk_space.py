@@ -1,8 +1,8 @@
 """Keeps the applier working on a small or full disk.
 
 The `no_space` flag in shared memory makes gateways refuse writes. It is set while only the reserve
-of kv/volume.py is left, and while the *ballast* file (runtime/disk_reserve.py) is missing. Unlike
-the reserve, the ballast cannot be taken by other programs. It is deleted when a write fails.
+of policy/volume.py is left, and while the *ballast* file (runtime/disk_reserve.py) is missing.
+Unlike the reserve, the ballast cannot be taken by other programs. It is deleted when a write fails.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from trouped.actors.runtime.disk_reserve import Ballast
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import LOG_BYTES_MAX
-from trouped.kv.volume import PARTS, Volume
+from trouped.policy.volume import PARTS, Volume
 from trouped.raft.state import Entry
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.db.volume import allocate_for_checkpoint, measure

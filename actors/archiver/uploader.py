@@ -13,7 +13,7 @@ from trouped.actors.archiver.snapshot_job import SnapshotJob
 from trouped.actors.archiver.takeover import Takeover
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.actors.runtime.base import Actor
-from trouped.kv.follow.state import Phase
+from trouped.kv.migration.state import Phase
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import View, view_of
 from trouped.storage.archive.errors import ArchiveError, NameTakenError

@@ -43,8 +43,8 @@ from trouped.actors.shared.defragmentation import Defragmentation
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
-from trouped.kv.auto_compaction import AutoCompaction, policy
 from trouped.kv.batch import Op, encode_batch
+from trouped.policy.auto_compaction import AutoCompaction, policy
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.local.streams import Welcome
@@ -244,7 +244,7 @@ class Compactor(Actor):
         """Return whether the cluster is a live migration's copy, which only its source compacts."""
         if not self.context.config.follow:
             return False
-        from trouped.kv.follow.state import is_following  # imported late: they are optional
+        from trouped.kv.migration.state import is_following  # imported late: they are optional
         from trouped.storage.read.reader import Reader
 
         directory = self.context.data_dir / "member" / "db"

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 from trouped.actors.metrics.layout import CompactorMetric
 from trouped.actors.runtime.base import Actor
-from trouped.kv.key_names import most_specific
-from trouped.kv.space import Facts, is_full_of_live_data
-from trouped.kv.usage import Query, Report
+from trouped.base.key_names import most_specific
+from trouped.policy.space import Facts, is_full_of_live_data
+from trouped.storage.usage.prefixes import Query, Report
 
 if TYPE_CHECKING:
     from trouped.storage.usage.process import UsageProcess

@@ -1,4 +1,4 @@
-"""Carries out --manage-space: performs, logs and counts the actions that kv/space.py decides.
+"""Carries out --manage-space: performs, logs and counts the actions that policy/space.py decides.
 
 The database is read only after the applier has changed it, so an idle member reads nothing.
 The volume is measured at every poll, because other programs change it too.
@@ -23,9 +23,9 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.base.records import replaced
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.kv.batch import Op
-from trouped.kv.follow.state import is_following
+from trouped.kv.migration.state import is_following
 from trouped.kv.quota import EMPTY_BYTES
-from trouped.kv.space import Facts, SpacePolicy, SteadyClock
+from trouped.policy.space import Facts, SpacePolicy, SteadyClock
 from trouped.storage.db.database import exists, generation
 from trouped.storage.db.volume import measure
 from trouped.storage.read.reader import Reader
@@ -66,7 +66,7 @@ class SpaceManager:
         self._full = FullReport(actor, self._directory)
         self._is_alarm_injected: Callable[[], bool] = lambda: False
         if config.enable_faults:
-            from trouped.observe.client_faults.rules import Rules  # imported late: it is optional
+            from trouped.faults.clients.rules import Rules  # imported late: it is optional
 
             self._is_alarm_injected = partial(Rules(actor.context.run_dir).has, "fill-quota")
         self._reader: Reader | None = None

@@ -54,7 +54,7 @@ from trouped.kv.errors import (
     EtcdError,
     Status,
 )
-from trouped.kv.follow.state import is_following
+from trouped.kv.migration.state import is_following
 from trouped.kv.quota import TAKES_SPACE
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call

@@ -37,7 +37,7 @@ from trouped.api.v3.lease import LeaseService, min_ttl_seconds
 from trouped.api.v3.maintenance import MaintenanceService
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
-from trouped.kv.follow.state import is_following
+from trouped.kv.migration.state import is_following
 from trouped.net.grpc.connection import Method
 from trouped.net.grpc.interceptors import Interceptor
 from trouped.net.http.routes import HttpRoutes
@@ -149,7 +149,7 @@ def _backend(resources: Resources, reader: Reader) -> GatewayBackend:
         follows = is_following(view.follow())
     if not (follows or resources.actor.context.config.follow):
         return GatewayBackend(resources, reader)
-    from trouped.actors.gateway.follow.backend import FollowingBackend
+    from trouped.actors.gateway.migration.backend import FollowingBackend
 
     return FollowingBackend(resources, reader)
 
@@ -158,9 +158,9 @@ def _add_following(backend: GatewayBackend, router: dict[bytes, Method]) -> dict
     """Adapt `router` to a following backend. Return the extra methods, which have no metrics."""
     if type(backend) is GatewayBackend:
         return {}
-    from trouped.actors.gateway.follow.backend import FollowingBackend
-    from trouped.actors.gateway.follow.control import FollowControl
-    from trouped.actors.gateway.follow.services import FollowingServices
+    from trouped.actors.gateway.migration.backend import FollowingBackend
+    from trouped.actors.gateway.migration.control import FollowControl
+    from trouped.actors.gateway.migration.services import FollowingServices
 
     assert isinstance(backend, FollowingBackend)
     FollowingServices(backend).wrap(router)
@@ -169,8 +169,8 @@ def _add_following(backend: GatewayBackend, router: dict[bytes, Method]) -> dict
 
 def _add_following_watches(backend: GatewayBackend, router: dict[bytes, Method]) -> None:
     if type(backend) is not GatewayBackend:
-        from trouped.actors.gateway.follow.backend import FollowingBackend
-        from trouped.actors.gateway.follow.services import FollowingServices
+        from trouped.actors.gateway.migration.backend import FollowingBackend
+        from trouped.actors.gateway.migration.services import FollowingServices
 
         assert isinstance(backend, FollowingBackend)
         FollowingServices(backend).wrap_watch(router)

@@ -50,10 +50,10 @@ from trouped.actors.shared.process_state import ProcessState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.batch import Op, encode_batch
-from trouped.kv.follow.state import is_following
-from trouped.kv.lease import AGAIN, CHECKPOINT_NS, SECOND_NS, UNKNOWN, Clock, Lessor
 from trouped.kv.lease_ops import LeaseEvent, encode_checkpoints, encode_expiry
+from trouped.kv.migration.state import is_following
 from trouped.kv.store import Lease
+from trouped.policy.lease_expiry import AGAIN, CHECKPOINT_NS, SECOND_NS, UNKNOWN, Clock, Lessor
 from trouped.storage.db.database import exists
 from trouped.storage.db.leases import LeaseReader
 from trouped.transport.local.context import ActorContext

@@ -24,7 +24,6 @@ from trouped.actors.metrics import client_versions, health_counts, text_format
 from trouped.actors.metrics.actor import actor_families
 from trouped.actors.metrics.apply import apply_family
 from trouped.actors.metrics.backup import backup_families
-from trouped.actors.metrics.follow import follow_families
 from trouped.actors.metrics.grpc import call_text
 from trouped.actors.metrics.histograms import (
     MILLISECONDS,
@@ -46,6 +45,7 @@ from trouped.actors.metrics.layout import (
     SnapshotterMetric,
 )
 from trouped.actors.metrics.lease import lease_families
+from trouped.actors.metrics.migration import follow_families
 from trouped.actors.metrics.peer import peer_families
 from trouped.actors.metrics.placeholders import placeholder_text
 from trouped.actors.metrics.process import process_families

@@ -3,7 +3,7 @@
 It runs only with --follow, and has nothing to do once the cluster is promoted.
 
 Owns      a connection to the source, and a downloaded snapshot while it reads one. Its position and
-          the progress of a promotion are replicated state (kv/follow/state.py).
+          the progress of a promotion are replicated state (kv/migration/state.py).
 Receives  nothing. It reads requests and outcomes from the database. Leadership comes from shared
           memory and is only a hint, because the state machine ignores a former leader's steps.
 Sends     Propose to the raft node.
@@ -30,7 +30,7 @@ from trouped.actors.source.connection import credentials_problem
 from trouped.actors.source.replica import Replica
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import FOLLOW_HAS_DATA, FOLLOW_OLD_MEMBERS
-from trouped.kv.follow.state import FOLLOW_RELEASE, Phase
+from trouped.kv.migration.state import FOLLOW_RELEASE, Phase
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext

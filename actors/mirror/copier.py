@@ -30,8 +30,8 @@ from trouped.actors.source.verification import check_cluster, overtaken
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.state import USERS_AND_ROLES
 from trouped.kv.errors import COMPACTED, Code
-from trouped.kv.follow.changes import BATCH_BYTES, auth_events, batches, rows_of
-from trouped.kv.follow.state import Phase, Verb
+from trouped.kv.migration.changes import BATCH_BYTES, auth_events, batches, rows_of
+from trouped.kv.migration.state import Phase, Verb
 from trouped.kv.replay import Event, EventKind, Revisions, Row, encode_revisions
 from trouped.storage.bolt.load import read_auth
 from trouped.storage.bolt.reader import BoltFile

@@ -18,7 +18,7 @@ from trouped.actors.source.replica import Replica
 from trouped.base.records import field_names, replaced
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import COMPACTED, FUTURE_REV, EtcdError
-from trouped.kv.follow.state import Comparison, Phase, Verb
+from trouped.kv.migration.state import Comparison, Phase, Verb
 
 HASH_SECONDS: Final = 300.0
 CATCH_UP_SECONDS: Final = 30.0

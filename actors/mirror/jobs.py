@@ -19,8 +19,8 @@ from trouped.actors.source.client import Source
 from trouped.actors.source.connection import DivergedError, SourceError
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
-from trouped.kv.follow.fences import SUPERSEDED, alarm_problem
-from trouped.kv.follow.state import OVERTAKEN, Phase, Verb, encode_step, has_ended
+from trouped.kv.migration.fences import SUPERSEDED, alarm_problem
+from trouped.kv.migration.state import OVERTAKEN, Phase, Verb, encode_step, has_ended
 from trouped.transport.local.log import Logger
 
 TICK_SECONDS: Final = 0.05

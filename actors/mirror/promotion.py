@@ -1,7 +1,7 @@
 """Carries out a promotion, and removes the fences of those that have failed.
 
 Each method starts from the replicated state alone, so a new mirror resumes whatever its predecessor
-had begun. kv/follow/state.py explains why that is safe.
+had begun. kv/migration/state.py explains why that is safe.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from trouped.actors.source.connection import DivergedError, SourceError
 from trouped.actors.source.replica import Replica
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import Code
-from trouped.kv.follow import fences
-from trouped.kv.follow.identity import Position
-from trouped.kv.follow.state import Phase, Verb
+from trouped.kv.migration import fences
+from trouped.kv.migration.identity import Position
+from trouped.kv.migration.state import Phase, Verb
 from trouped.transport.local.log import Logger
 
 HOLD_SECONDS: Final = 5.0

@@ -1,4 +1,4 @@
-"""Proposes the owner's steps of a migration (kv/follow/state.py), one at a time."""
+"""Proposes the owner's steps of a migration (kv/migration/state.py), one at a time."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from trouped.actors.source.connection import SourceError
 from trouped.actors.source.replica import Replica
-from trouped.kv.follow.state import ENDED, Step, Verb, encode_step, has_ended, may_propose
+from trouped.kv.migration.state import ENDED, Step, Verb, encode_step, has_ended, may_propose
 
 RETRY_SECONDS: Final = 0.5
 RETRY_BYTES_PER_SECOND: Final = 1 << 20

@@ -1,4 +1,4 @@
-"""Stores a digest of the cluster token, which the member reports to joiners (kv/join/).
+"""Stores a digest of the cluster token, which the member reports to joiners (policy/join/).
 
 The token comes from the member's first start, because the `--initial-*` flags may be dropped or
 changed afterwards. A data directory of an earlier release gets it at its first start with this one.

@@ -2,7 +2,7 @@
 
 Before any actor starts, the removal of all other members is written to the Raft log as committed.
 All existing entries are kept. Some of them may never have been acknowledged, but they include every
-acknowledged write that reached this member. kv/join/survey.py decides whether to do this.
+acknowledged write that reached this member. policy/join/survey.py decides whether to do this.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from trouped.kv.cluster import (
     decode_member_change,
     encode_member_change,
 )
-from trouped.kv.join.survey import Survivor
+from trouped.policy.join.survey import Survivor
 from trouped.raft.conf_change import ConfChange, ConfChangeType, as_v2, decode, encode
 from trouped.raft.state import ConfState, Entry, EntryType, HardState
 from trouped.storage.db.database import exists

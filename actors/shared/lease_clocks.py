@@ -22,7 +22,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from trouped.kv.lease import Clock
+from trouped.policy.lease_expiry import Clock
 
 MAGIC: Final = 0x6C65617365733031  # "leases01"
 HEADER_SLOTS: Final = 4

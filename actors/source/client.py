@@ -43,9 +43,9 @@ from trouped.actors.source.verification import (
 from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import Code, EtcdError
-from trouped.kv.follow.fences import alarmed
-from trouped.kv.follow.identity import Position, Trust
-from trouped.kv.follow.state import OVERTAKEN, Phase, has_ended
+from trouped.kv.migration.fences import alarmed
+from trouped.kv.migration.identity import Position, Trust
+from trouped.kv.migration.state import OVERTAKEN, Phase, has_ended
 from trouped.net.grpc.client import GrpcClientConnection
 from trouped.net.grpc.failover_client import Endpoint, Upstream
 

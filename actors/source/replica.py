@@ -9,7 +9,7 @@ from typing import Final
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.kv.auth.state import FRESH
-from trouped.kv.follow.state import FollowState, Phase
+from trouped.kv.migration.state import FollowState, Phase
 from trouped.storage.read.reader import Reader
 
 POLL_SECONDS: Final = 0.001

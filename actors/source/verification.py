@@ -1,4 +1,4 @@
-"""Asks a server at the --follow address the questions of kv/follow/identity.py.
+"""Asks a server at the --follow address the questions of kv/migration/identity.py.
 
 All of them are reads. The migration's password is sent only once the cluster id is right, unless a
 proxy hides that id from anonymous clients.
@@ -23,8 +23,8 @@ from trouped.actors.source.connection import (
 from trouped.actors.source.replica import Replica
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import COMPACTED, FUTURE_REV, Code
-from trouped.kv.follow.identity import is_same_answer, samples
-from trouped.kv.follow.state import OVERTAKEN, FollowState, Phase
+from trouped.kv.migration.identity import is_same_answer, samples
+from trouped.kv.migration.state import OVERTAKEN, FollowState, Phase
 
 IDENTIFY: Final = "/trouped.Follow/Identify"
 """The method with which a following cluster tells its `FollowState.migration_id`."""

@@ -54,7 +54,7 @@ from trouped.actors.shared.transport_state import PeerStatus, TransportStateWrit
 from trouped.actors.transport.debug_service import DebugService
 from trouped.actors.transport.joins import Joins
 from trouped.base.records import replaced
-from trouped.kv.follow.state import older_releases_from
+from trouped.kv.migration.state import older_releases_from
 from trouped.storage.db.database import exists
 from trouped.storage.fs.failures import LostDataError
 from trouped.storage.read.reader import Reader

@@ -3,7 +3,7 @@
 The member that a client connects to checks the client's credentials, and reports the resulting
 privilege in the query. This member then applies its own rule for the debug routes to that
 privilege. A member with laxer flags therefore does not expose a stricter one. A fault also needs
-this member's own --enable-faults (observe/cluster/queries.py).
+this member's own --enable-faults (faults/injector.py).
 
 Answers are computed on worker threads, which start with the first query. A query only reads state
 or sends a control command, so an exception fails that query and not the actor.
@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.base.redaction import redact_bytes
+from trouped.faults.injector import inject_remotely
 from trouped.observe.cluster.queries import KEEP, MemberQueries, Privilege
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.transport.local.context import ActorContext
@@ -44,7 +45,7 @@ class DebugService:
 
     @cached_property
     def _queries(self) -> MemberQueries:
-        return MemberQueries(MemberView(self._context.run_dir, self._shm))
+        return MemberQueries(MemberView(self._context.run_dir, self._shm), fault=inject_remotely)
 
     def serve(self, body: bytes, reply: Reply) -> None:
         """Start to answer one query. Runs on the actor's thread, and does not block."""

@@ -1,8 +1,8 @@
 """The transport's part in `--manage-members`: answers joiners, and promotes a learner that joined.
 
-kv/join/steps.py makes every decision. This module supplies its input, sends the resulting changes
-to the raft node, and logs and counts them. It runs in the transport because the transport owns the
-peer port and knows which peers are alive.
+policy/join/steps.py makes every decision. This module supplies its input, sends the resulting
+changes to the raft node, and logs and counts them. It runs in the transport because the transport
+owns the peer port and knows which peers are alive.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.raft_state import RaftState
 from trouped.kv.cluster import MemberChange
-from trouped.kv.join.protocol import JoinRequest, Obstacle
-from trouped.kv.join.steps import JoinSteps, LocalState, Peer
+from trouped.policy.join.protocol import JoinRequest, Obstacle
+from trouped.policy.join.steps import JoinSteps, LocalState, Peer
 from trouped.storage.read.reader import Reader
 from trouped.transport.peers.manager import Peers
 from trouped.transport.peers.membership.announce import JoinInfo, MemberListRequest

@@ -375,7 +375,7 @@ class _Authentication:
             self._call.fail(status)
 
     def _reply(self, revision: int, token: str) -> None:
-        if isinstance(self._call.context, str):  # from actors/gateway/follow/services.py
+        if isinstance(self._call.context, str):  # from actors/gateway/migration/services.py
             token += self._call.context
         body = pb.AuthenticateResponse(token=token).SerializeToString()
         self._call.reply(self._backend.header(revision) + body)

@@ -21,7 +21,7 @@ from trouped.cli.demo.load import PREFIX, plaintext_config, run_load, why_not_se
 from trouped.cli.etcdctl.config import DEFAULT_PORT, ClientConfig
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.etcdctl.terminal import escaped, warn
-from trouped.observe import fault_client
+from trouped.faults import injector
 from trouped.supervisor.local.cluster import ClusterError, LocalClusterMember, local_cluster
 from trouped.supervisor.local.member import MemberError
 from trouped.transport.local.run_directory import RunDirectoryError, find_run_directory
@@ -122,7 +122,7 @@ def _run_own_cluster(first_port: int) -> None:
 
 def _print_instructions(members: list[LocalClusterMember], folder: str) -> None:
     first = members[0]
-    key = fault_client.key(find_run_directory(str(first.data_dir), {}))
+    key = injector.key(find_run_directory(str(first.data_dir), {}))
     data_dir = shlex.quote(str(first.data_dir))
     print(
         f"\nStatus page:  {first.url}{PATH}#key={key}\n"
@@ -180,7 +180,7 @@ def _page_of(config: ClientConfig) -> str:
     if not os.environ.get("ETCD_RUN_DIR"):
         return escaped(f"http://{endpoint.authority}{PATH}")
     try:
-        key = fault_client.key(find_run_directory(None, os.environ))
+        key = injector.key(find_run_directory(None, os.environ))
     except RunDirectoryError as error:
         warn(f"Warning: cannot read the key for fault injection: {error}")
         key = ""

@@ -20,11 +20,11 @@ from trouped.cli.etcdctl.terminal import warn
 from trouped.cli.privileges import enter_run_directory
 from trouped.cli.render.console import show
 from trouped.cli.render.space import progress_bar, render_hot, render_usage
-from trouped.kv import hot
-from trouped.kv.usage import Query, Report
+from trouped.observe import hot_counts
 from trouped.observe.hot import hot as hot_of_member
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.proxy.options import Option
+from trouped.storage.usage.prefixes import Query, Report
 from trouped.transport.local.run_directory import RunDirectoryError
 
 if TYPE_CHECKING:
@@ -168,14 +168,14 @@ def _hot(arguments: Arguments) -> None:
     limit, wants_json = arguments.flags["limit"], _wants_json(arguments)
     if arguments.positional:
         raise UsageError("hot takes no arguments")
-    if not 1 <= limit <= hot.ROWS_MAX:
-        raise UsageError(f"the limit must be between 1 and {hot.ROWS_MAX}, not {limit}")
+    if not 1 <= limit <= hot_counts.ROWS_MAX:
+        raise UsageError(f"the limit must be between 1 and {hot_counts.ROWS_MAX}, not {limit}")
     view = _local_member(arguments)
     try:
         reports = {view.info["name"]: hot_of_member(view)} if view else _remote_hot(arguments)
     except ObserveError as error:
         raise CommandError(str(error)) from None
-    report = hot.merged(list(reports.values()), limit)
+    report = hot_counts.merged(list(reports.values()), limit)
     report["missing"] = [
         f"{gateway} of {member}"
         for member, found in reports.items()
@@ -187,7 +187,7 @@ def _hot(arguments: Arguments) -> None:
         show(render_hot, report)
 
 
-def _remote_hot(arguments: Arguments) -> dict[str, hot.Report]:
+def _remote_hot(arguments: Arguments) -> dict[str, hot_counts.Report]:
     """Ask every endpoint, because each member counts only the requests of its own clients."""
     from trouped.cli.debug_client import DebugClient, UnreachableError
     from trouped.cli.etcdctl.config import client_config

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
+from functools import partial
 from typing import Any, Final
 
-from trouped.observe import crash, explain, fault_client, peek, recorder, state, tap
+from trouped.observe import crash, explain, peek, recorder, state, tap
 from trouped.observe.activity import Activity
 from trouped.observe.figures import Figures
 from trouped.observe.member_view import MemberView, ObserveError
@@ -29,7 +30,8 @@ class Privilege(IntEnum):
 class MemberQueries:
     """Answers queries about one member. Any thread may use it. Answers may take a few seconds."""
 
-    def __init__(self, view: MemberView) -> None:
+    def __init__(self, view: MemberView, **commands: Callable[..., Any]) -> None:
+        """`commands` are further queries by name, which take the view as their first argument."""
         self._view = view
         self.activity = Activity(view)
         self._of_member: dict[str, Callable[..., Any]] = {
@@ -38,7 +40,7 @@ class MemberQueries:
             "slowest": lambda: explain.slowest(view),
             "activity": self.activity.during,
             "crashes": lambda: crash.listing(view),
-            "fault": self._fault,
+            **{name: partial(command, view) for name, command in commands.items()},
         }
 
     def answer(self, query: str, arguments: dict[str, Any]) -> Any:
@@ -59,14 +61,6 @@ class MemberQueries:
         if answer is None or "error" in answer:
             raise ObserveError("the supervisor does not answer")
         return answer
-
-    def _fault(self, verb: str, target: str, options: dict[str, Any]) -> dict[str, Any]:
-        if not fault_client.key(self._view.run_dir):
-            raise ObserveError(f"start {self._view.info['name']} with --enable-faults")
-        try:
-            return fault_client.inject(self._view, verb, target, **options)
-        except (ValueError, TypeError) as error:
-            raise ObserveError(str(error)) from None
 
 
 def _tap(view: MemberView, name: str) -> list[dict[str, Any]]:

@@ -12,7 +12,7 @@ from zlib import crc32
 
 import msgpack
 
-from trouped.kv.follow.state import FollowState, decode_state
+from trouped.kv.migration.state import FollowState, decode_state
 from trouped.kv.replay import Event, Revisions, Row
 from trouped.kv.store import SUB_BITS, row_id
 from trouped.storage.archive.journal import has_session_positions, journal_start

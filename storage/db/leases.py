@@ -14,7 +14,7 @@ from typing import Final
 
 import apsw
 
-from trouped.kv.follow.state import FollowState, decode_state
+from trouped.kv.migration.state import FollowState, decode_state
 from trouped.kv.store import Lease
 from trouped.storage.db.queries import Queries
 from trouped.storage.read.reopening_reader import ReopeningReader

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from trouped.kv.volume import Volume
+from trouped.policy.volume import Volume
 from trouped.storage.fs.write_behind import descriptor_of
 
 _KEEP_SIZE: Final = 1

@@ -28,7 +28,7 @@ from typing import Any, Final, TypeVar
 
 import apsw
 
-from trouped.kv.follow.state import Phase, decode_state
+from trouped.kv.migration.state import Phase, decode_state
 from trouped.storage.db.database import (
     DatabaseError,
     DiskFullError,

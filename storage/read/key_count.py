@@ -53,7 +53,7 @@ class KeyCount:
         execute("BEGIN")
         ((revision, compact),) = execute(_PROGRESS).fetchall()
         changes = revision - self._revision
-        # While a source is copied (kv/follow/), keys come and go at revision 1.
+        # While a source is copied (kv/migration/), keys come and go at revision 1.
         is_continued = generation == self._generation and max(2, compact) <= self._revision
         if is_continued and changes <= self.keys:
             self.keys += execute(_CHANGE, (row_id(self._revision + 1),)).get

@@ -22,7 +22,7 @@ import apsw
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.cluster import Member, Past
-from trouped.kv.follow.state import FollowState, decode_state
+from trouped.kv.migration.state import FollowState, decode_state
 from trouped.kv.range import is_small, range_response
 from trouped.kv.store import SUB_BITS, Lease, Result, row_id
 from trouped.kv.txn import check_in_order, read_txn

@@ -15,15 +15,15 @@ from typing import Final
 import apsw
 from google.protobuf.message import DecodeError
 
+from trouped.base.key_names import NAME_BYTES_MAX
 from trouped.etcdpb.kv_pb2 import KeyValue
-from trouped.kv.key_names import NAME_BYTES_MAX
-from trouped.kv.usage import KeyUsage, Query, Report, tally
 from trouped.storage.bolt.load import check
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import KEY, compact_revision, decode_revision
 from trouped.storage.db.database import DatabaseError
 from trouped.storage.usage.database import PROGRESS_KEYS, Progress
+from trouped.storage.usage.prefixes import KeyUsage, Query, Report, tally
 
 CACHE_KIB: Final = 2048
 PROGRESS_PAGES: Final = 1000

@@ -14,9 +14,9 @@ from typing import Final, TypeAlias
 
 import apsw
 
-from trouped.kv.key_names import NAME_BYTES_MAX
-from trouped.kv.usage import KeyUsage, Query, Report, tally
+from trouped.base.key_names import NAME_BYTES_MAX
 from trouped.storage.db.database import DatabaseError, open_current
+from trouped.storage.usage.prefixes import KeyUsage, Query, Report, tally
 
 Progress: TypeAlias = Callable[[float], None]
 """Receives the fraction of the work that is done."""

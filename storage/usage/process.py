@@ -11,7 +11,7 @@ from typing import Final
 
 import msgpack
 
-from trouped.kv.usage import Query
+from trouped.storage.usage.prefixes import Query
 
 PROGRAM: Final = "trouped.storage.usage.program"
 _READ_BYTES: Final = 1 << 16

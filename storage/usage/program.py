@@ -17,9 +17,9 @@ from typing import Any
 
 import msgpack
 
-from trouped.kv.usage import Query
 from trouped.storage.db.database import DatabaseError
 from trouped.storage.usage.database import database_usage
+from trouped.storage.usage.prefixes import Query
 
 
 def _write(**line: Any) -> None:

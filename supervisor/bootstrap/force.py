@@ -1,6 +1,6 @@
 """Starts a member that has data under `--force-new-cluster`: surveys its peers, and obeys or not.
 
-kv/join/survey.py makes the decision. This module runs its rounds before any actor starts.
+policy/join/survey.py makes the decision. This module runs its rounds before any actor starts.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pathlib import Path
 from trouped.actors.peering.cluster_token import recorded_digest
 from trouped.actors.peering.plaintext_fallback import is_marked
 from trouped.actors.raft_node.force_new_cluster import stopped_member
-from trouped.kv.join.survey import Survey, Survivor, Verdict
+from trouped.policy.join.survey import Survey, Survivor, Verdict
 from trouped.supervisor.bootstrap.join import SupervisorLogger, peer_settings
 from trouped.supervisor.bootstrap.managed import ROUND_SECONDS
 from trouped.supervisor.config.config import Config

@@ -1,7 +1,7 @@
 """Starts a member that has no data under `--manage-members`: it founds a cluster or joins one.
 
-kv/join/joiner.py makes every decision. This module runs its rounds before any actor starts, for as
-long as that takes, and logs why it waits.
+policy/join/joiner.py makes every decision. This module runs its rounds before any actor starts, for
+as long as that takes, and logs why it waits.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from typing import Final
 from trouped.actors.peering.joining import has_join_info, read_join_info, write_join_info
 from trouped.base.records import replaced
 from trouped.kv.identity import cluster_id
-from trouped.kv.join.joiner import Found, Founding, Joined, Joiner
-from trouped.kv.join.protocol import Obstacle, Step
-from trouped.kv.join.recognition import JoinFlags
-from trouped.kv.join.steps import older_release
+from trouped.policy.join.joiner import Found, Founding, Joined, Joiner
+from trouped.policy.join.protocol import Obstacle, Step
+from trouped.policy.join.recognition import JoinFlags
+from trouped.policy.join.steps import older_release
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
 from trouped.supervisor.bootstrap.join import SupervisorLogger, peer_settings

@@ -25,7 +25,7 @@ from typing import Any, Final, Self
 from trouped.actors.json_form import to_json
 from trouped.actors.runtime.stub_actors import Heard, Neighbours
 from trouped.actors.shared.slots import Slot, cell_of
-from trouped.observe.fault_client import DISK, inject
+from trouped.faults.injector import DISK, inject
 from trouped.observe.member_view import SHM_FILE, MemberView, exit_words
 from trouped.storage.fs.files import FAULT_VARIABLE
 from trouped.supervisor.config.config import Config

@@ -168,7 +168,7 @@ def make_key(run_dir: Path) -> None:
 
     The secret is stored in the member's private run directory, next to its sockets. A request to
     inject a fault uses the secret to prove that its sender can read that directory. See
-    observe.fault_client.
+    observe.injector.
     """
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     descriptor = os.open(run_dir / KEY_FILE, flags, 0o600)

@@ -11,7 +11,7 @@ from typing import Final
 from trouped.actors.peering.cluster_token import record_digest, recorded_digest
 from trouped.actors.peering.joining import has_join_info, read_join_info
 from trouped.actors.peering.plaintext_fallback import is_marked, mark
-from trouped.kv.join.recognition import DEFAULT_TOKEN, token_digest
+from trouped.policy.join.recognition import DEFAULT_TOKEN, token_digest
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.logs.sink import LogSink

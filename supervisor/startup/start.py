@@ -113,7 +113,7 @@ def start(config: Config, sink: LogSink) -> int:
     for msg, found in data_dir_warnings(config.data_dir):
         sink.log("warn", msg, **found)
     if config.follow:
-        from trouped.supervisor.startup.follow import check_follow
+        from trouped.supervisor.startup.migration import check_follow
 
         check_follow(config)
     is_forced = False

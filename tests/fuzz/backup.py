@@ -19,7 +19,7 @@ from tests.support.kv.driver import SqliteDriver
 from trouped.actors.shared.lease_clocks import ClockFile
 from trouped.etcdpb import auth_pb2, kv_pb2, lease_pb2
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv.lease import SECOND_NS, Lessor
+from trouped.policy.lease_expiry import SECOND_NS, Lessor
 from trouped.storage.bolt import pages, records
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.hashkv import hash_keys

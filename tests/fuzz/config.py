@@ -15,8 +15,8 @@ import msgpack
 
 from tests.fuzz.choices import Choices
 from tests.fuzz.harness import other_files_hidden
-from trouped.kv.auto_compaction import policy
 from trouped.kv.identity import member_id
+from trouped.policy.auto_compaction import policy
 from trouped.supervisor.config import defaults, host_limits
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested

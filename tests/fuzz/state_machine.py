@@ -26,10 +26,10 @@ from trouped.api.v3.maintenance import MaintenanceService
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.state import ROLE_ROW, USER_ROW, USERS_AND_ROLES
 from trouped.kv.batch import Op, decode_batch, encode_batch
-from trouped.kv.lease import SECOND_NS, Lessor
 from trouped.kv.lease_ops import encode_checkpoints, encode_expiry
 from trouped.kv.result_replay import LOST
 from trouped.net.grpc.connection import Method
+from trouped.policy.lease_expiry import SECOND_NS, Lessor
 from trouped.storage.db.leases import load_leases
 
 LEFT_OUT: Final = {"Snapshot", "Defragment", "Hash", "HashKV", "MoveLeader"}

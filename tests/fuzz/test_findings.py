@@ -23,7 +23,6 @@ from trouped.etcdpb.lease_pb2 import Lease
 from trouped.kv.auth import management
 from trouped.kv.auth.management import AuthOp
 from trouped.kv.auth.state import USER_ROW
-from trouped.kv.auto_compaction import policy
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import REQUEST_TOO_LARGE, ROLE_NOT_GRANTED, STOPPED
 from trouped.kv.identity import member_id
@@ -32,6 +31,7 @@ from trouped.kv.machine import Machine
 from trouped.kv.store import REVISION_MAX
 from trouped.kv.v2.request import V2Request, Verb, encode_request
 from trouped.net.http.http2 import Limits
+from trouped.policy.auto_compaction import policy
 from trouped.storage.bolt import records
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.pages import BoltError

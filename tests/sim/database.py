@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from tests.sim.world import World
+from tests.support.kv.memory import MemoryStore, _Data
 from trouped.kv.cluster import Member, Past
-from trouped.kv.memory import MemoryStore, _Data
 from trouped.kv.store import HistoryRow, Latest, Result, State
 from trouped.storage.db.database import snapshot_name
 

@@ -12,9 +12,9 @@ from typing import Any, Final
 
 import trouped.actors.raft_node.log
 import trouped.kv.apply
-import trouped.kv.join.joiner
-import trouped.kv.join.recognition
 import trouped.kv.machine
+import trouped.policy.join.joiner
+import trouped.policy.join.recognition
 import trouped.raft.follower
 import trouped.raft.lag
 import trouped.raft.leader
@@ -32,12 +32,12 @@ from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.raft_node.stalls import Stalls
 from trouped.kv.batch import Batch
-from trouped.kv.join.joiner import Founding, Joiner
-from trouped.kv.join.protocol import JoinReport
-from trouped.kv.join.steps import JoinSteps
-from trouped.kv.join.survey import Survey, Verdict
 from trouped.kv.session import Sessions
 from trouped.kv.store import Session
+from trouped.policy.join.joiner import Founding, Joiner
+from trouped.policy.join.protocol import JoinReport
+from trouped.policy.join.steps import JoinSteps
+from trouped.policy.join.survey import Survey, Verdict
 from trouped.raft.messages import MsgStorageAppend, MsgVoteResp
 from trouped.raft.state import HardState
 
@@ -340,13 +340,13 @@ def slow_leaders_always_hand_over() -> list[Change]:
 
 def the_token_is_ignored() -> list[Change]:
     """A joiner takes a cluster with any token for its own."""
-    mismatch = trouped.kv.join.recognition.mismatch
+    mismatch = trouped.policy.join.recognition.mismatch
 
     def tolerant(*arguments: Any) -> str:
         reason = mismatch(*arguments)
-        return "" if reason == trouped.kv.join.recognition.OTHER_TOKEN else reason
+        return "" if reason == trouped.policy.join.recognition.OTHER_TOKEN else reason
 
-    return [(trouped.kv.join.joiner, "mismatch", tolerant)]
+    return [(trouped.policy.join.joiner, "mismatch", tolerant)]
 
 
 def every_start_forces_a_new_cluster() -> list[Change]:

@@ -1,6 +1,6 @@
 """Simulates `--manage-members`: members lose their disks, and joiners replace them.
 
-The decisions are those of the real members (kv/join/). This module stands in for their I/O: the
+The decisions are those of the real members (policy/join/). This module stands in for their I/O: the
 joiner's rounds, the transports' pings, and the requests and reports between them, which the network
 loses, delays and repeats. A wiped member stays in the cluster's table, and never starts again.
 """
@@ -22,13 +22,13 @@ from trouped.base.records import replaced
 from trouped.kv.cluster import Member as Facts
 from trouped.kv.cluster import MemberChange
 from trouped.kv.identity import cluster_id
-from trouped.kv.join.joiner import Found, Founding, Joined, Joiner
-from trouped.kv.join.protocol import JoinReport, JoinRequest, Obstacle
-from trouped.kv.join.recognition import JoinFlags, token_digest
-from trouped.kv.join.steps import JoinSteps, LocalState, Peer
-from trouped.kv.join.survey import Survey
-from trouped.kv.reconfiguration import quorum
 from trouped.kv.version import RELEASE
+from trouped.policy.join.joiner import Found, Founding, Joined, Joiner
+from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle
+from trouped.policy.join.recognition import JoinFlags, token_digest
+from trouped.policy.join.steps import JoinSteps, LocalState, Peer
+from trouped.policy.join.survey import Survey
+from trouped.policy.reconfiguration import quorum
 
 ELECTION_SECONDS: Final = 1.0
 ROUND_SECONDS: Final = 0.2

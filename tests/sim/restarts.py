@@ -1,7 +1,7 @@
 """A simulated member whose start depends on its flags, and whose data directory can be copied.
 
-With --force-new-cluster, the real survey (kv/join/survey.py) decides, and the real code rewrites
-the Raft log. This module stands in for their I/O and for the marker files.
+With --force-new-cluster, the real survey (policy/join/survey.py) decides, and the real code
+rewrites the Raft log. This module stands in for their I/O and for the marker files.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from tests.sim.disk import SimFiles
 from tests.sim.member import LOG, Member
 from tests.sim.process import Process
 from tests.sim.replacement import ELECTION_SECONDS, ROUND_SECONDS, Host
+from tests.support.kv.memory import _Data
 from trouped.actors.raft_node.force_new_cluster import AppliedMembership, StoppedMember
 from trouped.base.records import replaced
-from trouped.kv.join.recognition import token_digest
-from trouped.kv.join.survey import Survey
-from trouped.kv.memory import _Data
+from trouped.policy.join.recognition import token_digest
+from trouped.policy.join.survey import Survey
 from trouped.storage.fs.failures import LostDataError
 from trouped.storage.wal.log import Wal
 

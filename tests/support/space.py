@@ -10,11 +10,11 @@ from typing import Any, Final
 
 from tests.support.member.backup import TROUPECTL
 from tests.support.member.scrapes import families, scrape
+from trouped.base.key_names import key_text
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv.key_names import key_text
-from trouped.kv.usage import FIGURES
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
+from trouped.storage.usage.prefixes import FIGURES
 
 ODD: Final = b'/<img src=x onerror="alert(1)">[bold]\n\x1b[31m\xff\xe2\x80\xae/'
 """A prefix with HTML, rich's markup, quotes, a newline, an escape code and a bidi override."""

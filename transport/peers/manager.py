@@ -41,7 +41,7 @@ from typing import Any, Final
 import zmq
 
 from trouped.base.records import slotted
-from trouped.kv.follow.state import FOLLOW_RELEASE
+from trouped.kv.migration.state import FOLLOW_RELEASE
 from trouped.kv.version import RELEASE, VERSION
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.address import Resolver, split_urls

@@ -5,8 +5,8 @@ Rules:
 1. The gateway validates a change against a linearizable read of the membership, and refuses an
    invalid change with etcd's error.
 2. With --strict-reconfig-check, the gateway also checks that the members connected to this one
-   would still form a quorum (kv/reconfiguration.py). This check runs before the linearizable read,
-   because without a quorum that read could only time out.
+   would still form a quorum (policy/reconfiguration.py). This check runs before the linearizable
+   read, because without a quorum that read could only time out.
 3. The promotion of a learner that seems to lag is refused only after one second (READY_SECONDS).
    The learner's known log position dates from its last ping, so it may have caught up since.
 4. The gateway sends the change to the raft node with a random request id, which is replicated with
@@ -33,8 +33,8 @@ from trouped.base.records import replaced, slotted
 from trouped.kv.cluster import Kind, Member, MemberChange, check_member_change
 from trouped.kv.errors import LEARNER_NOT_READY, EtcdError, Status
 from trouped.kv.identity import member_id
-from trouped.kv.reconfiguration import HEALTH_SECONDS, check_learner, check_quorum
 from trouped.net.grpc.connection import Call
+from trouped.policy.reconfiguration import HEALTH_SECONDS, check_learner, check_quorum
 from trouped.storage.read.reader import Reader, View
 
 RETRY_SECONDS: Final = 0.5

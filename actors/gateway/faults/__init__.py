@@ -1,4 +1,4 @@
-"""Carries out the faults aimed at clients (observe/client_faults). Used only with --enable-faults.
+"""Carries out the faults aimed at clients (faults/clients). Used only with --enable-faults.
 
 Without that flag this package is not imported, and no request passes through it.
 """

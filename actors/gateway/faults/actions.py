@@ -16,13 +16,13 @@ from trouped.actors.gateway.faults.matching import holds_prefix
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import TransferLeader
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
+from trouped.faults.clients.rules import Rules
 from trouped.kv.batch import Op
 from trouped.kv.errors import COMPACTED, LEASE_NOT_FOUND, EtcdError, Status
-from trouped.kv.follow.state import is_following
 from trouped.kv.lease_ops import encode_expiry
+from trouped.kv.migration.state import is_following
 from trouped.kv.store import Lease
 from trouped.net.grpc.call import Call
-from trouped.observe.client_faults.rules import Rules
 
 T = TypeVar("T")
 POLL_SECONDS: Final = 0.01

@@ -15,11 +15,11 @@ from functools import partial
 from typing import Final
 
 from trouped.actors.gateway.faults.matching import ClientRequest
+from trouped.faults.clients.rules import Rule, Rules
+from trouped.faults.clients.spec import DATA_METHODS, ERRORS, METHODS
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, Status
 from trouped.net.containment import guarded
 from trouped.net.grpc.call import Call, Method, Payload, StreamHandler
-from trouped.observe.client_faults.rules import Rule, Rules
-from trouped.observe.client_faults.spec import DATA_METHODS, ERRORS, METHODS
 from trouped.storage.read.reader import Reader
 
 HELD_BYTES_MAX: Final = 64 << 20

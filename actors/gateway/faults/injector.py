@@ -14,11 +14,11 @@ from trouped.actors.gateway.faults.calls import CallFaults
 from trouped.actors.gateway.faults.watches import WatchFaults
 from trouped.actors.gateway.resources import Resources
 from trouped.api.v3.watch import WatchService
+from trouped.faults.clients.injection import QUOTA_GATEWAY
+from trouped.faults.clients.rules import Rules
 from trouped.kv.errors import EtcdError
 from trouped.net.containment import contain
 from trouped.net.grpc.call import Method
-from trouped.observe.client_faults.injection import QUOTA_GATEWAY
-from trouped.observe.client_faults.rules import Rules
 
 TICK_SECONDS: Final = 0.1
 JOBS_KEPT: Final = 256

@@ -10,8 +10,8 @@ from google.protobuf.message import DecodeError, Message
 
 from trouped.etcdpb import election_pb2, lock_pb2
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.faults.clients.spec import DATA_METHODS, WRITES
 from trouped.kv.txn import is_read_only, is_serializable
-from trouped.observe.client_faults.spec import DATA_METHODS, WRITES
 from trouped.storage.read.reader import Reader
 
 _TYPES: Final[dict[str, type[Message]]] = {

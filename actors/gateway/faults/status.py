@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trouped.actors.shared.member_status import SharedMemberStatus
-from trouped.observe.client_faults.rules import Rules
+from trouped.faults.clients.rules import Rules
 from trouped.transport.local.context import ActorContext
 from trouped.transport.shm.table import SharedTable
 

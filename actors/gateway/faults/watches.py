@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from trouped.actors.gateway.faults.matching import overlaps
 from trouped.api.v3.watch import WatchService, WatchStream
 from trouped.etcdpb.rpc_pb2 import WatchResponse
+from trouped.faults.clients.rules import Rules
 from trouped.kv.errors import WATCH_CANCELED
 from trouped.kv.watch import Watcher
 from trouped.net.grpc.call import Call
-from trouped.observe.client_faults.rules import Rules
 
 
 class WatchFaults:

@@ -38,7 +38,7 @@ from trouped.kv.errors import (
     EtcdError,
     Status,
 )
-from trouped.kv.follow.state import Phase
+from trouped.kv.migration.state import Phase
 from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, Request, Response
 from trouped.observe.cluster.queries import Privilege
 from trouped.storage.read.reader import Reader

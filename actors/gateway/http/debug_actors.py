@@ -39,12 +39,13 @@ from trouped.actors.gateway.http import debug_cluster, debug_faults, page_files
 from trouped.actors.gateway.http.debug_streams import EventStreams, report_failure
 from trouped.actors.gateway.http.debug_vars import expvars
 from trouped.base.redaction import map_strings, redact_urls
+from trouped.faults.injector import inject_remotely
+from trouped.faults.verbs import milliseconds
 from trouped.net.http.messages import NOT_FOUND, Request, Response
 from trouped.net.http.routes import HttpRoutes
 from trouped.observe import crash, edges, explain, peers, top, tree
 from trouped.observe.cluster.members import Members, UnknownMemberError
 from trouped.observe.cluster.queries import OF_ACTOR, MemberQueries, Privilege
-from trouped.observe.fault_names import milliseconds
 from trouped.observe.member_view import EdgeSample, MemberView, ObserveError, Sample
 from trouped.observe.peers import PeerSample
 from trouped.transport.local.control import ControlTimeoutError
@@ -184,7 +185,7 @@ class DebugRoutes:
             view = self._view()
         except ObserveError as error:
             return _failed(str(error))
-        self._queries = queries = self._queries or MemberQueries(view)
+        self._queries = queries = self._queries or MemberQueries(view, fault=inject_remotely)
         privilege = Privilege(request.privilege)
         return self._on_thread(request, lambda: work(Members(view, queries, privilege)))
 

@@ -16,12 +16,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from trouped.faults.verbs import milliseconds
 from trouped.net.http.messages import Request
 from trouped.observe.cluster import overview, traces
 from trouped.observe.cluster.members import Members
 from trouped.observe.cluster.perfetto import to_perfetto
 from trouped.observe.cluster.queries import OF_ACTOR
-from trouped.observe.fault_names import milliseconds
 
 TRACES: Final = 5
 TRACES_MAX: Final = 20

@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from trouped.actors.runtime.faults import REFUSED
+from trouped.faults import injector
+from trouped.faults.clients import spec
+from trouped.faults.verbs import CLIENTS
 from trouped.net.http.messages import Request
-from trouped.observe import fault_client
-from trouped.observe.client_faults import spec
-from trouped.observe.fault_names import CLIENTS
 from trouped.observe.member_view import MemberView, ObserveError
 
 NUMBERS: Final = ("for", "ms", "p99_ms", "ratio", "count", "bytes")
@@ -29,7 +29,7 @@ BUTTONS: Final = ("suspend", "resume", "freeze", "kill", "crash", "hang", "slow"
 """The faults for which the web page shows a button on each actor."""
 NOT_OWNER: Final = (
     f"only the owner of the run directory may inject faults: send Authorization: Bearer, or "
-    f"Fault-Key, with the key in its file {fault_client.KEY_FILE} (troupectl page prints it)"
+    f"Fault-Key, with the key in its file {injector.KEY_FILE} (troupectl page prints it)"
 )
 
 
@@ -43,7 +43,7 @@ class InvalidFaultError(Exception):
 
 def check_owner(run_dir: Path, request: Request) -> None:
     """Raise FaultRefusedError unless faults are enabled and the request has the right key."""
-    key = fault_client.key(run_dir)
+    key = injector.key(run_dir)
     if not key:
         raise FaultRefusedError(REFUSED)
     scheme, _, bearer = request.headers.get("authorization", "").partition(" ")
@@ -58,8 +58,8 @@ def parse_fault(body: bytes) -> tuple[str, str, dict[str, Any]]:
         fault = json.loads(body)
     except (ValueError, RecursionError):
         raise InvalidFaultError("the body is not valid JSON") from None
-    if not isinstance(fault, dict) or fault.get("verb") not in fault_client.VERBS:
-        raise InvalidFaultError(f"verb must be one of {', '.join(fault_client.VERBS)}")
+    if not isinstance(fault, dict) or fault.get("verb") not in injector.VERBS:
+        raise InvalidFaultError(f"verb must be one of {', '.join(injector.VERBS)}")
     target = fault.get("target", "")
     if not isinstance(target, str):
         raise InvalidFaultError("target must be a string")
@@ -85,11 +85,11 @@ def inject(view: MemberView, fault: tuple[str, str, dict[str, Any]]) -> dict[str
     """Inject a fault and return the target's response. Raises ObserveError."""
     verb, target, arguments = fault
     try:
-        return fault_client.inject(view, verb, target, **arguments)
+        return injector.inject(view, verb, target, **arguments)
     except (ValueError, TypeError) as error:
         raise ObserveError(str(error)) from None
 
 
 def offered(run_dir: Path) -> dict[str, Any]:
     """Return whether faults are enabled, and the verbs that the web page offers."""
-    return {"enabled": bool(fault_client.key(run_dir)), "verbs": list(BUTTONS)}
+    return {"enabled": bool(injector.key(run_dir)), "verbs": list(BUTTONS)}

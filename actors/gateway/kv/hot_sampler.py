@@ -19,10 +19,10 @@ from typing import Any, Final, Protocol
 from google.protobuf.message import DecodeError
 
 from trouped.api.auth.authenticator import Authenticator
+from trouped.base.key_names import NAME_BYTES_MAX
 from trouped.etcdpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest
-from trouped.kv.hot import Client, HotCounts, Report, txn_keys
-from trouped.kv.key_names import NAME_BYTES_MAX
 from trouped.net.grpc.connection import Call, Method
+from trouped.observe.hot_counts import Client, HotCounts, Report, txn_keys
 
 SAMPLES_PER_SECOND: Final = 200
 TICK_SECONDS: Final = 0.1

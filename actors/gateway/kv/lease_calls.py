@@ -24,8 +24,8 @@ from typing import Any, Final, Protocol
 from trouped.actors.messages import LeaseAsk
 from trouped.actors.runtime import failpoints
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, TIMEOUT, Status
-from trouped.kv.lease import AGAIN, UNKNOWN
 from trouped.net.containment import INTERNAL_ERROR, contain
+from trouped.policy.lease_expiry import AGAIN, UNKNOWN
 
 RETRY_SECONDS: Final = 0.5
 PAUSE_SECONDS_MIN: Final = 0.005

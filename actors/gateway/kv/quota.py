@@ -30,7 +30,7 @@ from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType
 from trouped.kv.batch import Op
 from trouped.kv.errors import NO_SPACE, REQUEST_TOO_MANY_REQUESTS, Status
 from trouped.kv.quota import EMPTY_BYTES, KV_OVERHEAD, cost
-from trouped.kv.volume import in_flight_limit_bytes
+from trouped.policy.volume import in_flight_limit_bytes
 from trouped.storage.db.volume import available_bytes
 from trouped.storage.read.reader import Reader
 

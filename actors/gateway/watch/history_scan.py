@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from trouped.kv.follow.state import FORCE_BUMP
+from trouped.kv.migration.state import FORCE_BUMP
 from trouped.kv.store import SUB_BITS, HistoryRow, row_id
 from trouped.kv.watch import Event, Group, Sink, Watcher, WatcherIndex, encode_all
 from trouped.storage.read.events import EventReader, Slice

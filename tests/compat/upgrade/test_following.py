@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.compat.upgrade.rolling_upgrade_setup import of_release
-from tests.support.follow.clusters import Target, etcd_cluster
+from tests.support.migration.clusters import Target, etcd_cluster
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.member import trouped_binary
 

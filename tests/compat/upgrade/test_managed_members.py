@@ -10,8 +10,8 @@ import pytest
 
 from tests.compat.upgrade.rolling_upgrade_setup import of_release
 from tests.support.cluster_faults.managed import MANAGED, exit_code, ids, listed, newcomer, wipe
-from trouped.kv.join.recognition import OTHER_TOKEN
 from trouped.kv.version import RELEASE
+from trouped.policy.join.recognition import OTHER_TOKEN
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import trouped_binary
 from trouped.storage.read.reader import Reader

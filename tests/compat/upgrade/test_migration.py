@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.follow.clusters import Target, etcd_cluster
+from tests.support.migration.clusters import Target, etcd_cluster
 from tests.support.space import troupectl
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import FOLLOW_OLD_MEMBERS

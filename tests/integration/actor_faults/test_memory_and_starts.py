@@ -17,7 +17,7 @@ from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.supervisor.toys import eventually
 from tests.support.timing import TimingError, wait_in_time
 from trouped.actors.runtime.faults import HOG_BYTES_MAX, ActorFaults, hold_memory
-from trouped.observe.fault_client import inject
+from trouped.faults.injector import inject
 from trouped.observe.member_view import ObserveError
 from trouped.pytest_trouped.client import CallError, Client
 from trouped.pytest_trouped.member import Member, MemberError

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.backup.checks import wait_archived
 from tests.support.backup.source import restored
-from tests.support.follow.clusters import Target, etcd_cluster, fill
+from tests.support.migration.clusters import Target, etcd_cluster, fill
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.directory import DirectoryBucket

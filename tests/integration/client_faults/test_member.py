@@ -17,9 +17,9 @@ from tests.support.supervisor import toys
 from tests.support.watch.streams import StreamEndedError, Watches
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.faults import injector
+from trouped.faults.verbs import CLIENTS
 from trouped.kv import errors
-from trouped.observe import fault_client
-from trouped.observe.fault_names import CLIENTS
 from trouped.observe.member_view import ObserveError
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.faults import Faults
@@ -302,7 +302,7 @@ def test_troupectl_injects_lists_and_clears(member, faults, client, capsys) -> N
 
 def test_http_needs_the_fault_key_and_a_valid_fault(member, faults, client) -> None:
     path, fault = "/debug/actors/faults", {"verb": "fail-calls", "method": "Put", "for": LONG}
-    key = {"Fault-Key": fault_client.key(member.view.run_dir)}
+    key = {"Fault-Key": injector.key(member.view.run_dir)}
 
     assert http(member, path, fault)[0] == http(member, path, {"verb": "list"})[0] == 403
     assert http(member, path, fault | {"method": "Putt"}, **key)[0] == 400
@@ -323,7 +323,7 @@ def test_faults_work_with_authentication_and_http_needs_root(tmp_path: Path) -> 
         assert http(member, "/v3/auth/enable", {})[0] == 200
         login = http(member, "/v3/auth/authenticate", {"name": "root", "password": "secret"})
         root = {"Authorization": login[1]["token"]}
-        key = {"Fault-Key": fault_client.key(member.view.run_dir)}
+        key = {"Fault-Key": injector.key(member.view.run_dir)}
         lease = http(member, "/v3/lease/grant", {"TTL": 600}, **root)[1]["ID"]
         lose = {"verb": "lose-response", "for": LONG}
 
@@ -350,7 +350,7 @@ def test_without_the_flag_faults_are_refused_and_not_installed(tmp_path: Path) -
     with Member(tmp_path) as member:
         for verb in CLIENTS:
             with pytest.raises(ObserveError, match="--enable-faults"):
-                fault_client.inject(member.view, verb, "1" if verb == "expire-lease" else "")
+                injector.inject(member.view, verb, "1" if verb == "expire-lease" else "")
 
         assert not (member.view.run_dir / "client-faults").exists()
 

@@ -20,7 +20,7 @@ from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
 from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.timing import timing_checks
-from trouped.observe.fault_client import inject
+from trouped.faults.injector import inject
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import MemberError

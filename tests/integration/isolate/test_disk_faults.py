@@ -17,7 +17,7 @@ from tests.support.supervisor.toys import eventually
 from tests.support.timing import TimingError, check_ok, wait_in_time
 from trouped.actors.runtime.disk_reserve import Ballast
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.observe.fault_client import inject
+from trouped.faults.injector import inject
 from trouped.observe.member_view import ObserveError
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member

@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.observe.chromium import Browser, chromium
 from tests.support.observe.cluster import enable_auth, fault, is_whole, overview_when, writing
-from trouped.observe import fault_client
+from trouped.faults import injector
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
 pytestmark = [
@@ -55,7 +55,7 @@ def cluster(
 def open_page(browser: Browser, member: ClusterMember) -> dict[str, str]:
     """Open a member's page, wait until it shows all members, and return their IDs by name."""
     overview = overview_when(member, is_whole, "all members answer")
-    browser.open(f"{member.url}/debug/actors#key={fault_client.key(member.view.run_dir)}")
+    browser.open(f"{member.url}/debug/actors#key={injector.key(member.view.run_dir)}")
     browser.until(f"{count('#diagrams svg')} === 3")
     return {one["name"]: one["id"] for one in overview["members"]}
 

@@ -20,7 +20,8 @@ from tests.support.certificates import Authority, Pair
 from tests.support.observe.chromium import Browser, chromium
 from trouped import __version__
 from trouped.actors.runtime.tap import TAPS_MAX
-from trouped.observe import fault_client, tap
+from trouped.faults import injector
+from trouped.observe import tap
 from trouped.pytest_trouped.member import Member, free_port
 
 pytestmark = pytest.mark.e2e
@@ -180,7 +181,7 @@ def test_metrics_listener_serves_only_metrics_and_health(site: Site) -> None:
 
 
 def test_faults_need_an_administrator_and_the_key(site: Site) -> None:
-    key = {"Fault-Key": fault_client.key(site.view.run_dir)}
+    key = {"Fault-Key": injector.key(site.view.run_dir)}
     order = {"verb": "slow", "target": "compactor", "ms": 1, "for": 0.1}
     ways = (key, ROOT, ROOT | key)
 
@@ -191,11 +192,11 @@ def test_faults_need_an_administrator_and_the_key(site: Site) -> None:
 
 def test_password_is_checked_without_the_raft_node(site: Site) -> None:
     site.add_user("oncall")
-    fault_client.inject(site.view, "freeze", "raft-node")
+    injector.inject(site.view, "freeze", "raft-node")
     try:
         assert status(site.client_port, TREE, basic("oncall:secret")) == 200
     finally:
-        fault_client.inject(site.view, "resume", "raft-node")
+        injector.inject(site.view, "resume", "raft-node")
 
 
 @pytest.mark.parametrize("by_token", [False, True])

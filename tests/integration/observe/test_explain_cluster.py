@@ -13,7 +13,8 @@ from tests.support.retry import retry_if_starved
 from tests.support.supervisor.toys import eventually
 from tests.support.timing import LONG_REQUEST_TIMEOUT, timing_checks, wait_in_time
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.observe import explain, fault_client
+from trouped.faults import injector
+from trouped.observe import explain
 from trouped.observe.member_view import MemberView
 from trouped.observe.recorder import recorder
 from trouped.pytest_trouped.client import Answer, Client
@@ -39,11 +40,11 @@ def slow_disks(cluster: Cluster) -> Iterator[Callable[..., None]]:
     def slow(*members: ClusterMember) -> None:
         eventually(lambda: is_quick(cluster), "what was slow before is over")
         for member in members:
-            fault_client.inject(member.view, "fsync-slow", "", ms=SLOW_MS, **{"for": 20.0})
+            injector.inject(member.view, "fsync-slow", "", ms=SLOW_MS, **{"for": 20.0})
 
     yield slow
     for member in cluster.members:
-        fault_client.inject(member.view, "heal", "")
+        injector.inject(member.view, "heal", "")
 
 
 def is_quick(cluster: Cluster) -> bool:

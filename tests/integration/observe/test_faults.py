@@ -24,7 +24,8 @@ from trouped.actors.runtime.instrumentation import FLUSH_TAG
 from trouped.actors.wire import WIRE
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.observe import explain, fault_client, top
+from trouped.faults import injector
+from trouped.observe import explain, top
 from trouped.observe.member_view import MemberView, ObserveError, is_stopped
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
@@ -51,7 +52,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 def view(member: Member) -> Iterator[MemberView]:
     found = MemberView(find_run_directory(str(member.data_dir), os.environ, ""))
     yield found
-    fault_client.inject(found, "heal", "")
+    injector.inject(found, "heal", "")
 
 
 @pytest.fixture
@@ -78,7 +79,7 @@ def slow_put(
     took = [0.0]
 
     def is_slow() -> bool:
-        fault_client.inject(view, verb, target, **arguments)
+        injector.inject(view, verb, target, **arguments)
         took[0] = put(client)
         return took[0] > over
 
@@ -110,7 +111,7 @@ def test_an_actor_that_was_killed_or_crashed_comes_back(
 ) -> None:
     before = incarnation(view, name)
 
-    fault_client.inject(view, verb, name)
+    injector.inject(view, verb, name)
     until_again(view, name, before, verb)
 
     eventually(lambda: client.answer(pb.PutRequest(key=b"a")).ok, "a put succeeds")
@@ -121,7 +122,7 @@ def test_a_frozen_actor_thaws_by_itself(view: MemberView, client: Client) -> Non
     before = incarnation(view, "applier")
 
     def is_seen() -> bool:
-        fault_client.inject(view, "freeze", "applier", **{"for": 1.0})
+        injector.inject(view, "freeze", "applier", **{"for": 1.0})
         return view.sample("applier").state == "frozen"
 
     eventually(is_seen, "it is seen frozen")
@@ -145,7 +146,7 @@ def test_a_put_survives_a_broken_edge(
     member: Member, view: MemberView, client: Client, verb: str, edge: str
 ) -> None:
     def attempt() -> None:
-        fault_client.inject(view, verb, edge, ratio=0.5, ms=50, **{"for": 0.4})
+        injector.inject(view, verb, edge, ratio=0.5, ms=50, **{"for": 0.4})
 
         for _ in range(3):
             with timing_checks():
@@ -162,7 +163,7 @@ def test_result_of_a_lost_message_is_read_from_the_database_and_explained(
 
     def is_found_in_time() -> bool:
         """Runs before anything else is sent on that edge, unless the machine stalls."""
-        fault_client.inject(view, "drop", "applier:gateway-0", ratio=1.0, **{"for": 5.0})
+        injector.inject(view, "drop", "applier:gateway-0", ratio=1.0, **{"for": 5.0})
         since = time.monotonic_ns()
         took = put(client)
         time.sleep(0.05)  # the client may get its response before the last record is written
@@ -186,7 +187,7 @@ def test_p99_fault_raises_the_p99_but_not_the_median(
     member: Member, view: MemberView, client: Client
 ) -> None:
     def attempt() -> None:
-        fault_client.inject(view, "slow", "raft-node", p99_ms=100.0, **{"for": 60.0})
+        injector.inject(view, "slow", "raft-node", p99_ms=100.0, **{"for": 60.0})
         before = view.sample("raft-node").work
 
         for _ in range(200):
@@ -209,16 +210,16 @@ def test_client_timeout_is_counted_as_expired(
     member: Member, view: MemberView, client: Client
 ) -> None:
     def attempt() -> None:
-        fault_client.inject(view, "heal", "")
+        injector.inject(view, "heal", "")
         before = view.sample("gateway-0").expired
-        fault_client.inject(view, "suspend", "applier", **{"for": 60.0})
+        injector.inject(view, "suspend", "applier", **{"for": 60.0})
         eventually(lambda: view.sample("applier").doing == "local message", "it is suspended")
 
         for _ in range(3):  # a request that arrives after its deadline is not counted
             assert not client.answer(pb.PutRequest(key=b"a"), timeout=1.0).ok
 
         wait_in_time(lambda: view.sample("gateway-0").expired >= before + 3, "three expired", 10.0)
-        fault_client.inject(view, "resume", "applier")
+        injector.inject(view, "resume", "applier")
         put(client)
         rows = {row["name"]: row["expired"] for row in top.once(view, 0.01)}
         assert rows["gateway-0"] == before + 3
@@ -285,7 +286,7 @@ def test_troupectl_injects_a_fault_and_describes_it(
 @pytest.mark.e2e
 def test_invalid_fault_is_rejected(view: MemberView, verb: str, target: str, words: str) -> None:
     with pytest.raises(ObserveError, match=words):
-        fault_client.inject(
+        injector.inject(
             view, verb, target, type="Nonsense", **{"for": -1.0 if verb == "slow" else 1}
         )
 
@@ -320,7 +321,7 @@ def test_without_the_flag_every_fault_is_refused(tmp_path: Path) -> None:
     actor = ActorFaults(fake_actor, enabled=False)
     root = SupervisorFaults(tmp_path, lambda _: os.getpid(), enabled=False)
 
-    for verb in fault_client.VERBS:
+    for verb in injector.VERBS:
         assert "--enable-faults" in actor.order({"verb": verb})["error"]
         assert "--enable-faults" in root.order({"verb": verb, "actor": "x"})["error"]
 
@@ -358,13 +359,13 @@ def test_p99_that_would_trigger_the_watchdog_is_rejected(p99: float) -> None:
     ("text", "found"), [("200ms", 200.0), ("0.5s", 500.0), ("250us", 0.25), ("7", 7.0)]
 )
 def test_durations_are_parsed(text: str, found: float) -> None:
-    assert fault_client.milliseconds(text) == found
+    assert injector.milliseconds(text) == found
 
 
 @pytest.mark.parametrize("text", ["", "fast", "1m", "-1ms", "1 s"])
 def test_invalid_duration_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="invalid duration"):
-        fault_client.milliseconds(text)
+        injector.milliseconds(text)
 
 
 def test_a_crash_is_an_exception_on_the_actors_own_thread() -> None:
@@ -477,7 +478,7 @@ def test_heal_continues_past_an_unresponsive_actor(
         asked.append((name, known.get("verb", cmd)))
         return None if name == "applier" else {}
 
-    (tmp_path / fault_client.KEY_FILE).touch()
+    (tmp_path / injector.KEY_FILE).touch()
 
     class View:
         run_dir = tmp_path
@@ -488,8 +489,8 @@ def test_heal_continues_past_an_unresponsive_actor(
         def actors(self) -> list[str]:
             return ["applier", "transport", "lessor"]
 
-    monkeypatch.setattr(fault_client, "ask_actor", ask)
-    found = fault_client.inject(View(), "heal", "")  # type: ignore[arg-type]
+    monkeypatch.setattr(injector, "ask_actor", ask)
+    found = injector.inject(View(), "heal", "")  # type: ignore[arg-type]
 
     assert asked == [
         ("root", "heal"),

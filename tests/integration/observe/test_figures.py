@@ -17,7 +17,8 @@ from tests.support.supervisor.toys import eventually
 from tests.support.timing import check_ok, timing_checks, wait_in_time
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.observe import crash, edges, fault_client, top
+from trouped.faults import injector
+from trouped.observe import crash, edges, top
 from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
@@ -40,7 +41,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 @pytest.fixture
 def view(member: Member) -> Iterator[MemberView]:
     yield member.view
-    fault_client.inject(member.view, "heal", "")
+    injector.inject(member.view, "heal", "")
 
 
 @pytest.fixture
@@ -141,7 +142,7 @@ def is_idle(view: MemberView) -> bool:
 
 
 def suspend(view: MemberView, name: str) -> None:
-    fault_client.inject(view, "suspend", name, **{"for": 120.0})
+    injector.inject(view, "suspend", name, **{"for": 120.0})
     eventually(lambda: view.sample(name).doing == "local message", f"{name} is suspended")
 
 
@@ -155,7 +156,7 @@ def test_a_known_flood_of_a_suspended_actor_is_shown_exactly_everywhere(
     before, others = view.edge(SENDER, RECEIVER), waits(view)
     dropped, lost = view.sample(RECEIVER).dropped, view.sample(RECEIVER).lost
 
-    fault_client.inject(view, "flood", f"{SENDER}:{RECEIVER}", count=FLOOD)
+    injector.inject(view, "flood", f"{SENDER}:{RECEIVER}", count=FLOOD)
     eventually(lambda: view.edge(SENDER, RECEIVER).sent == before.sent + FLOOD, "all is sent")
     flooded = view.edge(SENDER, RECEIVER)
     assert edges.row(flooded, before, WINDOW_SECONDS)["per_second"] == FLOOD / WINDOW_SECONDS
@@ -191,7 +192,7 @@ def test_a_known_flood_of_a_suspended_actor_is_shown_exactly_everywhere(
     )
 
     samples = top.samples(view)
-    fault_client.inject(view, "resume", RECEIVER)
+    injector.inject(view, "resume", RECEIVER)
     eventually(lambda: view.sample(RECEIVER).depth == 0, "it has handled all")
     handled = view.edge(SENDER, RECEIVER).handled
     shown = named(top.rates(view, samples, WINDOW_SECONDS), RECEIVER)
@@ -206,7 +207,7 @@ def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replac
 ) -> None:
     eventually(lambda: client.answer(pb.PutRequest(key=b"a")).ok, "a put succeeds")
     incarnation = view.shm.get("applier", Cell.INCARNATION)
-    fault_client.inject(view, "hang", "applier", type="Apply", **{"for": 120.0})
+    injector.inject(view, "hang", "applier", type="Apply", **{"for": 120.0})
     answers = [client.begin(pb.PutRequest(key=b"b%d" % n), timeout=60.0) for n in range(2)]
     eventually(lambda: view.sample("applier").doing_seconds > 0.05, "it hangs")
 

@@ -23,7 +23,7 @@ from trouped.actors.gateway.http.debug_faults import (
     parse_fault,
 )
 from trouped.cli.troupectl import run
-from trouped.observe import fault_client
+from trouped.faults import injector
 from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.member import Member
 
@@ -39,7 +39,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 @pytest.fixture
 def view(member: Member) -> Iterator[MemberView]:
     yield member.view
-    fault_client.inject(member.view, "heal", "")
+    injector.inject(member.view, "heal", "")
 
 
 def post(member: Member, order: Any, key: str | None) -> tuple[int, dict[str, Any]]:
@@ -59,9 +59,9 @@ def post(member: Member, order: Any, key: str | None) -> tuple[int, dict[str, An
 def test_the_owner_suspends_an_actor(member: Member, view: MemberView) -> None:
     order = {"verb": "suspend", "target": "compactor", "for": 30}
 
-    assert post(member, order, fault_client.key(view.run_dir)) == (200, {"for": 30})
+    assert post(member, order, injector.key(view.run_dir)) == (200, {"for": 30})
     eventually(lambda: view.sample("compactor").doing == "local message", "it is suspended")
-    assert post(member, order | {"verb": "resume"}, fault_client.key(view.run_dir))[0] == 200
+    assert post(member, order | {"verb": "resume"}, injector.key(view.run_dir))[0] == 200
     eventually(lambda: not view.sample("compactor").doing, "it goes on")
 
 
@@ -91,7 +91,7 @@ def test_fault_without_the_right_key_is_rejected(
 def test_invalid_fault_is_rejected_with_a_reason(
     member: Member, view: MemberView, order: Any, code: int, words: str
 ) -> None:
-    found, answer = post(member, order, fault_client.key(view.run_dir))
+    found, answer = post(member, order, injector.key(view.run_dir))
 
     assert (found, words in answer["error"]) == (code, True), answer
 
@@ -100,12 +100,12 @@ def test_invalid_fault_is_rejected_with_a_reason(
 def test_key_is_private_and_only_troupectl_prints_it(
     member: Member, view: MemberView, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    key = fault_client.key(view.run_dir)
+    key = injector.key(view.run_dir)
     with urllib.request.urlopen(f"{member.url}/debug/actors/faults", timeout=10) as answer:
         offered = answer.read().decode()
 
     assert len(key) >= 32
-    assert stat.S_IMODE((view.run_dir / fault_client.KEY_FILE).stat().st_mode) == 0o600
+    assert stat.S_IMODE((view.run_dir / injector.KEY_FILE).stat().st_mode) == 0o600
     assert json.loads(offered)["enabled"]
     assert key not in offered
     assert key not in Path(member.log_path).read_text()
@@ -129,7 +129,7 @@ def test_an_actor_is_killed_from_the_page_by_keyboard(
 ) -> None:
     browser.begin()
     pid = member.actors()["compactor"]
-    browser.open(f"{member.url}/debug/actors#key={fault_client.key(view.run_dir)}")
+    browser.open(f"{member.url}/debug/actors#key={injector.key(view.run_dir)}")
     browser.until("document.querySelectorAll('#rows tr').length >= 7")
     press_until(browser, "j", "document.activeElement.dataset.target === 'compactor'")
     browser.press("Enter")
@@ -152,7 +152,7 @@ def test_without_the_flag_there_is_no_key_and_faults_are_rejected(tmp_path: Path
         code, answer = post(plain, {"verb": "kill", "target": "applier"}, "")
         with urllib.request.urlopen(f"{plain.url}/debug/actors/faults", timeout=10) as offered:
             enabled = json.load(offered)["enabled"]
-        leftover = (plain.view.run_dir / fault_client.KEY_FILE).exists()
+        leftover = (plain.view.run_dir / injector.KEY_FILE).exists()
 
     assert code == 403
     assert answer == {"error": "start the member with --enable-faults"}
@@ -168,14 +168,14 @@ class FakeRequest:
 
 
 def test_only_the_exact_key_is_accepted(tmp_path: Path) -> None:
-    (tmp_path / fault_client.KEY_FILE).write_text("abc")
+    (tmp_path / injector.KEY_FILE).write_text("abc")
 
     check_owner(tmp_path, FakeRequest(authorization="Bearer abc"))  # type: ignore[arg-type]
     for given in ("abc", "Basic abc", "Bearer ab", "Bearer abcd", "Bearer ä", ""):
         with pytest.raises(FaultRefusedError):
             check_owner(tmp_path, FakeRequest(authorization=given))  # type: ignore[arg-type]
 
-    os.truncate(tmp_path / fault_client.KEY_FILE, 0)
+    os.truncate(tmp_path / injector.KEY_FILE, 0)
     with pytest.raises(FaultRefusedError, match="--enable-faults"):
         check_owner(tmp_path, FakeRequest(authorization="Bearer "))  # type: ignore[arg-type]
 

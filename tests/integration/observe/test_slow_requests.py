@@ -15,7 +15,8 @@ from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
 from trouped.actors.messages import Applied, Propose
 from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.observe import explain, fault_client
+from trouped.faults import injector
+from trouped.observe import explain
 from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
@@ -167,7 +168,7 @@ def test_a_slow_put_is_kept_and_logged(tmp_path: Path) -> None:
         view = MemberView(find_run_directory(str(member.data_dir), os.environ, ""))
 
         def is_kept() -> bool:
-            fault_client.inject(view, "slow", "applier", ms=400, **{"for": 1.0})
+            injector.inject(view, "slow", "applier", ms=400, **{"for": 1.0})
             assert client.answer(pb.PutRequest(key=b"colour", value=b"pa55word"), timeout=9.0).ok
             found = explain.kept(view)
             return found["slow"] > 0 and "applier" in str(found["slowest"])

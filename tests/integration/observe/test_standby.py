@@ -25,7 +25,7 @@ from tests.support.timing import check_ok, timing_checks, wait_in_time
 from trouped.actors.gateway.balance import TOGETHER_CONNECTIONS
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.observe import fault_client
+from trouped.faults import injector
 from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member, free_port, freeze_all
@@ -84,7 +84,7 @@ def member(metrics: str) -> Iterator[Member]:
 def view(member: Member) -> Iterator[MemberView]:
     """A view of the member. No injected fault outlasts the test."""
     yield member.view
-    fault_client.inject(member.view, "heal", "")
+    injector.inject(member.view, "heal", "")
 
 
 def settled(test: Callable[..., None]) -> Callable[..., None]:
@@ -93,7 +93,7 @@ def settled(test: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(test)
     def run(member: Member, view: MemberView, **fixtures: Any) -> None:
         def attempt() -> None:
-            fault_client.inject(view, "heal", "")
+            injector.inject(view, "heal", "")
             eventually(lambda: all_serve(view), "both serve")
             time.sleep(SETTLED_SECONDS)
             test(member=member, view=view, **fixtures)
@@ -116,7 +116,7 @@ def stop(view: MemberView, name: str) -> None:
 
 
 def hang(view: MemberView, name: str) -> None:
-    fault_client.inject(view, "hang", name, **{"for": 120.0})
+    injector.inject(view, "hang", name, **{"for": 120.0})
 
 
 def fetch(view: MemberView, url: str) -> tuple[bytes, float]:
@@ -174,7 +174,7 @@ def test_suspended_gateway_is_bypassed_but_not_killed(
     member: Member, view: MemberView, metrics: str
 ) -> None:
     incarnation = view.shm.get(GATEWAY, Cell.INCARNATION)
-    fault_client.inject(view, "suspend", GATEWAY, **{"for": 120.0})
+    injector.inject(view, "suspend", GATEWAY, **{"for": 120.0})
     began = time.monotonic()
     took = []
     while time.monotonic() - began < 5.0:  # longer than the watchdog's timeout

@@ -18,7 +18,7 @@ from tests.support.member.tls import SecureMember
 from tests.support.observe.chromium import Browser, chromium
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.observe import fault_client
+from trouped.faults import injector
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, alive, distro_binary, process_tree
 
@@ -82,7 +82,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 
 
 def given(member: Member) -> tuple[str, str]:
-    return f"--endpoints={member.endpoint}", f"--fault-key={fault_client.key(member.view.run_dir)}"
+    return f"--endpoints={member.endpoint}", f"--fault-key={injector.key(member.view.run_dir)}"
 
 
 def test_bad_file_is_refused_before_anything_starts(tmp_path: Path) -> None:
@@ -241,7 +241,7 @@ def test_given_members_are_found_by_role_and_name(cluster, tmp_path: Path, key_c
           - {at: 0.5s, fault: cancel-watch}
           - {at: 1s, fault: kill, member: m2, target: applier}
     """
-    keys = ",".join(fault_client.key(member.view.run_dir) for member in cluster.members[:key_count])
+    keys = ",".join(injector.key(member.view.run_dir) for member in cluster.members[:key_count])
     before = cluster.members[1].faults.incarnation("applier")
 
     endpoints = f"--endpoints={','.join(cluster.endpoints)}"

@@ -19,7 +19,7 @@ from tests.support.timing import LONG_REQUEST_TIMEOUT, check_no_errors, timing_c
 from tests.support.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import NO_SPACE
-from trouped.kv.space import RETRY_SECONDS
+from trouped.policy.space import RETRY_SECONDS
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member

@@ -24,8 +24,8 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
 from trouped.kv.batch import Op, decode_batch, encode_batch
-from trouped.kv.lease import SECOND_NS
 from trouped.kv.machine import Machine
+from trouped.policy.lease_expiry import SECOND_NS
 from trouped.storage.db.database import open_or_create
 from trouped.storage.db.store import SqliteStore
 from trouped.transport.local.mailbox import Flush

@@ -9,11 +9,11 @@ from typing import Any
 import msgpack
 import pytest
 
+from tests.support.kv.memory import MemoryStore
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import EtcdError
 from trouped.kv.machine import Applied, Machine
-from trouped.kv.memory import MemoryStore
 from trouped.kv.range import range_response
 from trouped.kv.store import Result
 from trouped.kv.txn import read_txn

@@ -12,7 +12,7 @@ from typing import Any
 
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.observe import fault_client
+from trouped.faults import injector
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 
@@ -42,7 +42,7 @@ def get(member: Member, route: str, **headers: str) -> Any:
 
 def fault(through: Member, member: str, **order: Any) -> tuple[int, Any]:
     """Inject a fault into the member with this name, with the key of the member `through`."""
-    key = fault_client.key(through.view.run_dir)
+    key = injector.key(through.view.run_dir)
     return fetch(through, f"faults?member={member}", order, **{"Fault-Key": key})
 
 

@@ -28,7 +28,7 @@ from trouped.kv.errors import (
     EtcdError,
     Status,
 )
-from trouped.kv.reconfiguration import check_learner, check_quorum
+from trouped.policy.reconfiguration import check_learner, check_quorum
 
 MEMBERS = {
     1: Member(1, "m1", ("http://a:1",)),

@@ -13,6 +13,7 @@ import pytest
 import trouped.kv.apply
 import trouped.kv.machine
 from tests.support.kv.driver import KINDS, OPS, MemoryDriver, driver_over
+from tests.support.kv.memory import MemoryStore
 from tests.support.kv.random_requests import RandomRequests
 from trouped.etcdpb.rpc_pb2 import (
     AlarmRequest,
@@ -38,7 +39,6 @@ from trouped.kv.errors import (
     RevisionOverflowError,
 )
 from trouped.kv.machine import Machine
-from trouped.kv.memory import MemoryStore
 from trouped.kv.response_size import ROW_BYTES
 from trouped.kv.store import REVISION_MAX, SUB_MAX, Progress
 from trouped.kv.txn import is_read_only, is_serializable

@@ -3,7 +3,7 @@
 import msgpack
 import pytest
 
-from trouped.kv.memory import MemoryStore
+from tests.support.kv.memory import MemoryStore
 from trouped.kv.replay import (
     EventKind,
     ReplayError,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from trouped.observe.fault_names import VERBS
+from trouped.faults.verbs import VERBS
 from trouped.scenario.file import read_scenario
 from trouped.scenario.plan import Scenario, ScenarioError, Step
 from trouped.scenario.steps import OPTIONS

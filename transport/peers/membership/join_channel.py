@@ -1,4 +1,4 @@
-"""Connects a joiner, a process without data (kv/join/), to the peer ports of other processes.
+"""Connects a joiner, a process without data (policy/join/), to the peer ports of other processes.
 
 A member that surveys its peers before it obeys --force-new-cluster uses the same channel.
 
@@ -18,10 +18,10 @@ from typing import Final
 import zmq
 
 from trouped.base.records import replaced
-from trouped.kv.join.joiner import Joiner
-from trouped.kv.join.protocol import CONTACTS_MAX
-from trouped.kv.join.steps import JOIN_RELEASE
-from trouped.kv.join.survey import Survey
+from trouped.policy.join.joiner import Joiner
+from trouped.policy.join.protocol import CONTACTS_MAX
+from trouped.policy.join.steps import JOIN_RELEASE
+from trouped.policy.join.survey import Survey
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.frame import (
     ASK,

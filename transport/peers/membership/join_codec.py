@@ -1,4 +1,4 @@
-"""Encodes the messages of `--manage-members` (kv/join/protocol.py) for the peer port.
+"""Encodes the messages of `--manage-members` (policy/join/protocol.py) for the peer port.
 
 Each travels as an extra field of a message that every release knows: a JoinRequest in a request for
 the member list, and a JoinReport in the reply. An older member ignores the field and replies with
@@ -15,8 +15,8 @@ from typing import Any, Final, TypeVar
 import msgpack
 
 from trouped.kv.cluster import Member
-from trouped.kv.join.protocol import JoinReport, JoinRequest, Obstacle, Step
 from trouped.net.urls import parse_url
+from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle, Step
 from trouped.transport.peers.membership.announce import (
     IDS,
     REPLY_URLS_MAX,

@@ -9,7 +9,7 @@ from trouped.actors.applier import disk_space, maintenance
 from trouped.actors.messages import Applied, Prune, Pruned
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.kv.volume import SQLITE_WAL_BYTES_MIN
+from trouped.policy.volume import SQLITE_WAL_BYTES_MIN
 from trouped.storage.db.database import DiskFullError
 from trouped.storage.db.volume import measure
 from trouped.storage.maintenance.compaction import PruneProgress

@@ -25,8 +25,8 @@ from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
 from trouped.kv.batch import Op
-from trouped.kv.lease import AGAIN, SECOND_NS, UNKNOWN
 from trouped.kv.lease_ops import encode_checkpoints, encode_expiry
+from trouped.policy.lease_expiry import AGAIN, SECOND_NS, UNKNOWN
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.local.streams import Welcome
 from trouped.transport.peers.lanes import Lane

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from trouped.actors.shared.lease_clocks import FIRST_SLOTS, ClockFile, read_expiries
-from trouped.kv.lease import Clock
+from trouped.policy.lease_expiry import Clock
 
 
 def clock(number: int, expiry: int = 100) -> Clock:

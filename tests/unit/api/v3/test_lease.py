@@ -30,9 +30,9 @@ from trouped.kv.errors import (
     TIMEOUT,
     Code,
 )
-from trouped.kv.lease import UNKNOWN
 from trouped.kv.lease_ops import TTL_MAX
 from trouped.kv.store import Lease
+from trouped.policy.lease_expiry import UNKNOWN
 
 
 class Status:

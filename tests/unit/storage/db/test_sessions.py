@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.kv.memory import MemoryStore
 from tests.support.seeds import some
-from trouped.kv.memory import MemoryStore
 from trouped.kv.session import Sessions
 from trouped.kv.store import Kept, KeptResults, Session
 from trouped.storage.db.database import DatabaseError, open_or_create, open_writer

@@ -18,7 +18,7 @@ from tests.support.storage.compaction import prune_all
 from tests.support.storage.database_driver import Filled, filled
 from tests.support.storage.power import Disk
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, PutRequest
-from trouped.kv.follow.state import FollowState, Phase, encode_state
+from trouped.kv.migration.state import FollowState, Phase, encode_state
 from trouped.storage.db import page_size
 from trouped.storage.db.database import generation, open_reader
 from trouped.storage.fs.files import FAULT_VARIABLE, RECORD_VARIABLE, OsFiles

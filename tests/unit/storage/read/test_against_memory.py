@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.kv import memory
 from tests.support.kv.driver import MemoryDriver
 from tests.support.storage.database_driver import filled
 from trouped.etcdpb.rpc_pb2 import (
@@ -24,7 +25,7 @@ from trouped.etcdpb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from trouped.kv import encoding, memory
+from trouped.kv import encoding
 from trouped.kv.errors import COMPACTED, EtcdError
 from trouped.kv.range import range_response
 from trouped.storage.db import row_search

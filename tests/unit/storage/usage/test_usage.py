@@ -10,13 +10,13 @@ import pytest
 
 from tests.support.space import expected_figures, figures
 from tests.support.storage.database_driver import Filled, filled
+from trouped.base.key_names import NAME_BYTES_MAX
 from trouped.etcdpb.rpc_pb2 import PutRequest
-from trouped.kv.key_names import NAME_BYTES_MAX
-from trouped.kv.usage import LIMIT_MAX, Query, Report, tally
 from trouped.storage.bolt.dump import dump
 from trouped.storage.maintenance.compaction import prune_slice
 from trouped.storage.usage.backup import backup_usage
 from trouped.storage.usage.database import database_usage
+from trouped.storage.usage.prefixes import LIMIT_MAX, Query, Report, tally
 
 EVERYTHING = Query(limit=LIMIT_MAX)
 

@@ -7,8 +7,8 @@ import pytest
 
 from trouped.kv.cluster import Member
 from trouped.kv.identity import cluster_id
-from trouped.kv.join.joiner import Found, Founding, Joiner
-from trouped.kv.join.recognition import JoinFlags
+from trouped.policy.join.joiner import Found, Founding, Joiner
+from trouped.policy.join.recognition import JoinFlags
 from trouped.supervisor.bootstrap.managed import LINGER_SECONDS, _run_rounds
 
 FLAGS = JoinFlags("m1", ("u1",), {"m1": ["u1"]}, "token")

@@ -1,4 +1,4 @@
-"""Sampling of KV requests, and the counts of kv/hot.py behind it."""
+"""Sampling of KV requests, and the counts of observe/hot_counts.py behind it."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from trouped.actors.gateway.kv.hot_sampler import REQUEST_TYPES, TICK_SECONDS, H
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.token_factory import tokens_of
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv.hot import Report, merged
 from trouped.net.grpc.connection import Method
+from trouped.observe.hot_counts import Report, merged
 
 
 class Gateway:

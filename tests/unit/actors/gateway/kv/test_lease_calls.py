@@ -11,7 +11,7 @@ from trouped.actors.gateway.kv import lease_calls
 from trouped.actors.gateway.kv.lease_calls import BATCH_MAX, LeaseCalls
 from trouped.actors.messages import LeaseAsk, LeaseKind
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, TIMEOUT, Status
-from trouped.kv.lease import AGAIN, UNKNOWN
+from trouped.policy.lease_expiry import AGAIN, UNKNOWN
 
 
 class Asker:

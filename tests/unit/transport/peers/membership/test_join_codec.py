@@ -10,7 +10,7 @@ import pytest
 
 from trouped.base.records import replaced
 from trouped.kv.cluster import Member
-from trouped.kv.join.protocol import JoinReport, JoinRequest, Obstacle, Step
+from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle, Step
 from trouped.transport.peers.membership.announce import MemberAnnouncement, MemberListRequest
 from trouped.transport.peers.membership.join_codec import (
     decode_report,

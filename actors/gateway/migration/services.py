@@ -1,0 +1,198 @@
+"""Adapts the gRPC methods for which a following backend alone is not enough.
+
+Changes to users and questions about leases are forwarded as they are. A login takes place in both
+clusters. The client's token then has two parts, of which the second is the source's token. Writes
+are forwarded with that part, so the source checks them against the client's own permissions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final, cast
+
+from trouped.actors.gateway.migration.backend import FollowingBackend
+from trouped.actors.source.connection import SourceError, parse
+from trouped.api.auth.admin_only import ADMIN_METHODS
+from trouped.api.auth.authenticator import SOURCE_TOKEN_MARK
+from trouped.api.v3.auth import CHANGES
+from trouped.etcdpb.rpc_pb2 import AuthenticateResponse
+from trouped.kv.errors import (
+    AUTH_FAILED,
+    AUTH_NOT_ENABLED,
+    TIMEOUT,
+    Code,
+    EtcdError,
+    Status,
+    by_text,
+)
+from trouped.kv.migration.state import Phase
+from trouped.net.grpc.call import Call, Method, StreamHandler
+
+Handler = Callable[[Call, bytes], None]
+
+LOGIN_SECONDS: Final = 2.0
+IMPATIENT_SECONDS: Final = 0.5
+"""How long a login waits for a connection, or for new users, while following has a problem."""
+USERS_BEHIND: Final = "trouped: the source accepts this password, but it has not been copied yet"
+USER_CHANGES: Final = (
+    *(f"Auth/{name.decode()}" for name in CHANGES),
+    *("Auth/AuthDisable", "Auth/UserAdd", "Auth/UserChangePassword"),
+)
+SOURCE_READS: Final = (
+    *("Lease/LeaseTimeToLive", "Lease/LeaseLeases"),
+    *("Auth/AuthStatus", "Auth/UserGet", "Auth/UserList", "Auth/RoleGet", "Auth/RoleList"),
+)
+
+
+class FollowingServices:
+    """The handlers that take the place of the usual ones until the cluster is promoted."""
+
+    def __init__(self, backend: FollowingBackend) -> None:
+        self._backend = backend
+        self._replica = backend.replica
+        self._relay = backend.relay
+
+    def wrap(self, router: Mapping[bytes, Method]) -> None:
+        """Replace handlers in `router`."""
+        wrappers: dict[str, Callable[[Handler, Call, bytes], None]] = {
+            name: partial(self._forward, name) for name in (*USER_CHANGES, *SOURCE_READS)
+        }
+        wrappers["Auth/Authenticate"] = self._authenticate
+        wrappers["Maintenance/Snapshot"] = self._snapshot
+        for name, wrapper in wrappers.items():
+            method = router[f"/etcdserverpb.{name}".encode()]
+            assert method.message is not None
+            method.message = partial(wrapper, method.message)
+        for path in (*ADMIN_METHODS, b"/etcdserverpb.Maintenance/Alarm"):
+            method = router[path]
+            assert method.message is not None
+            method.message = partial(self._once_copied, method.message)
+
+    def wrap_watch(self, router: Mapping[bytes, Method]) -> None:
+        """Wrap the handler of watches. Call this last, because --enable-faults replaces it."""
+        watch = router[b"/etcdserverpb.Watch/Watch"]
+        assert watch.opened is not None
+        watch.opened = partial(self._watch, watch.opened)
+
+    def _forward(self, name: str, usual: Handler, call: Call, data: bytes) -> None:
+        backend, is_write = self._backend, name in USER_CHANGES
+
+        async def work() -> None:
+            backend.note_caller(call)
+            response = await self._relay.forward(name, data, call, is_write=is_write)
+            if response is None or (not is_write and await backend.has_taken_over()):
+                usual(call, data)
+                return
+            if is_write:
+                await self._confirm_user_change()
+                await self._has_users()  # for the client's next serializable read or watch
+            backend.reply(call, *response)
+
+        if self._replica.is_promoted:
+            usual(call, data)
+        else:
+            backend.start(call, work, len(data))
+
+    async def _confirm_user_change(self) -> None:
+        """Raise EtcdError if a promotion may miss a change that the source has just made.
+
+        A fence does not stop changes to users. A promotion copies them after it has begun to hold
+        writes, so a change is safe if that had not begun when the source answered.
+        """
+        if (await self._backend.current_state()).phase in (Phase.FENCING, Phase.PROMOTED):
+            raise EtcdError(TIMEOUT)
+
+    def _authenticate(self, usual: Handler, call: Call, data: bytes) -> None:
+        async def work() -> None:
+            token = "" if self._relay.refusal() else await self._source_token(data)
+            call.context = SOURCE_TOKEN_MARK + token if token else None
+            if not token or await self._has_users():
+                usual(call, data)
+            else:
+                usual(cast(Call, _EarlyLogin(call, self._replica.state.problem)), data)
+
+        if self._replica.is_promoted:
+            usual(call, data)
+        else:
+            self._backend.start(call, work, len(data))
+
+    def _patience(self) -> float:
+        return IMPATIENT_SECONDS if self._replica.refresh().problem else LOGIN_SECONDS
+
+    async def _source_token(self, login: bytes) -> str:
+        """Log in at the source. Return "" if it is gone, so that an operator can still log in."""
+        source = self._relay.source
+        try:
+            async with asyncio.timeout(self._patience()):
+                connection = await source.verified(needs_history=False)
+        except (SourceError, TimeoutError):
+            return ""
+        try:
+            async with asyncio.timeout(LOGIN_SECONDS):
+                response = await source.forward(connection, "Auth/Authenticate", login)
+            return parse(AuthenticateResponse, response.SerializeToString()).token
+        except TimeoutError:
+            return ""
+        except SourceError as error:
+            if error.code == Code.UNAVAILABLE or await self._backend.has_taken_over():
+                return ""
+            raise EtcdError(by_text(error.code, error.text)) from None
+
+    async def _has_users(self) -> bool:
+        """Wait briefly for the source's present users, and return whether they have arrived."""
+        try:
+            async with asyncio.timeout(self._patience()):
+                await self._relay.catch_up_with_users()
+        except (SourceError, TimeoutError):
+            return False
+        return True
+
+    def _once_copied(self, usual: Handler, call: Call, data: bytes) -> None:
+        """Refuse a call that may need the root role: without users, every client would have it."""
+        self._relay.check_copied()
+        usual(call, data)
+
+    def _snapshot(self, usual: Handler, call: Call, data: bytes) -> None:
+        self._relay.check_serving()
+        usual(call, data)
+
+    def _watch(self, usual: Callable[[Call], StreamHandler], call: Call) -> StreamHandler:
+        status = self._relay.refusal() or self._relay.breakdown()
+        if status is None:
+            if not self._replica.is_promoted:
+                self._backend.watch_calls.add(call)
+            return usual(call)
+        call.fail(status)
+        return _Refused()
+
+
+class _EarlyLogin:
+    """Stands in for a login that the source has accepted, while the copy's users may be older."""
+
+    def __init__(self, call: Call, problem: str) -> None:
+        self._call = call
+        self._text = f"{USERS_BEHIND}: {problem}" if problem else USERS_BEHIND
+        self._code = Code.FAILED_PRECONDITION if problem else Code.UNAVAILABLE
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._call, name)
+
+    def fail(self, status: Status) -> None:
+        """Fail the call. The password is not wrong, so say what is."""
+        self._call.fail(
+            by_text(self._code, self._text) if status in (AUTH_FAILED, AUTH_NOT_ENABLED) else status
+        )
+
+
+class _Refused:
+    """The handler of a stream that has already failed."""
+
+    def on_message(self, message: bytes) -> None:
+        """Ignore the request."""
+
+    def on_half_close(self) -> None:
+        """Do nothing."""
+
+    on_cancel = on_drain = on_half_close

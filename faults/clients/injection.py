@@ -1,0 +1,106 @@
+"""Injects, lists and clears client faults in members that run on this machine.
+
+A rule is stored in the run directory (rules.py). An action is started through a gateway's control
+socket, and its result is polled, because a control handler must not wait.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Any, Final
+
+from trouped.faults.clients.rules import Rule, Rules
+from trouped.faults.clients.spec import ClientFault
+from trouped.observe.member_view import MemberView, ObserveError
+from trouped.observe.peek import ask_actor
+from trouped.transport.local.run_directory import KEY_FILE
+
+COMMAND: Final = "client-fault"
+QUOTA_GATEWAY: Final = "gateway-0"
+"""The one gateway that raises and disarms the alarm of `fill-quota`."""
+ANSWER_SECONDS: Final = 5.0
+ACTION_SECONDS: Final = 30.0
+POLL_SECONDS: Final = 0.005
+
+
+def inject(views: Sequence[MemberView], fault: ClientFault) -> dict[str, Any]:
+    """Inject a fault into some members of one cluster, and wait until it is in effect.
+
+    What concerns the whole cluster, such as a compaction, is done through the first member. Raises
+    ObserveError.
+    """
+    if not all((view.run_dir / KEY_FILE).exists() for view in views):
+        raise ObserveError("start the member with --enable-faults")
+    if fault.verb == "list":
+        rules = {rule.id: rule for view in views for rule in Rules(view.run_dir).active()}
+        return {"faults": [rule.describe() for rule in rules.values()]}
+    if fault.verb == "clear":
+        return _clear(views, fault.target)
+    if fault.verb == "fill-quota":
+        return _fill_quota(views[0], fault)
+    if fault.is_rule:
+        first = Rules(views[0].run_dir).add(fault)
+        for view in views[1:]:
+            Rules(view.run_dir).add(fault, twin=first)
+        return {"id": first.id, **fault.options()}
+    if fault.verb == "cancel-watch":
+        return {"watchers": _cancel_watchers(views, fault.prefix, 0)}
+    found = _run(views[0], "gateway-0", fault.verb, target=fault.target, prefix=fault.prefix)
+    if fault.verb == "compact":
+        found["watchers"] = _cancel_watchers(views, fault.prefix, found["revision"])
+    return found
+
+
+def _fill_quota(view: MemberView, fault: ClientFault) -> dict[str, Any]:
+    rules = Rules(view.run_dir)
+    rule = rules.add(fault)
+    try:
+        _run(view, QUOTA_GATEWAY, "raise-alarm")
+    except ObserveError:
+        rules.remove(rule)
+        raise
+    return {"id": rule.id, **fault.options()}
+
+
+def _clear(views: Sequence[MemberView], wanted: str) -> dict[str, Any]:
+    """End the rule with the ID `wanted`, or all rules if it is empty."""
+    cleared: list[Rule] = []
+    for view in views:
+        rules = Rules(view.run_dir)
+        chosen = [rule for rule in rules.active() if wanted in ("", rule.id)]
+        for rule in chosen:
+            rules.remove(rule)
+        if any(rule.fault.verb == "fill-quota" for rule in chosen):
+            _run(view, QUOTA_GATEWAY, "disarm-alarm")
+        cleared += chosen
+    if wanted and not cleared:
+        raise ObserveError(f"no active client fault has the ID {wanted!r:.40}")
+    return {"cleared": len({rule.id for rule in cleared})}
+
+
+def _cancel_watchers(views: Sequence[MemberView], prefix: bytes | None, compacted: int) -> int:
+    return sum(
+        _run(view, name, "cancel-watch", prefix=prefix, compacted=compacted)["watchers"]
+        for view in views
+        for name in view.actors()
+        if name.startswith("gateway-")
+    )
+
+
+def _run(view: MemberView, gateway: str, action: str, **arguments: Any) -> dict[str, Any]:
+    """Run an action in a gateway and return its result. Raises ObserveError."""
+    deadline = time.monotonic() + ACTION_SECONDS
+    request: dict[str, Any] = {"action": action, "arguments": arguments}
+    while time.monotonic() < deadline:
+        answer = ask_actor(view, gateway, COMMAND, ANSWER_SECONDS, **request)
+        if answer is None:
+            raise ObserveError(f"{gateway} does not answer")
+        if "error" in answer:
+            raise ObserveError(answer["error"])
+        if "result" in answer:
+            return dict(answer["result"])
+        if "job" in answer:  # without one, the gateway is still starting
+            request = answer
+        time.sleep(POLL_SECONDS)
+    raise ObserveError(f"{gateway} did not finish {action} in {ACTION_SECONDS:g} s")

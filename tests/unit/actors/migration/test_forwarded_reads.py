@@ -1,0 +1,47 @@
+"""A gateway drops the source's large responses to a client that does not read them."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+
+from tests.support.api.wire import LATER, Wire
+from trouped.actors.gateway import backend
+from trouped.actors.gateway.migration.backend import FollowingBackend
+from trouped.actors.gateway.migration.services import FollowingServices
+from trouped.net.grpc.connection import Limits
+
+PIECE = 50_000
+
+
+class LargeAnswers(FollowingBackend):
+    """A backend whose source answers each call at once, with PIECE bytes."""
+
+    def __init__(self):
+        self.header = lambda revision: b""
+        self.replica = SimpleNamespace(is_promoted=False, auth=0)
+        self.relay = self
+
+    async def forward(self, *_, is_write):
+        return 7, bytes(PIECE)
+
+    async def has_taken_over(self):
+        return False
+
+    def start(self, answer, work, size=0):
+        asyncio.run(work())
+
+
+def test_forwarded_reads_count_towards_the_limit_on_unread_responses(monkeypatch):
+    monkeypatch.setattr(backend, "UNREAD_BYTES_MAX", 20 * PIECE)
+    wire = Wire(limits=Limits(connection_queue_bytes=10 * PIECE), reads=False)
+    services = FollowingServices(LargeAnswers())
+    for _ in range(50):
+        wire.call(LATER, b"")
+        call, _ = wire.service.waiting.pop()
+        services._forward("Lease/LeaseTimeToLive", None, call, b"")
+        wire.exchange()
+
+    assert wire.server.http2.queued_body_size() < 24 * PIECE
+    refused = [one for one in wire.answers.values() if b"grpc-status" in one.headers]
+    assert {one.text for one in refused} == {backend.UNREAD}

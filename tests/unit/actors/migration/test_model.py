@@ -1,0 +1,230 @@
+"""Following and promotion in the seeded model, with an operator's mistakes."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.support.migration.model import mistakes
+from tests.support.migration.model.network import Address
+from tests.support.migration.model.world import SOURCE_ID, run, until
+from trouped.actors.mirror.hashes import Hashes
+from trouped.actors.mirror.promotion import SECOND_SUCCESSOR, TWIN
+from trouped.actors.source import client
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.migration import fences
+from trouped.kv.migration.identity import Trust
+from trouped.kv.migration.state import OVERTAKEN, has_ended
+
+pytestmark = pytest.mark.thorough
+ONCE_FAILED = (137,)
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [*range(4), *ONCE_FAILED, *(pytest.param(n, marks=pytest.mark.long) for n in range(4, 50))],
+)
+def test_bad_day(tmp_path, seed):
+    run(tmp_path, seed, mistakes.bad_day)
+
+
+async def do_nothing(*_, **__):
+    pass
+
+
+async def same_history(*_):
+    return 2, ""
+
+
+async def two_copies(world):
+    await mistakes.add_copy(world)
+    await mistakes.promote(world)
+
+
+MUTANTS = {
+    "forwards before it checks": (
+        [(client, "check_identity", do_nothing), (client, "check_history", same_history)],
+        mistakes.swap_address,
+        "reached another cluster",
+    ),
+    "splices a restored source": (
+        [(client, "check_history", same_history), (Hashes, "audit", do_nothing)],
+        mistakes.restore_source,
+        "spliced|unreadable|another cluster",
+    ),
+    "trusts a proxy's connection forever": (
+        [(Trust, "holds", lambda self, _: self._term > 0)],
+        mistakes.swap_address,
+        "reached another cluster",
+    ),
+    "ignores another copy's fence": (
+        [(fences, "foreign_alarms", lambda *_: set())],
+        two_copies,
+        "stale|two copies",
+    ),
+    "misses a loop": ([(client, "check_identity", do_nothing)], mistakes.lead_back, "come back"),
+}
+
+
+def bad_days(folder, seeds):
+    for seed in seeds:
+        run(folder / str(seed), seed, mistakes.bad_day)
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_mutant_is_caught(tmp_path, monkeypatch, name):
+    changes, mistake, failure = MUTANTS[name]
+    for change in changes:
+        monkeypatch.setattr(*change)
+    monkeypatch.setattr(mistakes, "MISTAKES", (mistake,))
+    with pytest.raises(AssertionError, match=failure):
+        bad_days(tmp_path, range(20))
+
+
+def story(function):
+    """Make a test of a coroutine that gets a world, and a copy that has written through."""
+
+    def test(tmp_path):
+        async def tell(world):
+            copy = await world.new_copy()
+            assert await world.put(copy)
+            await function(world, copy)
+
+        run(tmp_path, 1, tell)
+
+    return test
+
+
+async def outcome(copy, *, force=False):
+    """Promote a copy, and return why that failed, or ""."""
+    attempt = copy.state.attempt + 1
+    copy.promote(force=force)
+    await until(
+        lambda: copy.state.attempt == attempt and copy.state.phase not in mistakes.PROMOTING
+    )
+    return copy.state.failure
+
+
+@story
+async def test_end_outlasts_restarts_and_the_return_of_the_real_source(world, copy):
+    await world.lead_to(world.new_cluster(SOURCE_ID))
+    await until(lambda: has_ended(copy.state))
+    await world.lead_to(world.source)
+    copy.start()
+    await asyncio.sleep(3)
+
+    assert "went back from revision 2 to 1" in copy.state.problem
+    assert not await world.put(copy)
+    assert world.source.revision == 2
+    assert "has ended" in await outcome(copy)
+    assert "still answers" in await outcome(copy, force=True)
+    world.is_split = True
+    await world.lead_to(None)
+    assert not await outcome(copy, force=True)
+    assert await world.put(copy)
+
+
+@story
+async def test_hashes_find_a_restore_that_the_sampled_revisions_miss(world, copy):
+    restored = world.new_cluster(SOURCE_ID, world.source.log)
+    for cluster, key in ((world.source, b"undone"), (restored, b"other")):
+        world.put_directly(cluster, key)
+        for _ in range(20):
+            world.put_directly(cluster, b"heartbeat")
+    assert await world.read(copy)
+    world.put_directly(restored)
+    await world.lead_to(restored)
+
+    await until(lambda: has_ended(copy.state))
+    assert "HashKV differs" in copy.state.problem
+
+
+@story
+async def test_restore_that_loses_nothing_is_followed(world, copy):
+    world.source = world.new_cluster(SOURCE_ID, world.source.log)
+    await world.lead_to(world.source)
+    assert await world.put(copy)
+
+
+@story
+async def test_put_that_a_clone_has_executed_is_not_acknowledged(world, copy):
+    clone = world.new_cluster(SOURCE_ID, world.source.log)
+    copy.addresses = [Address(clone)]
+    copy.start_gateway()
+    putting = asyncio.create_task(world.put(copy))
+    await until(lambda: clone.revision == 3)
+    world.put_directly(world.source)
+    assert not await putting
+
+
+@story
+async def test_standby_serves_nothing_after_another_copy_has_taken_over(world, copy):
+    standby = await world.new_copy()
+    standby.kill_mirror()
+    assert not await outcome(copy)
+    assert await world.put(copy)
+    assert not await world.read(standby)
+
+    standby.restart_mirror()
+    await until(lambda: standby.state.problem == fences.SUPERSEDED)
+    await world.lead_to(None)
+    standby.start()
+    await asyncio.sleep(3)
+    assert await outcome(standby, force=True) == SECOND_SUCCESSOR
+
+
+@story
+async def test_standby_resumes_when_another_promotion_is_rolled_back(world, copy):
+    alarm = pb.AlarmRequest(action="ACTIVATE", memberID=7 << 24 | 1, alarm="CORRUPT")
+    world.source.write(alarm)
+    await until(lambda: copy.state.problem == fences.SUPERSEDED)
+    alarm.action = pb.AlarmRequest.DEACTIVATE
+    world.source.write(alarm)
+    await until(lambda: not copy.state.problem)
+    assert await world.put(copy)
+
+
+@story
+async def test_clone_of_a_promoted_copy_neither_takes_over_nor_removes_the_fence(world, copy):
+    entries = list(copy.entries)
+    assert not await outcome(copy)
+    clone = await world.new_copy(entries)
+    assert await outcome(clone)
+    assert TWIN in clone.state.problem
+
+
+@story
+async def test_compaction_that_overtakes_the_copy_is_reported_after_the_source_is_gone(world, copy):
+    copy.kill_mirror()
+    for _ in range(2):
+        world.put_directly(world.source)
+    await mistakes.compact(world)
+    copy.start()
+    await until(lambda: copy.state.problem.startswith(OVERTAKEN))
+    assert not await world.put(copy)
+    assert world.source.revision == 4
+    await world.lead_to(None)
+    copy.start()
+    await asyncio.sleep(3)
+    assert copy.state.problem.startswith(OVERTAKEN)
+
+
+@story
+async def test_idle_source_gets_no_entries_from_one_copy_and_few_from_two(world, copy):
+    assert await outcome(copy, force=True)
+    for entries_max in (0, 2):
+        await asyncio.sleep(3)
+        index = world.source.index
+        for _ in range(20):
+            assert await world.read(copy)
+            await asyncio.sleep(1)
+        assert world.source.index - index <= entries_max
+        await world.new_copy()
+
+
+@story
+async def test_source_that_is_briefly_unavailable_is_not_gone(world, copy):
+    world.addresses[0].lead_to(None)
+    asyncio.get_running_loop().call_later(2, world.addresses[0].lead_to, world.source)
+    assert "still answers" in await outcome(copy, force=True)
