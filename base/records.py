@@ -46,7 +46,8 @@ def frozen(cls: Any = None, /, *, kw_only: bool = False) -> Any:
     """Define an immutable record class for values that are not sent between processes.
 
     The class is built like a `@message` class: instances have `__slots__` and are hashable, and
-    only type checkers enforce the immutability. `kw_only` makes all fields keyword-only.
+    only type checkers enforce the immutability. `kw_only` makes all fields keyword-only. A
+    subclass inherits the fields of its base class, but not their defaults.
     """
     if cls is None:
         return lambda cls: _build_class(cls, kw_only=kw_only, eq=True, hashable=True)
@@ -98,14 +99,16 @@ class _Fields:
 
 
 def _build_class(cls: type[Any], *, kw_only: bool, eq: bool, hashable: bool) -> type[Any]:
-    assert cls.__bases__ == (object,), f"{cls.__name__} has fields of its own only"
     body = dict(vars(cls))
-    annotations: dict[str, Any] = cls.__annotations__
+    annotations: dict[str, Any] = {}
+    for base in reversed(cls.__mro__):
+        annotations |= getattr(base, "__annotations__", {})
     names = tuple(annotations)
     given = {name: body.pop(name) for name in names if name in body}
     body.pop("__dict__", None)
     body.pop("__weakref__", None)
-    body["__slots__"] = body["__match_args__"] = names
+    body["__slots__"] = tuple(cls.__annotations__)
+    body["__match_args__"] = names
     body["__init__"] = _init_by_name(cls, names, given) if kw_only else _init(cls, names, given)
     body["__dataclass_fields__"] = _Fields(annotations, given)
     values = attrgetter(*names) if names else type
@@ -123,7 +126,7 @@ def _build_class(cls: type[Any], *, kw_only: bool, eq: bool, hashable: bool) -> 
         body["__eq__"] = equals
         body["__hash__"] = hashed if hashable else None
     body.setdefault("__repr__", shown)
-    made: type[Any] = type(cls.__name__, (), body)
+    made: type[Any] = type(cls.__name__, cls.__bases__, body)
     return made
 
 

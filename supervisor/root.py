@@ -114,7 +114,6 @@ class SupervisorEnvironment:
     lock_fd: int = -1
     log_read_fd: int = -1
     log_write_fd: int = -1
-    stuck_detection: bool = True
     zygote_within: float = 15.0
     """The seconds within which the zygote must fork a requested child, or be killed as stuck.
 
@@ -122,8 +121,6 @@ class SupervisorEnvironment:
     """
     notify_socket: str = ""
     """The value of NOTIFY_SOCKET; see startup/sd_notify.py."""
-    stopped_exit_code: int = 0
-    """The member's exit code after SIGTERM or SIGINT."""
 
 
 DIRECT_LINKS: Final = "trouped.actors.raft_node.peer_connections"
@@ -445,7 +442,7 @@ class RootActor(pykka.ThreadingActor):
         self._init_daemon.poll()
         self._load_history.tick(now)
         self._watchdog.begin_round(now)
-        if self._environment.stuck_detection:
+        if self._environment.config.stuck_detection:
             self._check_zygote_progress(now)
         for child in self._children.values():
             if child.start_at is not None:
@@ -455,7 +452,7 @@ class RootActor(pykka.ThreadingActor):
                     self.actor_inbox.wake_at(child.start_at)
             elif child.kill_at is not None:
                 self._kill_if_due(child, now)
-            elif child.pid and self._environment.stuck_detection and not child.killed:
+            elif child.pid and self._environment.config.stuck_detection and not child.killed:
                 self._check_progress(child, now)
 
     def _check_zygote_progress(self, now: float) -> None:
@@ -508,7 +505,7 @@ class RootActor(pykka.ThreadingActor):
             self._stop_next()
             return
         self._sink.log("info", "received signal; shutting down", signal=name)
-        self.exit_code = self._environment.stopped_exit_code
+        self.exit_code = self._environment.config.stopped_exit_code
         self._begin_stop()
 
     def _begin_stop(self) -> None:

@@ -26,7 +26,7 @@ from __future__ import annotations
 
 import struct
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ngh2 import Configuration, Connection, Role
 from ngh2.enums import ErrorCode, Setting
@@ -44,9 +44,11 @@ from ngh2.events import (
 from ngh2.exceptions import DenialOfServiceError
 from ngh2.exceptions import NGH2Error as Http2Error
 
-from trouped.base.actor_config import ActorConfig
 from trouped.base.records import frozen, replaced
 from trouped.net.http.header_sanitizer import HeaderSanitizer
+
+if TYPE_CHECKING:  # troupectl starts faster without the settings
+    from trouped.base.actor_config import ActorConfig
 
 __all__ = [
     "PREFACE",

@@ -14,9 +14,8 @@ import os
 import ssl
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from trouped.base.actor_config import ActorConfig
 from trouped.base.records import frozen
 from trouped.net.go_syntax import quote
 from trouped.net.tls import pem
@@ -24,6 +23,9 @@ from trouped.net.tls.cipher_suites import openssl_ciphers
 from trouped.net.tls.client_ca_list import advertise_client_cas
 from trouped.net.tls.host_names import matches as matches
 from trouped.net.tls.tls_socket import TlsSocket
+
+if TYPE_CHECKING:  # troupectl starts faster without the settings
+    from trouped.base.actor_config import ActorConfig
 from trouped.net.tls.verification import DER, disable_session_cache, verify_like_go
 
 PROTOCOLS: Final = ("h2", "http/1.1")

@@ -22,10 +22,11 @@ from hashlib import sha256
 from typing import Final
 
 from trouped.base.records import frozen
+from trouped.base.settings import SETTINGS
 from trouped.kv.cluster import Member
 from trouped.kv.identity import cluster_id, member_id
 
-DEFAULT_TOKEN: Final = "etcd-cluster"
+DEFAULT_TOKEN: Final = SETTINGS["initial-cluster-token"].default
 OTHER_TOKEN: Final = "was not created with this member's --initial-cluster-token"
 OTHER_MEMBERS: Final = "has other members than --initial-cluster lists"
 

@@ -14,11 +14,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import field
 from typing import Final
 
+from trouped.base.flag import Flag, Kind
 from trouped.base.records import slotted
 from trouped.base.redaction import HIDDEN, redact_flag
 from trouped.net.go_syntax import quote
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
-from trouped.supervisor.config.flags import FLAGS, Flag, Kind, Value
+from trouped.supervisor.config.flags import FLAGS, Value, default_value, read_value
 from trouped.supervisor.config.usage import help_text, version_text
 
 SUBCOMMANDS: Final = ("gateway", "grpc-proxy")
@@ -30,7 +31,7 @@ CONFLICT: Final = (
 
 
 @slotted
-class Settings:
+class FlagValues:
     """The flag values read from the command line, the environment or the configuration file.
 
     It also collects the log messages that arise while reading them, because logging is not set up
@@ -38,7 +39,7 @@ class Settings:
     """
 
     values: dict[str, Value] = field(
-        default_factory=lambda: {name: flag.default_value() for name, flag in FLAGS.items()}
+        default_factory=lambda: {name: default_value(flag) for name, flag in FLAGS.items()}
     )
     explicit: set[str] = field(default_factory=set)
     """Names of the flags that were set explicitly."""
@@ -54,11 +55,11 @@ class Settings:
             fields: dict[str, object] = {"flag-name": flag.name}
             self.warnings.append(("flag is no longer supported - ignoring", fields))
         else:
-            self.values[flag.name] = flag.read(text, self.values[flag.name])
+            self.values[flag.name] = read_value(flag, text, self.values[flag.name])
         self.explicit.add(flag.name)
 
 
-def read_arguments(argv: Sequence[str]) -> Settings:
+def read_arguments(argv: Sequence[str]) -> FlagValues:
     """Parse the arguments (without the program name) of a command that starts a member.
 
     Raises HelpRequested for --help, VersionRequested for --version, and ConfigError if the
@@ -72,12 +73,12 @@ def read_arguments(argv: Sequence[str]) -> Settings:
     return settings
 
 
-def read_command_line(argv: Sequence[str]) -> Settings:
+def read_command_line(argv: Sequence[str]) -> FlagValues:
     """Parse the flags in `argv` (without the program name) and keep the remaining arguments.
 
     Raises HelpRequested, or ConfigError with exit code 2 for input that Go's flag package rejects.
     """
-    settings = Settings()
+    settings = FlagValues()
     rest = list(argv)
     while rest and len(rest[0]) >= 2 and rest[0].startswith("-"):
         argument = rest.pop(0)
@@ -88,7 +89,7 @@ def read_command_line(argv: Sequence[str]) -> Settings:
     return settings
 
 
-def _read_flag(settings: Settings, argument: str, rest: list[str]) -> None:
+def _read_flag(settings: FlagValues, argument: str, rest: list[str]) -> None:
     """Set the flag named in `argument`. If its value is the next argument, pop it from `rest`."""
     name = argument[2:] if argument.startswith("--") else argument[1:]
     if name[0] in "-=":
@@ -126,7 +127,7 @@ def _usage_error(text: str, name: str) -> ConfigError:
     return ConfigError.plain(f"{text}\n\n{about_flag(name)}", 2)
 
 
-def read_environment(settings: Settings, environ: Mapping[str, str]) -> None:
+def read_environment(settings: FlagValues, environ: Mapping[str, str]) -> None:
     """Apply ETCD_* variables to the flags that are not on the command line.
 
     Raises ConfigError (exit code 1) for an invalid value, or for a variable whose flag is also on
@@ -163,7 +164,7 @@ def read_environment(settings: Settings, environ: Mapping[str, str]) -> None:
 
 
 def _check_environment(
-    settings: Settings, environ: Mapping[str, str], given: set[str], used: set[str]
+    settings: FlagValues, environ: Mapping[str, str], given: set[str], used: set[str]
 ) -> None:
     for variable, text in environ.items():
         if variable in used:

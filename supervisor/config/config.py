@@ -8,6 +8,7 @@ from typing import Any
 
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import field_names, frozen
+from trouped.base.settings import SETTINGS, Settings
 from trouped.net.urls import Url
 
 Entries = tuple[tuple[str, dict[str, object]], ...]
@@ -15,167 +16,9 @@ Entries = tuple[tuple[str, dict[str, object]], ...]
 
 
 @frozen(kw_only=True)
-class Config:
-    """Every setting of a member. Durations are in seconds (`_seconds`) or milliseconds (`_ms`).
+class Config(Settings[Url]):
+    """A member's settings as the supervisor sees them, with the messages from reading them."""
 
-    Flag values that mean "use the default" have already been replaced: `data_dir` is never empty,
-    `quota_backend_bytes` is 2 GiB if the flag was 0 and -1 for no limit, and counts and intervals
-    are positive.
-    """
-
-    # Member
-    name: str
-    data_dir: str
-    wal_dir: str
-    snapshot_count: int
-    snapshot_catchup_entries: int
-    max_wals: int
-    heartbeat_interval_ms: int
-    election_timeout_ms: int
-    initial_election_tick_advance: bool
-    listen_peer_urls: tuple[Url, ...]
-    listen_client_urls: tuple[Url, ...]
-    listen_client_http_urls: tuple[Url, ...]
-    listen_metrics_urls: tuple[Url, ...]
-    quota_backend_bytes: int
-    backend_bbolt_freelist_type: str
-    backend_batch_interval_seconds: float
-    backend_batch_limit: int
-    max_txn_ops: int
-    max_request_bytes: int
-    max_concurrent_streams: int
-    grpc_keepalive_min_time_seconds: float
-    grpc_keepalive_interval_seconds: float
-    grpc_keepalive_timeout_seconds: float
-    socket_reuse_port: bool
-    socket_reuse_address: bool
-    raft_read_timeout_seconds: float
-    raft_write_timeout_seconds: float
-    memory_mlock: bool
-    enable_grpc_gateway: bool
-    feature_gates: Mapping[str, bool]  # the value of every feature gate, with defaults applied
-    # Clustering
-    initial_advertise_peer_urls: tuple[Url, ...]
-    advertise_client_urls: tuple[Url, ...]
-    initial_cluster: Mapping[str, tuple[str, ...]]  # name -> peer URLs; empty with discovery
-    initial_cluster_state: str
-    initial_cluster_token: str
-    strict_reconfig_check: bool
-    pre_vote: bool
-    auto_compaction_mode: str
-    auto_compaction_retention: str
-    discovery_endpoints: tuple[str, ...]
-    discovery_token: str
-    discovery_dial_timeout_seconds: float
-    discovery_request_timeout_seconds: float
-    discovery_keepalive_time_seconds: float
-    discovery_keepalive_timeout_seconds: float
-    discovery_insecure_transport: bool
-    discovery_insecure_skip_tls_verify: bool
-    discovery_cert: str
-    discovery_key: str
-    discovery_cacert: str
-    discovery_user: str
-    discovery_password: str
-    discovery_fallback: str
-    discovery_srv: str
-    discovery_srv_name: str
-    # Security
-    cert_file: str
-    key_file: str
-    client_cert_file: str
-    client_key_file: str
-    client_cert_auth: bool
-    client_crl_file: str
-    client_cert_allowed_hostname: tuple[str, ...]
-    trusted_ca_file: str
-    auto_tls: bool
-    peer_cert_file: str
-    peer_key_file: str
-    peer_client_cert_file: str
-    peer_client_key_file: str
-    peer_client_cert_auth: bool
-    peer_trusted_ca_file: str
-    peer_auto_tls: bool
-    peer_crl_file: str
-    peer_cert_allowed_cn: tuple[str, ...]
-    peer_cert_allowed_hostname: tuple[str, ...]
-    peer_skip_client_san_verification: bool
-    self_signed_cert_validity_years: int
-    cipher_suites: tuple[str, ...]
-    tls_min_version: str
-    tls_max_version: str
-    cors: tuple[str, ...]
-    host_whitelist: tuple[str, ...]
-    # Auth
-    auth_token: str
-    bcrypt_cost: int
-    auth_token_ttl_seconds: int
-    # Profiling and monitoring
-    enable_pprof: bool
-    metrics: str
-    enable_distributed_tracing: bool
-    distributed_tracing_address: str
-    distributed_tracing_service_name: str
-    distributed_tracing_instance_id: str
-    distributed_tracing_sampling_rate: int
-    # Logging
-    logger: str
-    log_outputs: tuple[str, ...]
-    log_level: str
-    log_format: str
-    enable_log_rotation: bool
-    log_rotation_config_json: str
-    audit_log: str
-    audit_log_prefix: tuple[str, ...]
-    warning_unary_request_duration_seconds: float
-    warning_apply_duration_seconds: float
-    # Maintenance
-    corrupt_check_time_seconds: float
-    compact_hash_check_time_seconds: float
-    compaction_batch_limit: int
-    compaction_sleep_interval_seconds: float
-    watch_progress_notify_interval_seconds: float
-    downgrade_check_time_seconds: float
-    bootstrap_defrag_threshold_megabytes: int
-    max_learners: int
-    # Unsafe
-    force_new_cluster: bool
-    unsafe_no_fsync: bool
-    # Troupe
-    run_dir: str
-    gateways: int
-    stopped_exit_code: int
-    stuck_detection: bool
-    manage_space: bool
-    manage_space_keep_seconds: float
-    backup_url: str
-    backup_interval_seconds: float
-    backup_snapshot_interval_seconds: float
-    backup_retention_seconds: float
-    follow: tuple[str, ...]
-    follow_cacert: str
-    follow_cert: str
-    follow_key: str
-    follow_user: str
-    follow_password_file: str
-    manage_members: bool
-    unsafe_rejoin: bool
-    experimental_direct_peer_links: bool
-    enable_v2: bool
-    unsafe_v2_without_users: bool
-    unsafe_debug_on_metrics_urls: bool
-    enable_faults: bool
-    peer_curve_secret_file: str
-    peer_curve_allow_dir: str
-    unsafe_peer_plaintext: bool
-    # Derived
-    standby_gateways: int  # in addition to `gateways`; see actors/gateway/balance.py
-    cores: int  # CPU cores available to this member; see host_limits.py
-    initial_cluster_text: str  # the flag as given, or the default derived from --name
-    auto_compaction_seconds: float  # history to keep in periodic mode; 0 keeps all
-    auto_compaction_revisions: int  # history to keep in revision mode; 0 keeps all
-    config_file: str  # path of the file that was read, or ""
     explicit: tuple[str, ...]  # sorted names of the flags that were set explicitly
     warnings: Entries
     notes: Entries  # logged at level info
@@ -228,11 +71,13 @@ class Config:
         listening socket of that purpose accepts: "plaintext", "tls" or "both".
         """
         derived = {
-            "speaks": speaks or {},
+            "speaks": dict(speaks or {}),
             "speaks_peer_tls": self.speaks_peer_tls,
             "requires_client_certificates": self.requires_client_certificates,
         }
-        return ActorConfig.from_dict(self.to_dict() | derived)
+        values = self.to_dict()
+        emptied = {f.field: values[f.field][:0] for f in SETTINGS.values() if f.private}
+        return ActorConfig.from_dict(values | emptied | derived)
 
     def to_dict(self) -> dict[str, Any]:
         """Return all settings as JSON-compatible values."""

@@ -14,11 +14,12 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from trouped.base.flag import Flag, Kind
 from trouped.net.go_syntax import parse_duration, quote
 from trouped.net.urls import parse_urls
-from trouped.supervisor.config.command_line import Settings
+from trouped.supervisor.config.command_line import FlagValues
 from trouped.supervisor.config.errors import ConfigError
-from trouped.supervisor.config.flags import Flag, Kind, Value
+from trouped.supervisor.config.flags import Value, default_value, read_value
 
 if TYPE_CHECKING:
     from trouped.supervisor.config.go_json import MismatchError
@@ -29,7 +30,7 @@ HIDDEN: Final = "***"
 _SECRET: Final = "password|secret"
 
 
-def read_config_file(path: str) -> Settings:
+def read_config_file(path: str) -> FlagValues:
     """Read the settings from a file, ignoring the command line and the environment.
 
     Raises ConfigError (exit code 1) if the file is unreadable, is not valid YAML, or has a value of
@@ -50,7 +51,7 @@ def read_config_file(path: str) -> Settings:
     except MismatchError as error:
         reason = "error unmarshaling JSON: while decoding JSON"
         raise ConfigError(f"{reason}: {error}{_explain_mismatch(error)}") from None
-    settings = Settings()
+    settings = FlagValues()
     for key, node in found.values.items():
         if key in FLAGS_BY_KEY:
             flag = FLAGS_BY_KEY[key]
@@ -92,11 +93,11 @@ def _convert(flag: Flag, node: Node) -> Value:
     if flag.kind in (Kind.STRING, Kind.CHOICE, Kind.CHOICES) or not isinstance(value, str):
         return value  # validation reports an invalid choice later
     if not value:
-        return flag.default_value()
+        return default_value(flag)
     try:
         if flag.kind is Kind.URLS:
             return parse_urls(value.split(","))
-        return flag.read(value, flag.default_value())
+        return read_value(flag, value, default_value(flag))
     except ValueError as error:
         if flag.kind is Kind.GATES:
             raise ConfigError(str(error)) from None

@@ -8,24 +8,21 @@ from __future__ import annotations
 
 import re
 import socket
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from trouped.base.flag import DEFAULT
 from trouped.base.records import replaced
 from trouped.net.go_syntax import HOUR, SECOND, duration_error, parse_duration
 from trouped.net.urls import Url, parse_initial_cluster, parse_url, split_host_port
 from trouped.supervisor.config import host_limits
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.feature_gates import resolve_gates
-from trouped.supervisor.config.flags import WITHOUT_EFFECT
+from trouped.supervisor.config.flags import FLAGS, field_value, read_value
 
 if TYPE_CHECKING:
     from trouped.supervisor.config.config import Config, Entries
 
-DEFAULT_NAME: Final = "default"
-DEFAULT_PEER_URL: Final = "http://localhost:2380"
-DEFAULT_CLIENT_URL: Final = "http://localhost:2379"
-DEFAULT_CLUSTER: Final = f"{DEFAULT_NAME}={DEFAULT_PEER_URL}"
-QUOTA_BYTES: Final = 2 * 1024 * 1024 * 1024
+DEFAULT_NAME: Final = FLAGS["name"].default
 GATES_WITH_EFFECT: Final = frozenset(
     {"CompactHashCheck", "InitialCorruptCheck", "LeaseCheckpoint", "StopGRPCServiceOnDefrag"}
 )
@@ -33,9 +30,9 @@ GATES_WITH_EFFECT: Final = frozenset(
 
 def complete(config: Config) -> Config:
     """Return `config`, which must already be validated, with its derived settings filled in."""
-    config = _with_default_host(config)
+    config = _with_default_host(replaced(config, **_replacements_for_zeros(config)))
     text = config.initial_cluster_text
-    if config.name != DEFAULT_NAME and text == DEFAULT_CLUSTER:
+    if config.name != DEFAULT_NAME and text == FLAGS["initial-cluster"].default:
         name = config.name or DEFAULT_NAME
         text = ",".join(f"{name}={url}" for url in config.initial_advertise_peer_urls)
     try:
@@ -49,7 +46,6 @@ def complete(config: Config) -> Config:
     if not data_dir:
         data_dir = f"{config.name}.etcd"
         warnings += (("'data-dir' was empty; using default", {"data-dir": data_dir}),)
-    quota = config.quota_backend_bytes
     cores = host_limits.usable_cores()
     gateways, standbys = _gateways(config.gateways, cores)
     return replaced(
@@ -59,23 +55,25 @@ def complete(config: Config) -> Config:
         initial_cluster_text=text,
         auto_compaction_seconds=seconds,
         auto_compaction_revisions=revisions,
-        quota_backend_bytes=quota if quota > 0 else QUOTA_BYTES if quota == 0 else -1,
-        snapshot_count=config.snapshot_count or 10000,
-        snapshot_catchup_entries=config.snapshot_catchup_entries or 5000,
-        compaction_batch_limit=config.compaction_batch_limit or 1000,
-        compaction_sleep_interval_seconds=config.compaction_sleep_interval_seconds or 0.01,
+        quota_backend_bytes=max(-1, config.quota_backend_bytes),
         watch_progress_notify_interval_seconds=max(
-            0.1, config.watch_progress_notify_interval_seconds or 600.0
+            0.1, config.watch_progress_notify_interval_seconds
         ),
-        warning_unary_request_duration_seconds=(
-            config.warning_unary_request_duration_seconds or 0.3
-        ),
-        log_format=config.log_format or "json",
         gateways=gateways,
         standby_gateways=standbys,
         cores=cores,
         warnings=warnings,
     )
+
+
+def _replacements_for_zeros(config: Config) -> dict[str, Any]:
+    """Return the new values of the fields that are zero and whose flag has an `if_zero`."""
+    found = {}
+    for flag in FLAGS.values():
+        if flag.if_zero and not getattr(config, flag.field):
+            text = flag.default if flag.if_zero == DEFAULT else flag.if_zero
+            found[flag.field] = field_value(flag, read_value(flag, text, ()))
+    return found
 
 
 def _gateways(given: int, cores: int) -> tuple[int, int]:
@@ -123,8 +121,8 @@ def _with_default_host(config: Config) -> Config:
     peers, clients = config.initial_advertise_peer_urls, config.advertise_client_urls
     found: list[str] = []
 
-    def advertised(urls: tuple[Url, ...], default: str, listen: tuple[Url, ...]) -> tuple[Url, ...]:
-        if [url.text for url in urls] != [default] or not listen or listen[0].is_unix:
+    def advertised(urls: tuple[Url, ...], flag: str, listen: tuple[Url, ...]) -> tuple[Url, ...]:
+        if [url.text for url in urls] != [FLAGS[flag].default] or not listen or listen[0].is_unix:
             return urls
         listened, port = split_host_port(listen[0].host)
         if listened != "0.0.0.0" or not (own := _default_host()):
@@ -132,8 +130,8 @@ def _with_default_host(config: Config) -> Config:
         found.append(own)
         return (parse_url(f"{urls[0].scheme}://{own}:{port}"),)
 
-    peers = advertised(peers, DEFAULT_PEER_URL, config.listen_peer_urls)
-    clients = advertised(clients, DEFAULT_CLIENT_URL, config.listen_client_urls)
+    peers = advertised(peers, "initial-advertise-peer-urls", config.listen_peer_urls)
+    clients = advertised(clients, "advertise-client-urls", config.listen_client_urls)
     if not found:
         return config
     fields: dict[str, object] = {"host": found[0]}
@@ -181,7 +179,7 @@ def _warnings(config: Config) -> Entries:
             "etcd might run into issue when multiple members have the same default name"
         )
         found.append((text, {"name": config.name}))
-    without = sorted(name for name in config.explicit if name in WITHOUT_EFFECT)
+    without = sorted(name for name in config.explicit if not FLAGS[name].has_effect)
     defaults = resolve_gates({})
     without += [
         f"feature-gates {name}"

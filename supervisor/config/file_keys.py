@@ -1,14 +1,15 @@
 """The schema of the configuration file: its keys, their nesting and their Go types.
 
-The schema mirrors the Go structs into which etcd decodes the file, and is derived from the table of
-flags in flags.py.
+The schema mirrors the Go structs into which etcd decodes the file, and is derived from the flags in
+base/settings.py.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from trouped.supervisor.config.flags import DEPRECATED, FLAGS, SETTINGS, Flag, Kind
+from trouped.base.flag import Flag, Kind
+from trouped.base.settings import SETTINGS
 from trouped.supervisor.config.go_json import Struct
 
 _TYPES: Final = {
@@ -18,14 +19,6 @@ _TYPES: Final = {
     Kind.UINT32: "uint32",
     Kind.DURATION: "time.Duration",
     Kind.STRINGS: "[]string",
-}
-_TYPES_OF_FLAGS: Final = {
-    "discovery-endpoints": "[]string",
-    "log-outputs": "[]string",
-    "quota-backend-bytes": "int64",
-    "snapshot-catchup-entries": "uint64",
-    "snapshot-count": "uint64",
-    "v2-deprecation": "config.V2DeprecationEnum",
 }
 _STRUCTS: Final = {
     "client-transport-security": "embed.securityConfig",
@@ -85,14 +78,10 @@ the wrong type.
 
 def _file_struct() -> tuple[Struct, dict[str, Flag]]:
     """Return the Go struct that describes the configuration file, and a map from key to flag."""
-    settings = (*SETTINGS, *(FLAGS[name] for name in DEPRECATED))
-    flags = {flag.file_key: flag for flag in settings if flag.file_key}
+    flags = {flag.file_key: flag for flag in SETTINGS.values() if flag.file_key}
     keys: dict[str, dict[str, str | Struct]] = {name: {} for name in ("", *_STRUCTS)}
     types = {key: wanted for key, (wanted, _) in _WITHOUT_FLAG.items()}
-    types |= {
-        key: _TYPES_OF_FLAGS.get(flag.name, _TYPES.get(flag.kind, "string"))
-        for key, flag in flags.items()
-    }
+    types |= {key: flag.go_type or _TYPES.get(flag.kind, "string") for key, flag in flags.items()}
     for key, wanted in types.items():
         parent, _, name = key.rpartition(".")
         keys[parent][name] = wanted

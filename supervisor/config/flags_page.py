@@ -6,15 +6,16 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from trouped.base.flag import Flag, Kind
 from trouped.supervisor.config.defaults import GATES_WITH_EFFECT
 from trouped.supervisor.config.feature_gates import GATES
-from trouped.supervisor.config.flags import SECTIONS, WITHOUT_EFFECT, Flag, Kind
+from trouped.supervisor.config.flags import SECTIONS
 
 HEAD: Final = """\
 # Flags
 
 trouped accepts all of etcd's flags and adds its own, listed under *Troupe*. This page is generated
-from `supervisor/config/flags.py` by `make flags-page`. A flag can be set in three ways:
+from `base/settings.py` by `make flags-page`. A flag can be set in three ways:
 
 - **Command line:** `--name value` or `--name=value`, with one dash or two. A boolean flag stands
   alone or takes its value after `=`. Durations use Go's syntax: `1h30m`, `100ms`.
@@ -47,13 +48,12 @@ def page() -> str:
 
 
 def _default(flag: Flag) -> str:
-    text = "${name}.etcd" if flag.name == "data-dir" else flag.default
-    return f"`{text}`" if text else ""
+    return f"`{flag.shown_default}`" if flag.shown_default else ""
 
 
 def _description(flag: Flag) -> str:
     text = flag.usage.replace("|", " or ")  # "|" would end the table cell
-    if flag.name in WITHOUT_EFFECT and "without effect" not in text:
+    if not flag.has_effect and "without effect" not in text:
         text += " *No effect.*"
     if flag.kind is Kind.CHOICE:
         text += f" One of {', '.join(f'`{choice}`' for choice in flag.choices)}."

@@ -10,8 +10,10 @@ import re
 from difflib import get_close_matches
 from typing import Final
 
+from trouped.base.flag import Kind
+from trouped.base.settings import SETTINGS
 from trouped.supervisor.config.feature_gates import GATES
-from trouped.supervisor.config.flags import FLAGS, SECTIONS, Kind
+from trouped.supervisor.config.flags import FLAGS
 from trouped.supervisor.config.usage import flag_lines
 
 _DURATION: Final = "A duration: 100ms, 5s, 1h30m."
@@ -103,6 +105,5 @@ def _suggest_replacement(name: str) -> str:
     for gate in GATES:
         if gate.lower() == normalized:
             return f"It is --feature-gates={gate}=true now."
-    known = [flag.name for flags in SECTIONS.values() for flag in flags]
-    near = get_close_matches(plain, known, n=1, cutoff=0.75)
+    near = get_close_matches(plain, SETTINGS, n=1, cutoff=0.75)
     return f"Did you mean --{near[0]}?" if near else ""

@@ -9,16 +9,15 @@ are derived from others.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
 
+from trouped.base.settings import SETTINGS
 from trouped.net.go_syntax import SECOND
-from trouped.supervisor.config.command_line import Settings, read_arguments, read_environment
+from trouped.supervisor.config.command_line import FlagValues, read_arguments, read_environment
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.config_file import read_config_file
-from trouped.supervisor.config.defaults import DEFAULT_CLUSTER, complete
+from trouped.supervisor.config.defaults import complete
 from trouped.supervisor.config.errors import ConfigError
-from trouped.supervisor.config.feature_gates import resolve_gates
-from trouped.supervisor.config.flags import DEPRECATED, FLAGS, SETTINGS, Kind
+from trouped.supervisor.config.flags import FLAGS, default_value, field_value
 from trouped.supervisor.config.validation import validate
 
 
@@ -30,7 +29,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
     return configured(read_arguments(argv), environ)
 
 
-def configured(settings: Settings, environ: Mapping[str, str]) -> Config:
+def configured(settings: FlagValues, environ: Mapping[str, str]) -> Config:
     """Build the configuration from parsed arguments and the environment. Raises ConfigError."""
     path = settings.values["config-file"] or environ.get(FLAGS["config-file"].variable, "")
     if path:
@@ -38,25 +37,23 @@ def configured(settings: Settings, environ: Mapping[str, str]) -> Config:
     else:
         read_environment(settings, environ)
         _prepare_flags(settings)
-    for name in sorted(DEPRECATED.keys() & settings.explicit):
-        settings.warnings.append((DEPRECATED[name], {}))
-    config = _raw_config(settings, str(path))
+    for name in sorted(settings.explicit):
+        if warning := FLAGS[name].deprecation:
+            settings.warnings.append((warning, {}))
+    config = _raw_config(settings)
     validate(config)
     return complete(config)
 
 
-def _from_file(path: str) -> Settings:
+def _from_file(path: str) -> FlagValues:
     settings = read_config_file(path)
     values = settings.values
     discovers = values["discovery-srv"] or values["discovery-endpoints"]
-    if discovers and values["initial-cluster"] == DEFAULT_CLUSTER:
+    if discovers and values["initial-cluster"] == FLAGS["initial-cluster"].default:
         values["initial-cluster"] = ""
-    if not values["initial-cluster-state"]:
-        values["initial-cluster-state"] = "new"
-    if not values["self-signed-cert-validity"]:
-        values["self-signed-cert-validity"] = 1
-    if not values["log-outputs"]:
-        values["log-outputs"] = ("default",)
+    for name in ("initial-cluster-state", "self-signed-cert-validity", "log-outputs"):
+        values[name] = values[name] or default_value(FLAGS[name])
+    values["config-file"] = path
     settings.notes.append(
         (
             "loaded server configuration, other configuration command line flags and "
@@ -67,7 +64,7 @@ def _from_file(path: str) -> Settings:
     return settings
 
 
-def _prepare_flags(settings: Settings) -> None:
+def _prepare_flags(settings: FlagValues) -> None:
     """Adjust flag values that etcd adjusts before validating them.
 
     The default of --advertise-client-urls is cleared if --listen-client-urls is given, and the
@@ -92,28 +89,16 @@ def _prepare_flags(settings: Settings) -> None:
             settings.notes.append((f"{name} increased to minimum value: 5s", {}))
 
 
-def _raw_config(settings: Settings, path: str) -> Config:
+def _raw_config(settings: FlagValues) -> Config:
     """Return a Config with the values as given and the derived fields still empty."""
-    values: dict[str, Any] = {}
-    for flag in SETTINGS:
-        value = settings.values[flag.name]
-        if flag.kind is Kind.DURATION:
-            assert isinstance(value, int)
-            values[flag.field] = value / SECOND
-        elif flag.kind is Kind.GATES:
-            assert isinstance(value, dict)
-            values[flag.field] = resolve_gates(value)
-        else:
-            values[flag.field] = value
-    values["initial_cluster_text"] = values["initial_cluster"]
-    values["initial_cluster"] = {}
+    values = settings.values
     return Config(
-        **values,
+        **{flag.field: field_value(flag, values[name]) for name, flag in SETTINGS.items()},
+        initial_cluster={},
         standby_gateways=0,
         cores=0,
         auto_compaction_seconds=0.0,
         auto_compaction_revisions=0,
-        config_file=path,
         explicit=tuple(sorted(settings.explicit)),
         warnings=tuple(settings.warnings),
         notes=tuple(settings.notes),

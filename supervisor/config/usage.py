@@ -7,9 +7,10 @@ import sys
 from typing import Final
 
 from trouped import __version__
+from trouped.base.flag import Flag
 from trouped.kv.version import VERSION
 from trouped.supervisor.config.feature_gates import GATES, SPECIAL
-from trouped.supervisor.config.flags import SECTIONS, WITHOUT_EFFECT, Flag
+from trouped.supervisor.config.flags import SECTIONS
 
 USAGE: Final = """\
 Usage:
@@ -50,7 +51,7 @@ def help_text() -> str:
     for section, flags in SECTIONS.items():
         lines.append(f"{section}:")
         for flag in flags:
-            lines += flag_lines(flag, has_effect=flag.name not in WITHOUT_EFFECT)
+            lines += flag_lines(flag, has_effect=flag.has_effect)
             if flag.name == "feature-gates":
                 lines += [f"    {line}" for line in _gates()]
         lines.append("")
@@ -60,11 +61,10 @@ def help_text() -> str:
 
 def flag_lines(flag: Flag, *, has_effect: bool = True) -> list[str]:
     """Return the help lines for one flag: its name, default and description."""
-    default = "${name}.etcd" if flag.name == "data-dir" else flag.default
-    head = f"  --{flag.name} '{default}'"
+    head = f"  --{flag.name} '{flag.shown_default}'"
     lines = [head]
     if len(head) > COLUMNS:
-        lines = [f"  --{flag.name}", *_wrapped(f"'{default}'")]
+        lines = [f"  --{flag.name}", *_wrapped(f"'{flag.shown_default}'")]
     usage = flag.usage
     if not has_effect and "without effect" not in usage:
         usage += " No effect here."

@@ -86,9 +86,7 @@ def serve(
         lock_fd=lock_fd,
         log_read_fd=log_read_fd,
         log_write_fd=log_write_fd,
-        stuck_detection=config.stuck_detection,
         notify_socket=os.environ.get("NOTIFY_SOCKET", ""),
-        stopped_exit_code=config.stopped_exit_code,
     )
     if config.enable_faults:
         os.environ.setdefault(FAULT_VARIABLE, str(run_dir / DISK_FILE))

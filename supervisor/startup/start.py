@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
 from trouped.base.records import replaced
 from trouped.net.go_syntax import SECOND, format_duration
-from trouped.supervisor.config.command_line import Settings
+from trouped.supervisor.config.command_line import FlagValues
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError, StartError
 from trouped.supervisor.config.extras import check_extras
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 TAKES_LONG_SECONDS = 10.0
 
 
-def run(settings: Settings) -> int:
+def run(settings: FlagValues) -> int:
     """Run a member with the given settings until it stops, and return the exit code."""
     try:
         config = configured(settings, os.environ)

@@ -24,6 +24,7 @@ from tests.sim.connections import SimHandshakes
 from tests.sim.database import SimReader
 from tests.sim.node import SimLogWriter, SimPeerSender
 from tests.sim.world import InvariantBrokenError
+from tests.support.actors.config import actor_config
 from trouped.actors.applier import actor as applier
 from trouped.actors.applier import disk_space, speculation
 from trouped.actors.peering import admission
@@ -44,7 +45,6 @@ from trouped.actors.runtime import boottime
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.slots import Slot, cell_of
-from trouped.base.actor_config import ActorConfig
 from trouped.kv import machine
 from trouped.kv.cluster import Member as Facts
 from trouped.kv.cluster import MemberChange, Past, check_member_change, remember
@@ -482,7 +482,7 @@ def context_of(process: Process, config: dict[str, Any]) -> SimpleNamespace:
     return SimpleNamespace(
         process=process,
         name=process.name,
-        config=ActorConfig(**config),
+        config=actor_config(**config),
         data_dir=Path("/sim"),
         run_dir=Path("/sim/run"),
         member_name="m",

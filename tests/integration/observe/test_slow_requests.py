@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from tests.support.actors.config import actor_config
 from tests.support.observe.explain import MS, RecordWriter, put
 from tests.support.observe.fake_member import FakeMember
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
 from trouped.actors.messages import Applied, Propose
-from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
 from trouped.observe import explain
@@ -40,7 +40,7 @@ def slow(trace: RecordWriter, threshold: float) -> SlowRequests:
         run_dir=trace.fake.run_dir,
         data_dir=trace.fake.run_dir,
         member_name="paper",
-        config=ActorConfig(warning_unary_request_duration_seconds=threshold),
+        config=actor_config(warning_unary_request_duration_seconds=threshold),
         sockets={},
         lock_fd=-1,
         log_fd=-1,

@@ -13,9 +13,9 @@ from typing import Any
 import grpc
 import pytest
 
+from tests.support.actors.config import actor_config
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.tracing import MILLION, WAITING_MAX, Sampler, TraceExporter
-from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
@@ -101,7 +101,7 @@ def explained(began_ns: int) -> dict[str, Any]:
 @pytest.mark.thorough
 def test_an_explanation_arrives_as_a_trace(collector: Collector) -> None:
     exporter = TraceExporter(
-        ActorConfig(**CONFIG | {"distributed_tracing_address": collector.address}),
+        actor_config(**CONFIG | {"distributed_tracing_address": collector.address}),
         "gateway-0",
         logger(),
     )
@@ -125,7 +125,7 @@ def test_an_explanation_arrives_as_a_trace(collector: Collector) -> None:
 def test_undeliverable_traces_are_dropped_without_blocking(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TraceExporter, "_run", lambda self: threading.Event().wait(0.01))
     exporter = TraceExporter(
-        ActorConfig(**CONFIG | {"distributed_tracing_address": "x:1"}), "g", logger()
+        actor_config(**CONFIG | {"distributed_tracing_address": "x:1"}), "g", logger()
     )
 
     for _ in range(WAITING_MAX + 5):

@@ -6,13 +6,13 @@ import os
 from pathlib import Path
 from typing import Any
 
+from tests.support.actors.config import actor_config
 from trouped.actors.applier.actor import Applier
 from trouped.actors.messages import (
     Applied,
     Apply,
 )
 from trouped.actors.shared.slots import Slot, cell_of
-from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb.rpc_pb2 import (
     PutRequest,
     RangeRequest,
@@ -50,7 +50,7 @@ class Bench:
                 run_dir=folder / "run",
                 data_dir=folder / "data",
                 member_name="m1",
-                config=ActorConfig(**config),
+                config=actor_config(**config),
                 sockets={},
                 lock_fd=-1,
                 log_fd=os.open(self.log, os.O_WRONLY | os.O_CREAT),

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from tests.support.actors.config import actor_config
 from trouped.actors.metrics.layout import PEER_SLOTS, PeerMetric, TransportMetric
 from trouped.actors.shared.transport_state import PEER_ROWS, PeerStatus
-from trouped.base.actor_config import ActorConfig
 from trouped.transport.local.context import ActorContext
 from trouped.transport.shm.table import Cell, SharedTable, State
 
@@ -47,7 +47,7 @@ def context(folder: Path, name: str, config: dict[str, Any], incarnation: int = 
         run_dir=folder,
         data_dir=folder,
         member_name="m1",
-        config=ActorConfig(**config),
+        config=actor_config(**config),
         sockets={},
         lock_fd=-1,
         log_fd=2,

@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
+from tests.support.actors.config import actor_config
 from tests.support.durability.recorded import belongs
 from trouped.actors.raft_node.recovery import Recovered, recover
-from trouped.base.actor_config import ActorConfig
 from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine
 from trouped.kv.store import SUB_BITS
@@ -130,7 +130,7 @@ def _recovered(data_dir: Path) -> Iterator[Recovered]:
             run_dir=data_dir,
             data_dir=data_dir,
             member_name="m1",
-            config=ActorConfig(**CONFIG),
+            config=actor_config(**CONFIG),
             sockets={},
             lock_fd=-1,
             log_fd=nowhere,

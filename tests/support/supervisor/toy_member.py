@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import trouped.supervisor.spawn.pid1  # noqa: F401 - as a member does
-from trouped.base.actor_config import ActorConfig
+from tests.support.actors.config import actor_config
 from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.root import RootActor, SupervisorEnvironment
 from trouped.supervisor.spawn.child import become_subreaper
@@ -52,12 +52,11 @@ def main() -> None:
         run_dir=run_dir,
         data_dir=run_dir,
         member_name="toys",
-        config=ActorConfig(),
+        config=actor_config(stuck_detection=options.get("stuck_detection", True)),
         sockets={"client": [listener.fileno()]},
         lock_fd=lock_fd,
         log_read_fd=log_read_fd,
         log_write_fd=log_write_fd,
-        stuck_detection=options.get("stuck_detection", True),
         zygote_within=options.get("zygote_within", 15.0),
     )
     root = RootActor(specs, environment, shm, sink)

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 from google.protobuf.wrappers_pb2 import UInt64Value
 
+from tests.support.actors.config import actor_config
 from tests.support.kv.driver import SqliteDriver
 from tests.support.migration.model.etcd import checked
 from tests.support.migration.model.network import Dialer
@@ -18,14 +19,13 @@ from trouped.actors.source.client import Source
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
 from trouped.actors.source.verification import IDENTIFY
-from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import TIMEOUT, EtcdError
 from trouped.kv.migration.state import Phase, Step, Verb, encode_step
 from trouped.kv.version import RELEASE
 
-CONFIG = ActorConfig(follow=("source",))
+CONFIG = actor_config(follow=("source",))
 CALLER = SimpleNamespace(closed=False)
 REQUEST_SECONDS = 3.0
 _process = contextvars.ContextVar("process", default=None)

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from tests.support.actors.config import actor_config
 from tests.support.kv.driver import SqliteDriver
 from trouped.actors.compactor import hasher
 from trouped.actors.compactor.corruption_check import CorruptionChecks
-from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.cluster import Member
 
@@ -56,7 +56,7 @@ class ThreeMembers:
 
         directory, log = self.drivers[number].directory, self.log if number == 1 else Log()
         return CorruptionChecks(
-            ActorConfig(**CONFIG), directory, lambda: number, send, self.accused.append, log
+            actor_config(**CONFIG), directory, lambda: number, send, self.accused.append, log
         )
 
     def apply(self, *requests: Any, to: tuple[int, ...] = (1, 2, 3)) -> None:

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from tests.support.actors.config import actor_config
 from tests.support.observe.fake_member import FakeMember, LogFile
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.transport.debug_service import DebugService
-from trouped.base.actor_config import ActorConfig
 from trouped.kv.auth.state import FRESH
 from trouped.observe.cluster.members import encode_query
 from trouped.observe.cluster.queries import Privilege
@@ -29,7 +29,7 @@ def ask(folder: Path, body: bytes, *, auth: int = FRESH, **settings: Any) -> dic
         run_dir=folder,
         data_dir=folder,
         member_name="paper",
-        config=ActorConfig(**settings),
+        config=actor_config(**settings),
         sockets={},
         lock_fd=-1,
         log_fd=-1,

@@ -7,9 +7,9 @@ import resource
 
 import pytest
 
+from tests.support.actors.config import actor_config
 from tests.support.api.http2 import last_goaway
 from tests.support.api.wire import ECHO, LATER, STREAM, Clock, Wire, http2_frame
-from trouped.base.actor_config import ActorConfig
 from trouped.net.grpc.connection import GrpcConnection, Limits
 from trouped.net.http.http2 import DRAIN_NOTICE_TIMEOUT, PREFACE, Bucket, Http2Connection
 
@@ -49,7 +49,7 @@ def test_streams_are_unlimited_unless_configured() -> None:
 
 def test_limits_come_from_etcds_flags() -> None:
     limits = Limits.of(
-        ActorConfig(
+        actor_config(
             max_request_bytes=1000,
             max_concurrent_streams=5,
             grpc_keepalive_min_time_seconds=1.5,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import fields
 from pathlib import Path
 
 import pytest
@@ -13,9 +12,12 @@ import pytest
 import trouped.supervisor
 from tests.support.supervisor.refusals import refusal
 from trouped.base.actor_config import ActorConfig
+from trouped.base.flag import Kind
+from trouped.base.redaction import SECRET_FLAGS
+from trouped.base.settings import SETTINGS
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
-from trouped.supervisor.config.flags import FLAGS, IGNORED, SECTIONS, SETTINGS, WITHOUT_EFFECT, Kind
+from trouped.supervisor.config.flags import FLAGS, IGNORED, SECTIONS
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.supervisor.startup.member import actor_config
@@ -69,8 +71,7 @@ def test_there_are_the_113_flags_of_etcd_its_15_legacy_ones_and_our_own() -> Non
 def test_every_flag_is_used_or_listed_as_without_effect() -> None:
     root = Path(trouped.supervisor.__file__).parents[1]
     readers = {
-        root / "supervisor" / "config" / f"{name}.py"
-        for name in ("config", "load", "flags", "derive", "validation")
+        root / "supervisor" / "config" / f"{name}.py" for name in ("config", "load", "validation")
     }
     sources = "".join(
         path.read_text()
@@ -78,13 +79,11 @@ def test_every_flag_is_used_or_listed_as_without_effect() -> None:
         for path in (root / folder).rglob("*.py")
         if path not in readers
     )
-    derived = "quota-backend-bytes auto-compaction-mode auto-compaction-retention initial-cluster"
-    always = "socket-reuse-address"
     words = set(re.findall(r"\w+", sources))
 
-    unused = {flag.name for flag in SETTINGS if flag.field not in words}
-
-    assert unused - {*derived.split(), always} == WITHOUT_EFFECT
+    for name, flag in SETTINGS.items():
+        if name != "socket-reuse-address" and flag.section not in ("Deprecated", "Program"):
+            assert (flag.field in words) == flag.has_effect, name
 
 
 def test_settings_that_change_nothing_are_named_in_one_line() -> None:
@@ -96,24 +95,6 @@ def test_settings_that_change_nothing_are_named_in_one_line() -> None:
         "flags-without-effect": ["enable-pprof", "memory-mlock", "feature-gates PriorityRequest"]
     }
     assert "these settings have no effect in trouped" not in dict(read("--name=a").warnings)
-
-
-def test_every_flag_has_a_field_and_every_default_is_a_value() -> None:
-    derived = {
-        "standby_gateways",
-        "cores",
-        "initial_cluster_text",
-        "auto_compaction_seconds",
-        "auto_compaction_revisions",
-        "config_file",
-        "explicit",
-        "warnings",
-        "notes",
-    }
-
-    assert {flag.field for flag in SETTINGS} | derived == {field.name for field in fields(Config)}
-    for flag in SETTINGS:
-        assert flag.default_value() is not None
 
 
 def test_without_any_flag_the_defaults_are_etcd_s() -> None:
@@ -268,11 +249,11 @@ def test_every_flag_of_a_value_kind_can_be_set_by_variable() -> None:
         Kind.UINT32: "3",
         Kind.DURATION: "3s",
     }
-    special = {"name", "heartbeat-interval", "self-signed-cert-validity", "gateways"}
+    special = {"heartbeat-interval", "election-timeout", "version"}
 
-    for flag in SETTINGS:
+    for flag in SETTINGS.values():
         sample = samples.get(flag.kind, "")
-        if not sample or flag.name in special or flag.name == "election-timeout":
+        if not sample or flag.name in special:
             continue
         if flag.name in ("raft-read-timeout", "raft-write-timeout"):
             sample = "6s"
@@ -443,7 +424,9 @@ def test_actor_config_round_trips_through_json_and_has_no_secret() -> None:
         "--host-whitelist=b,a",
         "--listen-client-urls=http://127.0.0.1:1",
         "--advertise-client-urls=http://a:1",
-        "--discovery-password=hidden",
+        "--discovery-endpoints=http://u:hidden@a:1",
+        "--discovery-user=u:hidden",
+        *(f"--{name}=hidden" for name in SECRET_FLAGS & SETTINGS.keys()),
         ETCD_X="seen",
     )
 
@@ -454,15 +437,7 @@ def test_actor_config_round_trips_through_json_and_has_no_secret() -> None:
     assert (settings.name, settings.host_whitelist) == ("m1", ("a", "b"))
     assert settings.advertise_client_urls == ("http://a:1",)
     assert settings.has_feature("LeaseCheckpoint")
-    assert not {"hidden", "seen"} & set(sent.replace("=", '"').split('"'))
-
-
-def test_the_defaults_of_actors_are_those_of_the_flags() -> None:
-    of_flags, own = parse([], {}).for_actors().to_dict(), ActorConfig().to_dict()
-    computed = {"cores", "gateways", "standby_gateways", "feature_gates", "initial_cluster"}
-    computed |= {"initial_cluster_text", "listen_peer_urls", "advertise_client_urls"}
-
-    assert {name for name in own if own[name] != of_flags[name]} <= computed
+    assert not re.search("hidden|seen", sent)
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from trouped.base.flag import Kind
+from trouped.base.settings import SETTINGS
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
-from trouped.supervisor.config.flags import SETTINGS, Kind
 from trouped.supervisor.config.load import parse
 
 WHOLE = """
@@ -193,7 +194,7 @@ def test_every_key_of_the_file_reaches_its_field(tmp_path: Path) -> None:
     samples = {Kind.BOOL: "true", Kind.INT: "7", Kind.UINT: "7", Kind.DURATION: "7000000000"}
     needed = "feature-gates: LeaseCheckpoint=true, log-outputs: [file]"
 
-    for flag in SETTINGS:
+    for flag in SETTINGS.values():
         sample = samples.get(flag.kind)
         if (
             sample is None

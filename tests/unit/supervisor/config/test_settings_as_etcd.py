@@ -8,22 +8,24 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import fields
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
 
 from tests.support.supervisor.config_settings_as_etcd import DATA, cases
+from trouped.base.flag import Kind
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
 from trouped.supervisor.config.file_keys import FILE
-from trouped.supervisor.config.flags import FLAGS, Kind
+from trouped.supervisor.config.flags import FLAGS
 from trouped.supervisor.config.go_json import Struct
 from trouped.supervisor.config.load import parse
 
 NOT_SETTINGS: Final = {"config_file", "explicit", "warnings", "notes"}
 NOT_IN_THE_ANSWERS: Final = {
+    "max_snapshots",
+    "v2_deprecation",
     "raft_read_timeout_seconds",
     "raft_write_timeout_seconds",
     "enable_v2",  # only older etcd versions have this flag
@@ -54,8 +56,7 @@ def _skip_derived_settings(monkeypatch: pytest.MonkeyPatch) -> None:
 def plain(config: Config) -> dict[str, Any]:
     """Return a configuration's settings as JSON-compatible values."""
     left_out = NOT_SETTINGS | NOT_IN_THE_ANSWERS
-    found = config.to_dict()
-    return {field.name: found[field.name] for field in fields(config) if field.name not in left_out}
+    return {name: value for name, value in config.to_dict().items() if name not in left_out}
 
 
 def answer(argv: Sequence[str], environ: Mapping[str, str], default: Config) -> dict[str, Any]:

@@ -1,0 +1,23 @@
+"""The configuration of an actor that runs without a supervisor."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from trouped.base.actor_config import ActorConfig
+from trouped.base.records import replaced
+from trouped.supervisor.config.load import parse
+
+_USUAL: Final = replaced(
+    parse(["--gateways=1"], {}).for_actors(),
+    cores=1,
+    listen_peer_urls=(),
+    advertise_client_urls=(),
+    initial_cluster={},
+    initial_cluster_text="",
+)
+
+
+def actor_config(**changes: Any) -> ActorConfig:
+    """Return the flags' defaults with `changes`, for a member with one core and no addresses."""
+    return replaced(_USUAL, **changes)
