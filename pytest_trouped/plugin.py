@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 old_names.install()  # before any test module is imported
 
+KEYWORDS = ("flags", "size")
+"""The arguments of the `trouped` marker."""
 Logs = list[tuple[str, Callable[[], str]]]
 LOGS = pytest.StashKey[Logs]()
 """The logs to show if a test fails, each as (title, function that returns the log)."""
@@ -57,6 +59,24 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers", "trouped(flags, size): extra member flags, and the cluster size"
     )
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Fail a test whose `trouped` marker has an argument that the fixtures would ignore."""
+    for mark in item.iter_markers("trouped"):
+        for value in mark.args:
+            meant = "size" if isinstance(value, int) else "flags"
+            _refuse_marker(f"positional argument {value!r}", meant)
+        for name in sorted(mark.kwargs.keys() - KEYWORDS):
+            _refuse_marker(f"unknown keyword {name!r}", name.lower())
+
+
+def _refuse_marker(argument: str, word: str) -> None:
+    from difflib import get_close_matches
+
+    meant = get_close_matches(word, KEYWORDS)
+    hint = f"did you mean {meant[0]}=?" if meant else f"the keywords are {' and '.join(KEYWORDS)}"
+    pytest.fail(f"@pytest.mark.trouped: {argument}; {hint}", pytrace=False)
 
 
 @pytest.hookimpl(wrapper=True)

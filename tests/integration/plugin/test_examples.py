@@ -64,6 +64,27 @@ def test_the_examples_of_a_cluster_pass(guide: str, tmp_path: Path) -> None:
     assert code == 0, printed
 
 
+def test_a_mistake_in_the_marker_is_an_error(tmp_path: Path) -> None:
+    mistakes = {
+        "sizes=5": "unknown keyword 'sizes'; did you mean size=?",
+        "size=1, flag=[]": "unknown keyword 'flag'; did you mean flags=?",
+        "members=5": "unknown keyword 'members'; the keywords are flags and size",
+        "5": "positional argument 5; did you mean size=?",
+        "['--pre-vote']": "positional argument ['--pre-vote']; did you mean flags=?",
+    }
+    tests = [
+        f"@pytest.mark.trouped({arguments})\ndef test_{number}(): pass\n"
+        for number, arguments in enumerate([*mistakes, "size=5, flags=[]", ""])
+    ]
+    (tmp_path / "test_marker.py").write_text("".join(["import pytest\n", *tests]))
+
+    _, printed = run_pytest(tmp_path)
+
+    assert "2 passed, 5 errors" in printed
+    for text in mistakes.values():
+        assert f"@pytest.mark.trouped: {text}" in printed
+
+
 def test_the_guides_isolate_script_prints_the_appliers_state(tmp_path: Path) -> None:
     ((actor, text),) = SCRIPT.findall(GUIDES["today"].with_name("isolation.md").read_text())
     script = tmp_path / "script"
