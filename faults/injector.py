@@ -9,7 +9,6 @@ from typing import Any, Final
 from trouped.faults.clients import injection, spec
 from trouped.faults.verbs import CLIENT_OPTIONS, CLIENTS, EDGES, LINKS, PEERS, SUPERVISOR
 from trouped.faults.verbs import VERBS as VERBS
-from trouped.faults.verbs import milliseconds as milliseconds
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.peek import ask_actor
 from trouped.transport.local.run_directory import KEY_FILE as KEY_FILE

@@ -10,6 +10,7 @@ from trouped.actors.runtime import faults
 from trouped.actors.wire import NEIGHBOURS, WIRE, kind
 from trouped.faults.clients import spec
 from trouped.faults.verbs import EDGES, LINKS
+from trouped.net.go_syntax import MILLISECOND
 from trouped.scenario.plan import MEMBER_VERBS, Load, Step
 from trouped.scenario.values import Value
 from trouped.supervisor.faults.injection import SYNCING
@@ -160,7 +161,7 @@ def _actor(name: str, value: Value, setting: Setting) -> str:
 def _readers(verb: str) -> dict[str, Callable[[Value], Any]]:
     most = _MS_MAX.get(verb, faults.FOR_SECONDS_MAX)
     return {
-        "ms": lambda value: round(1000 * value.seconds(1e-6, most, bare_unit=0.001), 6),
+        "ms": lambda value: round(1000 * value.seconds(1e-6, most, MILLISECOND), 6),
         "ratio": lambda value: value.number(1e-6, 1),
         "count": lambda value: value.whole_number(1, faults.FLOOD_MAX),
         "bytes": lambda value: value.whole_number(1, faults.HOG_BYTES_MAX),

@@ -15,7 +15,8 @@ from typing import Final
 
 import yaml
 
-from trouped.net.go_syntax import SECOND, parse_duration
+from trouped.net.durations import duration_in
+from trouped.net.go_syntax import SECOND
 from trouped.scenario.plan import ScenarioError
 
 FILE_BYTES_MAX: Final = 256 << 10
@@ -23,7 +24,6 @@ DEPTH_MAX: Final = 16
 _CORE_TAG: Final = "tag:yaml.org,2002:"
 _TAGS: Final = {_CORE_TAG + name for name in ("str", "int", "float", "bool", "seq", "map", "null")}
 _NUMBER: Final = re.compile(r"[-+]?(\d+(_\d+)*\.?\d*|\.\d+)([eE][-+]?\d+)?", re.ASCII)
-_UNITS: Final = (("msecs?|milliseconds?", "ms"), ("secs?|seconds?", "s"), ("mins?|minutes?", "m"))
 
 
 def read_document(data: bytes) -> Value:
@@ -181,15 +181,10 @@ class Value:
             raise self.error(f"{self.name} must be a whole number, not {number:g}")
         return int(number)
 
-    def seconds(self, least: float, most: float, bare_unit: float = 1.0) -> float:
-        """Return a duration such as 500ms, 2 s or 1m30s. A bare number counts `bare_unit` s."""
-        text = "".join(self.text().lower().split())
-        if _NUMBER.fullmatch(text):
-            return self._within(float(text) * bare_unit, least, most, " s")
-        for spelling, unit in _UNITS:
-            text = re.sub(rf"(?<![a-z])({spelling})(?![a-z])", unit, text)
+    def seconds(self, least: float, most: float, bare_unit: int = SECOND) -> float:
+        """Return a duration such as 500ms, 2 s or 1m30s. A bare number counts `bare_unit`."""
         try:
-            seconds = parse_duration(text) / SECOND
+            seconds = duration_in(self.text(), bare_unit) / (SECOND / bare_unit)
         except ValueError:
             wanted = "a duration such as 500ms, 2.5s or 1m30s"
             raise self.error(f"{self.name} must be {wanted}, not {self.text()!r:.40}") from None

@@ -40,7 +40,7 @@ from trouped.actors.gateway.http.debug_streams import EventStreams, report_failu
 from trouped.actors.gateway.http.debug_vars import expvars
 from trouped.base.redaction import map_strings, redact_urls
 from trouped.faults.injector import inject_remotely
-from trouped.faults.verbs import milliseconds
+from trouped.net.durations import milliseconds
 from trouped.net.http.messages import NOT_FOUND, Request, Response
 from trouped.net.http.routes import HttpRoutes
 from trouped.observe import crash, edges, explain, peers, top, tree

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from trouped.faults.verbs import milliseconds
+from trouped.net.durations import milliseconds
 from trouped.net.http.messages import Request
 from trouped.observe.cluster import overview, traces
 from trouped.observe.cluster.members import Members

@@ -355,19 +355,6 @@ def test_p99_that_would_trigger_the_watchdog_is_rejected(p99: float) -> None:
     assert not fake_actor.troubled
 
 
-@pytest.mark.parametrize(
-    ("text", "found"), [("200ms", 200.0), ("0.5s", 500.0), ("250us", 0.25), ("7", 7.0)]
-)
-def test_durations_are_parsed(text: str, found: float) -> None:
-    assert injector.milliseconds(text) == found
-
-
-@pytest.mark.parametrize("text", ["", "fast", "1m", "-1ms", "1 s"])
-def test_invalid_duration_is_rejected(text: str) -> None:
-    with pytest.raises(ValueError, match="invalid duration"):
-        injector.milliseconds(text)
-
-
 def test_a_crash_is_an_exception_on_the_actors_own_thread() -> None:
     fake_actor = FakeActor()
     faults = ActorFaults(fake_actor, enabled=True)

@@ -135,7 +135,7 @@ def test_explain_endpoint_accepts_the_options_of_the_command(
 
 @pytest.mark.e2e
 @pytest.mark.parametrize(
-    "query", ["over=", "over=fast", "over=-1ms", "over=1h", "limit=", "limit=x", "limit=-1"]
+    "query", ["over=", "over=fast", "over=-1ms", "over=1d", "limit=", "limit=x", "limit=-1"]
 )
 def test_explain_rejects_an_invalid_duration_or_limit(member: Member, query: str) -> None:
     assert status(member, f"/explain.json?{query}") == 400
