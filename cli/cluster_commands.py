@@ -15,12 +15,12 @@ from trouped.cli.debug_client import DebugClient
 from trouped.cli.etcdctl.command_line import Command, parse
 from trouped.cli.etcdctl.config import client_config
 from trouped.cli.etcdctl.errors import CommandError
+from trouped.cli.pflag import OptionError
 from trouped.observe.cluster import traces
 from trouped.observe.cluster.members import Members
 from trouped.observe.cluster.perfetto import to_perfetto
 from trouped.observe.cluster.queries import MemberQueries, Privilege
 from trouped.observe.member_view import MemberView, ObserveError
-from trouped.proxy.options import OptionError
 from trouped.supervisor.spawn.process_title import hide_secret_arguments
 
 

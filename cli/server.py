@@ -37,9 +37,15 @@ def run(argv: list[str]) -> int:
 
         return run_demo(argv[1:])
     if argv and argv[0] in SUBCOMMANDS:
-        from trouped.proxy.commands import run as run_proxy
+        from trouped.cli.proxies import run as run_proxy
 
         return run_proxy(argv)
+    if argv and not argv[0].startswith("-"):
+        from difflib import get_close_matches
+
+        if near := get_close_matches(argv[0], ("demo", *SUBCOMMANDS), n=1):
+            print(f"Error: unknown command {argv[0]!r}. Did you mean {near[0]}?", file=sys.stderr)
+            return 1
     try:
         settings = read_arguments(argv)
     except (HelpRequested, VersionRequested) as request:

@@ -16,7 +16,6 @@ from trouped.net.go_syntax import MINUTE, SECOND, quote
 from trouped.net.urls import Url, split_host_port
 from trouped.proxy.endpoints import addresses_of, discover
 from trouped.proxy.errors import contain_exceptions
-from trouped.proxy.options import Option
 from trouped.proxy.tcp_proxy import TcpProxy
 from trouped.supervisor.bootstrap.srv_records import SrvRecord
 from trouped.supervisor.logs.sink import LogSink
@@ -24,21 +23,6 @@ from trouped.supervisor.spawn.child import raise_descriptor_limit
 from trouped.supervisor.startup.listen import bind_urls
 from trouped.supervisor.startup.sd_notify import READY, notify_init_daemon
 
-OPTIONS: Final = (
-    Option("listen-addr", "string", "127.0.0.1:23790", "listen address"),
-    Option("discovery-srv", "string", "", "DNS domain used to bootstrap initial cluster"),
-    Option("discovery-srv-name", "string", "", "service name to query when using DNS discovery"),
-    Option("insecure-discovery", "bool", False, "accept insecure SRV records"),
-    Option(
-        "trusted-ca-file",
-        "string",
-        "",
-        "path to the client server TLS CA file for verifying the discovered endpoints when "
-        "discovery-srv is provided.",
-    ),
-    Option("endpoints", "strings", ("127.0.0.1:2379",), "comma separated etcd cluster endpoints"),
-    Option("retry-delay", "duration", MINUTE, "duration of delay before retrying failed endpoints"),
-)
 RETRY_WITHOUT_DELAY: Final = 5 * MINUTE
 """The retry delay that is used if --retry-delay is 0."""
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from trouped.cli.pflag import Option
 from trouped.net.go_syntax import SECOND
-from trouped.proxy.options import Option
 
 GLOBAL_FLAGS: Final = (
     Option("endpoints", "strings", ("127.0.0.1:2379",), "members to try: HOST:PORT or URLs"),

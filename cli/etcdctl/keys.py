@@ -17,9 +17,9 @@ from trouped.cli.etcdctl.errors import BAD_FEATURE, CommandError, UsageError
 from trouped.cli.etcdctl.key_ranges import key_range
 from trouped.cli.etcdctl.printers import Printer, Response
 from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.pflag import Option
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.go_syntax import quote
-from trouped.proxy.options import Option
 
 RANGE_DELETE_DELAY_SECONDS: Final = 2
 SORT_ORDERS: Final = {

@@ -19,10 +19,10 @@ from trouped.cli.etcdctl.key_ranges import key_range
 from trouped.cli.etcdctl.keys import PREFIX, PREV_KV
 from trouped.cli.etcdctl.printers import Printer
 from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.pflag import Option
 from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from trouped.kv import errors
 from trouped.net.go_syntax import quote
-from trouped.proxy.options import Option
 
 RESUME_SECONDS: Final = 0.25
 # Without this header, a member that is cut off from the cluster would keep the watch open but send

@@ -22,11 +22,11 @@ from trouped.cli.etcdctl.errors import CommandError, UsageError
 from trouped.cli.etcdctl.key_ranges import NO_END, key_range
 from trouped.cli.etcdctl.printers import Printer
 from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.pflag import Option
 from trouped.cli.tools.snapshot import FAILURES, RESTORE_FLAGS, bump_of, finish_restore, new_member
 from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.etcdpb.rpc_pb2 import RangeResponse, ResponseHeader
 from trouped.kv.store import KV, REVISION_MAX
-from trouped.proxy.options import Option
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.catalog import Chain, list_chains
 from trouped.storage.archive.errors import ArchiveError, DamagedError

@@ -16,10 +16,10 @@ from trouped.cli.etcdctl.client import Client, RpcError, with_client
 from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
 from trouped.cli.etcdctl.config import ClientConfig, client_config, parse_endpoint
 from trouped.cli.etcdctl.errors import CommandError, UsageError
+from trouped.cli.pflag import Option
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import MEMBER_NOT_FOUND, Code
 from trouped.net.go_syntax import SECOND, quote
-from trouped.proxy.options import Option
 
 RETRY_SECONDS: Final = 0.25
 WAIT: Final = Option("wait", "duration", 30 * SECOND, "how long to retry in an unhealthy cluster")

@@ -21,8 +21,8 @@ from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
 from trouped.cli.etcdctl.config import ClientConfig, client_config
 from trouped.cli.etcdctl.errors import BAD_ARGUMENTS, FAILED, CommandError
 from trouped.cli.etcdctl.terminal import escaped, warn
+from trouped.cli.pflag import Option
 from trouped.cli.tools.scenario_access import MemberConnection, given_cluster
-from trouped.proxy.options import Option
 from trouped.scenario import report
 from trouped.scenario.checker.history import Outcome
 from trouped.scenario.clusters import Cluster, OwnCluster

@@ -16,10 +16,10 @@ from typing import Final
 
 from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
 from trouped.cli.etcdctl.errors import CommandError, UsageError
+from trouped.cli.pflag import Option
 from trouped.kv.identity import cluster_id
 from trouped.kv.version import CLUSTER_VERSION
 from trouped.net.urls import format_initial_cluster, parse_initial_cluster, parse_urls
-from trouped.proxy.options import Option
 from trouped.storage.bolt.hashkv import hash_keys
 from trouped.storage.bolt.load import check
 from trouped.storage.bolt.pages import BoltError

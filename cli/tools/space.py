@@ -17,13 +17,13 @@ from urllib.parse import urlencode
 from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
 from trouped.cli.etcdctl.errors import CommandError, UsageError
 from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.pflag import Option
 from trouped.cli.privileges import enter_run_directory
 from trouped.cli.render.console import show
 from trouped.cli.render.space import progress_bar, render_hot, render_usage
 from trouped.observe import hot_counts
 from trouped.observe.hot import hot as hot_of_member
 from trouped.observe.member_view import MemberView, ObserveError
-from trouped.proxy.options import Option
 from trouped.storage.usage.prefixes import Query, Report
 from trouped.transport.local.run_directory import RunDirectoryError
 

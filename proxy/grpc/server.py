@@ -38,7 +38,6 @@ from trouped.net.tls.protocol import Handshakes, TlsProtocol
 from trouped.net.urls import Url, parse_url, split_host_port
 from trouped.proxy.endpoints import addresses_of, discover
 from trouped.proxy.errors import contain_exceptions
-from trouped.proxy.grpc.flags import NOT_BUILT, OPTIONS
 from trouped.proxy.grpc.forwarding import Forwarder, credentials
 from trouped.proxy.grpc.http import HttpEndpoints
 from trouped.proxy.grpc.keepalive import Renewals
@@ -50,8 +49,6 @@ from trouped.supervisor.spawn.child import raise_descriptor_limit
 from trouped.supervisor.startup.listen import bind_urls
 from trouped.supervisor.startup.sd_notify import READY, notify_init_daemon
 
-__all__ = ["OPTIONS", "start"]
-
 REQUEST_BYTES_MAX: Final = 4 * 1024 * 1024
 """The largest request accepted from a client; grpc-go's default."""
 
@@ -61,9 +58,6 @@ def start(values: dict[str, Any]) -> int:
     sink = LogSink(
         level="debug" if values["debug"] else "info", log_format="json", outputs=("stderr",)
     )
-    for name in NOT_BUILT:
-        if values[name]:
-            raise StartError(f"--{name} is not built yet")
     listening = tls_settings(values)
     try:
         found = discover(

@@ -33,7 +33,7 @@ _REMOVED: Final = {
     "proxy": "see `trouped grpc-proxy` and `trouped gateway`",
 }
 _ADVICE: Final = (
-    (r"is not a valid flag$", "the value of a boolean follows `=`: --pre-vote=false"),
+    (r'(?i)^"(true|false|[tf01])" is not', "the value of a boolean follows `=`: --pre-vote=false"),
     (r"^expected IP in URL", "listen on an address of this machine, or on 0.0.0.0"),
     (
         r"--advertise-client-urls is required",

@@ -10,9 +10,9 @@ from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.etcdctl.global_flags import GLOBAL_FLAGS
 from trouped.cli.etcdctl.key_commands import run
 from trouped.cli.etcdctl.keys import GET
+from trouped.cli.pflag import OptionError
 from trouped.cli.tools.dispatch import BOOLEAN_FLAGS, KEY_COMMANDS, other_program
 from trouped.cli.tools.snapshot import run as run_snapshot
-from trouped.proxy.options import OptionError
 
 
 @pytest.mark.parametrize(

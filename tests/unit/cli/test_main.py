@@ -97,3 +97,15 @@ def test_member_starts_and_restarts_actors_despite_shadowing_packages(directory:
         assert names == "trouped\n"
         assert variables == {"PYTHONSAFEPATH", "PYTHONNOUSERSITE"}
         assert not [name for name in PACKAGE_VARIABLES for text in passed if name in text]
+
+
+@pytest.mark.e2e
+@pytest.mark.parametrize(
+    ("typo", "meant"), [("dmeo", "demo"), ("grpc-prxy", "grpc-proxy"), ("gateway strat", "start")]
+)
+def test_trouped_suggests_the_nearest_command(typo: str, meant: str) -> None:
+    command = [BIN / "trouped", *typo.split()]
+
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert meant in done.stderr.partition("Did you mean")[2]

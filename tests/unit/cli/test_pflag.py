@@ -1,20 +1,20 @@
-"""Proxy flags are parsed as by Go's pflag. The expected texts were recorded from etcd 3.7.1."""
+"""Flags are parsed as by Go's pflag. The expected texts were recorded from etcd 3.7.1."""
 
 from __future__ import annotations
 
 import pytest
 
-from trouped.proxy.grpc.server import metrics_url
-from trouped.proxy.options import (
+from trouped.cli.pflag import (
     Option,
     OptionError,
     describe,
     read_options,
 )
-from trouped.proxy.tcp_command import OPTIONS
+from trouped.cli.proxy_flags import GATEWAY
+from trouped.proxy.grpc.server import metrics_url
 from trouped.supervisor.config.errors import HelpRequested
 
-ALL = (*OPTIONS, Option("ttl", "int", 0, "seconds"), Option("streams", "uint32", 7, "a number"))
+ALL = (*GATEWAY, Option("ttl", "int", 0, "seconds"), Option("streams", "uint32", 7, "a number"))
 
 
 def test_defaults_hold_for_what_is_not_given() -> None:

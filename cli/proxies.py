@@ -11,31 +11,26 @@ from __future__ import annotations
 import gc
 import sys
 from collections.abc import Callable, Sequence
+from difflib import get_close_matches
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 
-from trouped.proxy.options import (
-    Option,
-    OptionError,
-    describe,
-    read_options,
-)
+from trouped.cli.pflag import Option, OptionError, describe, read_options
+from trouped.cli.proxy_flags import GATEWAY, GRPC_PROXY, NOT_BUILT
 from trouped.supervisor.config.errors import HelpRequested, StartError
 
 
 class Command(NamedTuple):
-    """A proxy subcommand: the name of the module that implements it, and its help text.
-
-    The module must define OPTIONS, and a function `start` that returns the exit code.
-    """
+    """A proxy subcommand. Its `module` has a function `start` that returns the exit code."""
 
     module: str
     about: str
+    options: tuple[Option, ...]
 
 
 COMMANDS: Final = {
-    "gateway": Command("trouped.proxy.tcp_command", "start the gateway"),
-    "grpc-proxy": Command("trouped.proxy.grpc.server", "start the grpc proxy"),
+    "gateway": Command("trouped.proxy.tcp_command", "start the gateway", GATEWAY),
+    "grpc-proxy": Command("trouped.proxy.grpc.server", "start the grpc proxy", GRPC_PROXY),
 }
 
 
@@ -46,22 +41,24 @@ def run(argv: Sequence[str]) -> int:
     at = next((n for n, argument in enumerate(rest) if not argument.startswith("-")), None)
     if at is None or rest[at] != "start":
         return _without_start(name, command, rest)
-    module = import_module(command.module)
-    options: tuple[Option, ...] = module.OPTIONS
-    start: Callable[[dict[str, Any]], int] = module.start
+    options = command.options
+    start: Callable[[dict[str, Any]], int] = import_module(command.module).start
     usage = f"Usage:\n  trouped {name} start [flags]\n\nFlags:\n{describe(options, 'start')}"
     try:
         values = read_options(options, [*rest[:at], *rest[at + 1 :]])
     except HelpRequested:
-        print(f"{command.about}\n\n{usage}", end="")  # noqa: T201  # help goes to stdout
+        print(f"{command.about}\n\n{usage}", end="")
         return 0
     except OptionError as error:
         return _refuse(error, usage)
     gc.enable()  # it was turned off while modules were loaded
     try:
+        for option in options:
+            if option.usage == NOT_BUILT and values[option.name]:
+                raise StartError(f"--{option.name} is {NOT_BUILT}")
         return start(values)
     except StartError as error:
-        print(error, file=sys.stderr)  # noqa: T201 - as etcd does
+        print(error, file=sys.stderr)
         return 1
 
 
@@ -79,10 +76,12 @@ def _without_start(name: str, command: Command, rest: Sequence[str]) -> int:
         return _refuse(error, usage)
     except HelpRequested:
         pass
-    print(f"{name} related command\n\n{usage}", end="")  # noqa: T201  # help goes to stdout
+    print(f"{name} related command\n\n{usage}", end="")
+    if get_close_matches("start", rest):
+        print(f"Did you mean `trouped {name} start`?", file=sys.stderr)
     return 0
 
 
 def _refuse(error: OptionError, usage: str) -> int:
-    print(f"Error: {error}\n{usage}\n{error}", file=sys.stderr)  # noqa: T201 - as etcd does
+    print(f"Error: {error}\n{usage}\n{error}", file=sys.stderr)
     return 1

@@ -1,13 +1,29 @@
-"""The flags of `trouped grpc-proxy start`: all of etcd's, with etcd's defaults."""
+"""The flags of `trouped gateway start` and `trouped grpc-proxy start`, with etcd's defaults."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from trouped.net.go_syntax import HOUR, SECOND
-from trouped.proxy.options import Option
+from trouped.cli.pflag import Option
+from trouped.net.go_syntax import HOUR, MINUTE, SECOND
 
-OPTIONS: Final = (
+NOT_BUILT: Final = "not built yet"
+GATEWAY: Final = (
+    Option("listen-addr", "string", "127.0.0.1:23790", "listen address"),
+    Option("discovery-srv", "string", "", "DNS domain used to bootstrap initial cluster"),
+    Option("discovery-srv-name", "string", "", "service name to query when using DNS discovery"),
+    Option("insecure-discovery", "bool", False, "accept insecure SRV records"),
+    Option(
+        "trusted-ca-file",
+        "string",
+        "",
+        "path to the client server TLS CA file for verifying the discovered endpoints when "
+        "discovery-srv is provided.",
+    ),
+    Option("endpoints", "strings", ("127.0.0.1:2379",), "comma separated etcd cluster endpoints"),
+    Option("retry-delay", "duration", MINUTE, "duration of delay before retrying failed endpoints"),
+)
+GRPC_PROXY: Final = (
     Option(
         "endpoints",
         "strings",
@@ -82,11 +98,10 @@ OPTIONS: Final = (
     ),
     Option("self-signed-cert-validity", "uint", 1, "not used"),
     # Not implemented: setting one is an error.
-    Option("auto-tls", "bool", False, "not built yet"),
-    Option("experimental-enable-grpc-logging", "bool", False, "not built yet"),
-    Option("experimental-leasing-prefix", "string", "", "not built yet"),
-    Option("experimental-serializable-ordering", "bool", False, "not built yet"),
-    Option("resolver-prefix", "string", "", "not built yet"),
-    Option("resolver-ttl", "int", 0, "not built yet"),
+    Option("auto-tls", "bool", False, NOT_BUILT),
+    Option("experimental-enable-grpc-logging", "bool", False, NOT_BUILT),
+    Option("experimental-leasing-prefix", "string", "", NOT_BUILT),
+    Option("experimental-serializable-ordering", "bool", False, NOT_BUILT),
+    Option("resolver-prefix", "string", "", NOT_BUILT),
+    Option("resolver-ttl", "int", 0, NOT_BUILT),
 )
-NOT_BUILT: Final = tuple(option.name for option in OPTIONS if option.usage == "not built yet")
