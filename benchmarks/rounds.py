@@ -25,7 +25,7 @@ import grpc
 from benchmarks import counted_member, report
 from benchmarks.cluster_members import Cluster, clusters
 from benchmarks.members import Server
-from trouped.actors.raft_node.batching.client_activity import FOLLOW_SECONDS
+from trouped.actors.raft_node.batching.client_activity import SUBSCRIPTION_SECONDS
 from trouped.etcdpb import rpc_pb2
 from trouped.transport.local.control import ControlClient
 from trouped.transport.local.run_directory import find_run_directory
@@ -148,7 +148,7 @@ def measure(loads: list[str], requests: int) -> dict[str, Work]:
         client = Client(cluster, stack)
         # A member reads while it starts, and the leader then keeps it up to date for a while. On
         # the slow clock, what is left of that time would last for the whole measurement.
-        time.sleep(3 * FOLLOW_SECONDS)
+        time.sleep(3 * SUBSCRIPTION_SECONDS)
         with switch.open("r+b") as file:
             file.write(counted_member.SWITCH.pack(time.monotonic(), SLOWDOWN))
         works = {}

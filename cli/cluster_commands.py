@@ -74,7 +74,7 @@ def _remote_top(client: DebugClient, arguments: argparse.Namespace) -> int:
     if arguments.once or not sys.stdout.isatty():
         show(cluster.render, overview)
     else:
-        cluster.follow(overview, lambda: client.get_from_any("cluster.json"))
+        cluster.show_live(overview, lambda: client.get_from_any("cluster.json"))
     return 0
 
 

@@ -88,9 +88,9 @@ def _tree(view: MemberView, arguments: argparse.Namespace) -> int:
 
 def _top(view: MemberView, arguments: argparse.Namespace) -> int:
     if not (arguments.once or arguments.json) and sys.stdout.isatty():
-        from trouped.cli.render.top import follow
+        from trouped.cli.render.top import show_live
 
-        follow(view)
+        show_live(view)
         return 0
     links = peers.PeerRates(view)
     rows = top.once(view)
@@ -115,7 +115,7 @@ def _edges(view: MemberView, arguments: argparse.Namespace) -> int:
 
 def _events(view: MemberView, arguments: argparse.Namespace) -> int:
     if arguments.follow:
-        return _follow_events(view, arguments)
+        return _tail_events(view, arguments)
     answer = tree.ask_supervisor(view, "events")
     if answer is None:
         print("troupectl: the supervisor is not responding", file=sys.stderr)
@@ -126,7 +126,7 @@ def _events(view: MemberView, arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _follow_events(view: MemberView, arguments: argparse.Namespace) -> int:
+def _tail_events(view: MemberView, arguments: argparse.Namespace) -> int:
     """Print each actor start, exit or kill as it happens, until the member exits."""
     with events.EventReader(view) as reader:
         while (view.run_dir / SHM_FILE).exists():

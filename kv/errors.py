@@ -301,40 +301,40 @@ PASSWORD_CHECKED_EARLY: Final = _error(
     "etcdserver: users have changed since the password was checked",
 )
 
-# A cluster that follows a source (kv/migration/).
-FOLLOWING: Final = _error(
+# A cluster that is a copy of a source (kv/migration/).
+MIGRATING: Final = _error(
     72,
     Code.FAILED_PRECONDITION,
     "trouped: this request is not possible until the cluster is promoted; it follows a source",
 )
-FOLLOW_COPYING: Final = _error(73, Code.UNAVAILABLE, "trouped: the source is still being copied")
-FOLLOW_HAS_DATA: Final = _error(
+MIGRATION_COPYING: Final = _error(73, Code.UNAVAILABLE, "trouped: the source is still being copied")
+MIGRATION_HAS_DATA: Final = _error(
     74,
     Code.FAILED_PRECONDITION,
     "trouped: --follow needs a new cluster, but this one has keys or users of its own",
 )
-FOLLOW_OLD_MEMBERS: Final = _error(
+MIGRATION_OLD_MEMBERS: Final = _error(
     75,
     Code.FAILED_PRECONDITION,
     "trouped: a member of an older release cannot follow a source; upgrade it",
 )
-FOLLOW_NO_FLAG: Final = _error(
+MIGRATION_NO_FLAG: Final = _error(
     76,
     Code.UNAVAILABLE,
     "trouped: this member's cluster follows a source; restart the member with --follow",
 )
-FOLLOW_NEEDS_TOKEN: Final = _error(
+MIGRATION_NEEDS_TOKEN: Final = _error(
     77,
     Code.FAILED_PRECONDITION,
     "trouped: a certificate cannot be forwarded to the source; log in with a password, "
     "or write to the source until this cluster is promoted",
 )
-FOLLOW_ENDED: Final = _error(
+MIGRATION_ENDED: Final = _error(
     78,
     Code.UNAVAILABLE,
     "trouped: this cluster no longer follows its source; see troupectl follow status",
 )
-FOLLOW_FENCED: Final = _error(
+MIGRATION_FENCED: Final = _error(
     79,
     Code.UNAVAILABLE,
     "trouped: the source is corrupt, or another cluster has fenced it; see troupectl follow status",

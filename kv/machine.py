@@ -11,7 +11,7 @@ Invariants:
 - Some changes are buffered in memory until `flush` writes them into the store's transaction. After
   a rollback, the caller must call `reload` to discard the buffered changes too.
 - The revision grows by one for each request that changes a key, and not otherwise. While the
-  cluster follows a source, only the source's revisions are applied (follow/).
+  cluster is a copy, only the source's revisions are applied (follow/).
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ from trouped.kv.cluster import MemberChange, change_members, remember
 from trouped.kv.counts import Counts
 from trouped.kv.errors import (
     CORRUPT,
-    FOLLOWING,
     MEMBER_NOT_FOUND,
+    MIGRATING,
     NO_SPACE,
     RESPONSE_TOO_LARGE,
     EtcdError,
@@ -160,7 +160,7 @@ class Machine:
 
     def _update_alarmed(self) -> None:
         """Note whether writes may have to be refused, so that a request tests only one flag."""
-        self._alarmed = bool(self._state.alarms) or self._migration.is_following
+        self._alarmed = bool(self._state.alarms) or self._migration.is_copy
 
     @property
     def applied_index(self) -> int:
@@ -428,7 +428,7 @@ class Machine:
                     self._check_lease_op(op, data, caller)
                 return self._leases.execute(op, data, self._progress)
             if self._alarmed and (op == Op.V2 or (op == Op.AUTH and data[0] not in _TOKEN_OPS)):
-                self._refuse_following()
+                self._refuse_if_copy()
             if op == Op.AUTH:
                 self._writer.sync()  # see _lease_key
                 return self._auth.execute(data, caller, self._progress)
@@ -505,13 +505,13 @@ class Machine:
         progress.revision = writer.revision
         return result
 
-    def _refuse_following(self) -> None:
-        if self._migration.is_following:
-            raise EtcdError(FOLLOWING)
+    def _refuse_if_copy(self) -> None:
+        if self._migration.is_copy:
+            raise EtcdError(MIGRATING)
 
     def _refuse_alarmed(self, op: int, data: bytes) -> None:
         """Refuse all changes under the CORRUPT alarm, and those that add data under NOSPACE."""
-        self._refuse_following()
+        self._refuse_if_copy()
         kinds = {kind for _, kind in self._state.alarms}
         if AlarmType.CORRUPT in kinds:
             raise EtcdError(CORRUPT)

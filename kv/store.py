@@ -132,7 +132,7 @@ class State:
     """The auth revision and enabled flag, as AuthState.packed."""
     downgrade: str = ""
     """The target version of a cluster downgrade; "" if there is none."""
-    follow: bytes = b""
+    migration: bytes = b""
     """The state of a live migration (kv.follow.state); empty if there never was one."""
 
 
@@ -224,8 +224,8 @@ class Store(Reads, AuthRows, Protocol):
         """Save the highest trouped feature level (version.RELEASE) that all members support."""
         ...
 
-    def save_follow(self, state: bytes) -> None:
-        """Save the state of a live migration (State.follow)."""
+    def save_migration(self, state: bytes) -> None:
+        """Save the state of a live migration (State.migration)."""
         ...
 
     def clear_keys(self) -> None:

@@ -82,7 +82,7 @@ class Event:
         self._kv = (_DELETE if self.is_delete else b"") + _KV_TAG + varint(len(body)) + body
         self._previous_kv = b""
 
-    def follows(self, key: bytes, row: HistoryRow) -> None:
+    def set_previous(self, key: bytes, row: HistoryRow) -> None:
         """Set the event's `prev_kv` from the key's previous history row; ignore a tombstone."""
         _, _, _, create_revision, version, lease, value = row
         if version:

@@ -1,6 +1,6 @@
 """Reads the supervisor's events: the starts, exits and kills of actors.
 
-`troupectl events` and the HTTP debug endpoints use this module to follow the events as they occur.
+`troupectl events` and the HTTP debug endpoints use this module to tail the events as they occur.
 
 The supervisor keeps the last hundred events. It adds details to an event as they become known, such
 as the restart decision and the crash report's name. The reader then receives the whole updated

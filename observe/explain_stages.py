@@ -52,7 +52,7 @@ def write_stages(index: RecordIndex, gateway: str, sent: Record) -> Stages | Non
     lookup = index.database_lookup(gateway, sent)
     timeline = Timeline(sent.time_ns, None if lookup is None else lookup.time_ns)
     answer = index.applied(gateway, sent)
-    location = _follow_write(index, timeline, gateway, sent, answer)
+    location = _trace_write(index, timeline, gateway, sent, answer)
     if lookup is not None:
         timeline.add(gateway, FOUND, lookup.time_ns)
         return Stages(timeline.spans, True)
@@ -92,7 +92,7 @@ def read_stages(index: RecordIndex, gateway: str, sent: Record) -> Stages | None
     return Stages(timeline.spans, False)
 
 
-def _follow_write(
+def _trace_write(
     index: RecordIndex, timeline: Timeline, gateway: str, sent: Record, answer: Record | None
 ) -> Location:
     """Add to `timeline` the time that a write spent in the raft node and in the applier.

@@ -77,7 +77,7 @@ class Facts:
     is_defragmenting: bool = False
     is_leader: bool = False
     is_corrupt: bool = False
-    is_following: bool = False
+    is_copy: bool = False
     """Whether the cluster is a live migration's copy, which only its source can compact."""
     member_id: int
     members: frozenset[int]
@@ -179,11 +179,11 @@ class SpacePolicy:
         alarm_bytes = volume.database_limit_bytes if volume.is_mostly_own else inf
         has_room = facts.used_bytes < ROOM_SHARE * min(self._quota, alarm_bytes)
         # A member that has stopped applying could never clear an alarm, so it must not raise one.
-        may_raise = has_grown and not facts.is_following and facts.member_id not in facts.no_space
+        may_raise = has_grown and not facts.is_copy and facts.member_id not in facts.no_space
         if may_raise and facts.used_bytes >= alarm_bytes and now >= self._raised_at + RETRY_SECONDS:
             actions.raise_alarm, self._raised_at = True, now
         # Revision 1 is the empty store, so no history precedes it.
-        can_compact = target > max(1, facts.compact_revision) and not facts.is_following
+        can_compact = target > max(1, facts.compact_revision) and not facts.is_copy
         if can_compact and not facts.is_pruning and self._is_compaction_due(now, facts):
             actions.compact_to = self._asked = target
             self._asked_at, self._lowest_bytes = now, facts.used_bytes

@@ -156,7 +156,7 @@ async def watch(log: WatchLog, prefix: bytes, connection: Connection, now: Clock
         try:
             async with asyncio.timeout(WATCH_CONNECT_SECONDS):
                 await connection.open()
-            await _follow(log, prefix, connection, now)
+            await _tail(log, prefix, connection, now)
         except (CallError, TimeoutError) as error:
             log.error = f"cannot connect: {str(error) or 'no response in time'}"
         finally:
@@ -164,7 +164,7 @@ async def watch(log: WatchLog, prefix: bytes, connection: Connection, now: Clock
         await asyncio.sleep(RETRY_SECONDS)
 
 
-async def _follow(log: WatchLog, prefix: bytes, connection: Connection, now: Clock) -> None:
+async def _tail(log: WatchLog, prefix: bytes, connection: Connection, now: Clock) -> None:
     """Record events until the watch is cancelled or its stream ends."""
     create = pb.WatchCreateRequest(
         key=prefix, range_end=prefix_end(prefix), start_revision=log.reached + 1

@@ -45,7 +45,7 @@ def read_scenario(path: Path, *, owns_cluster: bool) -> Scenario:
     if len(faults) > STEPS_MAX:
         raise faults[STEPS_MAX].error(f"a scenario has at most {STEPS_MAX} faults")
     names = tuple(f"m{number + 1}" for number in range(size)) if owns_cluster else None
-    possible = children(GATEWAYS_MAX, archives=True, follows=True)
+    possible = children(GATEWAYS_MAX, archives=True, mirrors=True)
     specs = children_of(parse(flags, {})) if owns_cluster else possible
     setting = Setting(load, names, tuple(spec.name for spec in specs))
     steps = [read_step(fault, setting) for fault in faults]

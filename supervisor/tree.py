@@ -149,7 +149,7 @@ def gateway(slot: int, reason: str = GATEWAY_REASON) -> ChildSpec:
 
 
 def children(
-    gateways: int, standbys: int = 0, *, archives: bool = False, follows: bool = False
+    gateways: int, standbys: int = 0, *, archives: bool = False, mirrors: bool = False
 ) -> tuple[ChildSpec, ...]:
     """Return the supervision policy of each of a member's actors, in start order.
 
@@ -157,11 +157,11 @@ def children(
     """
     slots = range(gateways, gateways + standbys)
     waiting = (gateway(slot, STANDBY_REASON) for slot in slots)
-    optional = [spec for spec, runs in ((ARCHIVER, archives), (MIRROR, follows)) if runs]
+    optional = [spec for spec, runs in ((ARCHIVER, archives), (MIRROR, mirrors)) if runs]
     return (*CORE_ACTORS, *optional, *map(gateway, range(gateways)), *waiting)
 
 
 def children_of(config: Config) -> tuple[ChildSpec, ...]:
     """Return the `children` of a member with these settings."""
-    archives, follows = bool(config.backup_url), bool(config.follow)
-    return children(config.gateways, config.standby_gateways, archives=archives, follows=follows)
+    archives, mirrors = bool(config.backup_url), bool(config.follow)
+    return children(config.gateways, config.standby_gateways, archives=archives, mirrors=mirrors)

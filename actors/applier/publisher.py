@@ -51,7 +51,7 @@ class Publisher:
         batches = transaction.batches
         for gateway, state in self._gateways.items():
             own = batches.get(gateway, [])
-            if own or state.follows:
+            if own or state.subscribed:
                 self._send_applied(machine, gateway, own)
         if transaction.lease_facts:
             self._send_lease_facts(machine.applied_index, transaction.lease_facts)

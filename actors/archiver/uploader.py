@@ -66,7 +66,7 @@ class Uploader:
         self._failures = Failures(actor, clock)
         self._bucket: Bucket | None = None
         self._writer: ArchiveWriter | None = None
-        self._leads = self._has_followed = False
+        self._leads = self._was_follower = False
         self._due_ms = self._claims_due_ms = self._lost_races = 0
         self._waiting = ""
         self.archived_revision = 0
@@ -96,7 +96,7 @@ class Uploader:
         if self._leads:
             self._try(lambda: self._lead(standing))
         else:
-            self._follow(standing)
+            self._stand_by(standing)
 
     def finish(self) -> None:
         """Upload the last changes, and end a snapshot that is being made."""
@@ -104,11 +104,11 @@ class Uploader:
             self._try(lambda: self._append(writer))
         self._snapshots.stop()
 
-    def _follow(self, standing: Standing) -> None:
+    def _stand_by(self, standing: Standing) -> None:
         now_ms = self._clock.steady_ms()
         if now_ms < self._due_ms or not (standing.leader and self._is_ready(standing)):
             return
-        self._has_followed = self._has_followed or standing.leader != standing.member_id
+        self._was_follower = self._was_follower or standing.leader != standing.member_id
         self._due_ms = now_ms + CHECK_MS
         try:
             self._observer.check(self._opened(), standing.cluster_id)
@@ -210,7 +210,7 @@ class Uploader:
                 reason="the destination is empty, so it was emptied, unmounted or replaced",
                 next_revision=revision,
             )
-        elif previous is None and self._has_followed:
+        elif previous is None and self._was_follower:
             log.warning(
                 "starting a new backup, although another member has led the cluster",
                 reason="the destination is empty; all members must share one destination",

@@ -236,20 +236,20 @@ class Compactor(Actor):
         revision = self._applier.revision
         target = policy.poll(now, revision, self._compact_revision, leads=self._is_leader())
         self._notes.save(policy.notes())
-        if target is not None and not self._is_following():
+        if target is not None and not self._is_copy():
             self._propose(Op.COMPACT, CompactionRequest(revision=target).SerializeToString())
             self.log.info(f"starting auto {policy.mode} compaction", revision=target)
 
-    def _is_following(self) -> bool:
+    def _is_copy(self) -> bool:
         """Return whether the cluster is a live migration's copy, which only its source compacts."""
         if not self.context.config.follow:
             return False
-        from trouped.kv.migration.state import is_following  # imported late: they are optional
+        from trouped.kv.migration.state import is_copy  # imported late: they are optional
         from trouped.storage.read.reader import Reader
 
         directory = self.context.data_dir / "member" / "db"
         with closing(Reader(directory)) as reader, reader.view() as view:
-            return is_following(view.follow())
+            return is_copy(view.migration())
 
     def _has_unread_events(self, compact: int) -> bool:
         """Return whether a gateway has yet to read events that pruning to `compact` would delete.

@@ -54,7 +54,7 @@ from trouped.kv.errors import (
     EtcdError,
     Status,
 )
-from trouped.kv.migration.state import is_following
+from trouped.kv.migration.state import is_copy
 from trouped.kv.quota import TAKES_SPACE
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
@@ -211,7 +211,7 @@ class GatewayBackend:
     def misses_migration(self) -> bool:
         """Whether the cluster has begun to follow a source, which this backend cannot serve."""
         with self.reader.view() as view:
-            return is_following(view.follow())
+            return is_copy(view.migration())
 
     def finish_physical_compactions(self) -> None:
         """Answer the physical Compact calls whose compacted history is now deleted from disk."""

@@ -17,7 +17,7 @@ from trouped.actors.gateway.rest import Rest
 from trouped.actors.gateway.wiring import Components
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.boottime import boottime_ns
-from trouped.kv.errors import FOLLOW_NO_FLAG, EtcdError
+from trouped.kv.errors import MIGRATION_NO_FLAG, EtcdError
 
 SIZES_SECONDS: Final = 1.0
 """The interval between measurements of the database size, and the longest rest."""
@@ -119,4 +119,4 @@ class Timers:
             self._components.refresh_metrics()
             backend.quota.seen(status.db_in_use_bytes)
             if backend.misses_migration():  # the next gateway process refuses clients
-                raise EtcdError(FOLLOW_NO_FLAG)
+                raise EtcdError(MIGRATION_NO_FLAG)

@@ -37,7 +37,7 @@ from trouped.api.v3.lease import LeaseService, min_ttl_seconds
 from trouped.api.v3.maintenance import MaintenanceService
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
-from trouped.kv.migration.state import is_following
+from trouped.kv.migration.state import is_copy
 from trouped.net.grpc.connection import Method
 from trouped.net.grpc.interceptors import Interceptor
 from trouped.net.http.routes import HttpRoutes
@@ -96,7 +96,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
     startup = Startup(resources, backend)
     is_published = startup.publisher.is_known()
     router = _grpc_router(config, backend, startup.health, passwords, watches)
-    own_methods = _add_following(backend, router)
+    own_methods = _add_migration(backend, router)
     times = RequestTimes(
         actor.shm,
         actor.name,
@@ -123,7 +123,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
         hot=HotSampler(router, resources.guard, actor.loop),
         refresh_metrics=refresh_metrics,
     )
-    _add_following_watches(backend, router)
+    _add_migration_watches(backend, router)
     endpoints = _http_endpoints(resources, components, passwords)
     endpoints.add_key_routes = partial(_add_key_routes, resources)
     if config.enable_v2:
@@ -146,34 +146,34 @@ def wire(resources: Resources, reader: Reader) -> Components:
 
 def _backend(resources: Resources, reader: Reader) -> GatewayBackend:
     with reader.view() as view:
-        follows = is_following(view.follow())
-    if not (follows or resources.actor.context.config.follow):
+        is_migrating = is_copy(view.migration())
+    if not (is_migrating or resources.actor.context.config.follow):
         return GatewayBackend(resources, reader)
-    from trouped.actors.gateway.migration.backend import FollowingBackend
+    from trouped.actors.gateway.migration.backend import MigrationBackend
 
-    return FollowingBackend(resources, reader)
+    return MigrationBackend(resources, reader)
 
 
-def _add_following(backend: GatewayBackend, router: dict[bytes, Method]) -> dict[bytes, Method]:
-    """Adapt `router` to a following backend. Return the extra methods, which have no metrics."""
+def _add_migration(backend: GatewayBackend, router: dict[bytes, Method]) -> dict[bytes, Method]:
+    """Adapt `router` to a migration. Return the extra methods, which have no metrics."""
     if type(backend) is GatewayBackend:
         return {}
-    from trouped.actors.gateway.migration.backend import FollowingBackend
-    from trouped.actors.gateway.migration.control import FollowControl
-    from trouped.actors.gateway.migration.services import FollowingServices
+    from trouped.actors.gateway.migration.backend import MigrationBackend
+    from trouped.actors.gateway.migration.control import MigrationControl
+    from trouped.actors.gateway.migration.services import MigrationServices
 
-    assert isinstance(backend, FollowingBackend)
-    FollowingServices(backend).wrap(router)
-    return FollowControl(backend).methods()
+    assert isinstance(backend, MigrationBackend)
+    MigrationServices(backend).wrap(router)
+    return MigrationControl(backend).methods()
 
 
-def _add_following_watches(backend: GatewayBackend, router: dict[bytes, Method]) -> None:
+def _add_migration_watches(backend: GatewayBackend, router: dict[bytes, Method]) -> None:
     if type(backend) is not GatewayBackend:
-        from trouped.actors.gateway.migration.backend import FollowingBackend
-        from trouped.actors.gateway.migration.services import FollowingServices
+        from trouped.actors.gateway.migration.backend import MigrationBackend
+        from trouped.actors.gateway.migration.services import MigrationServices
 
-        assert isinstance(backend, FollowingBackend)
-        FollowingServices(backend).wrap_watch(router)
+        assert isinstance(backend, MigrationBackend)
+        MigrationServices(backend).wrap_watch(router)
 
 
 def _grpc_router(

@@ -51,7 +51,7 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.lease_ops import LeaseEvent, encode_checkpoints, encode_expiry
-from trouped.kv.migration.state import is_following
+from trouped.kv.migration.state import is_copy
 from trouped.kv.store import Lease
 from trouped.policy.lease_expiry import AGAIN, CHECKPOINT_NS, SECOND_NS, UNKNOWN, Clock, Lessor
 from trouped.storage.db.database import exists
@@ -138,13 +138,13 @@ class LessorActor(Actor):
         """Load the leases and become the primary lessor, which renews and expires them.
 
         Does nothing until the applier has applied all entries of earlier terms, nor while the
-        cluster follows a source. The clocks therefore start afresh when it is promoted.
+        cluster is a copy of a source. The clocks therefore start afresh when it is promoted.
         """
         grant = self._grant
         if self._applier.applied_index < grant.first_index:
             return
         reader = self._database()
-        if reader is None or self._is_following(reader):
+        if reader is None or self._is_copy(reader):
             return
         index, leases = reader.leases()
         if index < grant.first_index:
@@ -159,12 +159,12 @@ class LessorActor(Actor):
             self._compensate_stall(now, now - worked_at)
         self.log.info("lessor is primary", term=grant.term, leases=len(leases), kept=len(kept))
 
-    def _is_following(self, reader: LeaseReader) -> bool:
-        """Return whether the cluster follows a source, or is about to."""
-        state = reader.follow()
+    def _is_copy(self, reader: LeaseReader) -> bool:
+        """Return whether the cluster is a copy of a source, or is about to."""
+        state = reader.migration()
         if state is None:
             return bool(self.context.config.follow) and self._applier.revision <= 1
-        return is_following(state)
+        return is_copy(state)
 
     def _compensate_stall(self, now: int, gap: int) -> None:
         """Compensate for a stall of `gap` nanoseconds, in which no keep-alive could be processed.

@@ -45,7 +45,7 @@ from trouped.actors.metrics.layout import (
     SnapshotterMetric,
 )
 from trouped.actors.metrics.lease import lease_families
-from trouped.actors.metrics.migration import follow_families
+from trouped.actors.metrics.migration import migration_families
 from trouped.actors.metrics.peer import peer_families
 from trouped.actors.metrics.placeholders import placeholder_text
 from trouped.actors.metrics.process import process_families
@@ -242,7 +242,7 @@ class MemberCollector:
         yield from self._defragmentation()
         yield from space_families(self._shm)
         yield from backup_families(self._shm)
-        yield from follow_families(self._shm)
+        yield from migration_families(self._shm)
         yield from self._gateways()
         yield from self._histograms()
         has_v2 = bool(self._read_slot(ApplierState.v2_index))

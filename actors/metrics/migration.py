@@ -12,7 +12,7 @@ from trouped.kv.migration.state import Phase
 from trouped.transport.shm.table import Cell, SharedTable
 
 
-def follow_families(shm: SharedTable) -> Iterator[Metric]:
+def migration_families(shm: SharedTable) -> Iterator[Metric]:
     """Yield the mirror's metrics. The lag is computed here, so it grows if the mirror hangs."""
     if "mirror" not in shm.names:
         return

@@ -29,8 +29,8 @@ from trouped.actors.source.client import Source, upstream_of
 from trouped.actors.source.connection import credentials_problem
 from trouped.actors.source.replica import Replica
 from trouped.kv.batch import Op, encode_batch
-from trouped.kv.errors import FOLLOW_HAS_DATA, FOLLOW_OLD_MEMBERS
-from trouped.kv.migration.state import FOLLOW_RELEASE, Phase
+from trouped.kv.errors import MIGRATION_HAS_DATA, MIGRATION_OLD_MEMBERS
+from trouped.kv.migration.state import MIGRATION_RELEASE, Phase
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext
@@ -87,8 +87,9 @@ class Mirror(LoopActor):
             self._phase = state.phase
             self.metric(MirrorMetric.PHASE, state.phase)
             self.log.info("migration phase", phase=Phase(state.phase).name.lower())
-            is_following = state.phase == Phase.FOLLOWING
-            if is_following and (problem := credentials_problem(self.context.config)):
+            if state.phase == Phase.FOLLOWING and (
+                problem := credentials_problem(self.context.config)
+            ):
                 self.log.warning("this member cannot reach the source", error=problem)
         raft = self._raft
         if raft.leader and not raft.is_leader and state.owner_term >= raft.term:  # another copies
@@ -97,7 +98,7 @@ class Mirror(LoopActor):
             task, self._task = self._task, None
             if not task.cancelled():
                 task.result()  # an unexpected error crashes the actor
-        may_run = self._raft.is_leader and not replica.is_promoted and self._may_follow(replica)
+        may_run = self._raft.is_leader and not replica.is_promoted and self._may_copy(replica)
         if self._task is None:
             if may_run:
                 self._term = self._raft.term
@@ -116,20 +117,20 @@ class Mirror(LoopActor):
         self._generation = generation
         return self._replica
 
-    def _may_follow(self, replica: Replica) -> bool:
+    def _may_copy(self, replica: Replica) -> bool:
         """Whether the cluster has no data of its own, and all members can apply the steps."""
         if replica.state.owner:
             return True  # the migration has begun, so the transport excludes older members
-        has_old_member = 0 < self._transport.lowest_release <= FOLLOW_RELEASE
-        refusal = FOLLOW_OLD_MEMBERS.text if has_old_member else ""
-        refusal = FOLLOW_HAS_DATA.text if replica.has_own_data else refusal
+        has_old_member = 0 < self._transport.lowest_release <= MIGRATION_RELEASE
+        refusal = MIGRATION_OLD_MEMBERS.text if has_old_member else ""
+        refusal = MIGRATION_HAS_DATA.text if replica.has_own_data else refusal
         if refusal and refusal != self._refusal:
             self.log.error("cannot follow the source", error=refusal)
         self._refusal = refusal
         if refusal or self._task is not None:
             return not refusal
         with replica.reader.view() as view:
-            return view.release() >= FOLLOW_RELEASE
+            return view.release() >= MIGRATION_RELEASE
 
     def _propose(self, step: bytes) -> None:
         batch = encode_batch(0, 0, 0, bytes((Op.FOLLOW,)), [step])

@@ -30,9 +30,9 @@ from trouped.actors.source.verification import check_cluster, overtaken
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.state import USERS_AND_ROLES
 from trouped.kv.errors import COMPACTED, Code
-from trouped.kv.migration.changes import BATCH_BYTES, auth_events, batches, rows_of
 from trouped.kv.migration.state import Phase, Verb
 from trouped.kv.replay import Event, EventKind, Revisions, Row, encode_revisions
+from trouped.policy.migration.changes import BATCH_BYTES, auth_events, batches, rows_of
 from trouped.storage.bolt.load import read_auth
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import decode_leases
@@ -60,11 +60,11 @@ class Copier:
         self._leases_lock = asyncio.Lock()
         self._users_lock = asyncio.Lock()
         self.compaction_lock = asyncio.Lock()
-        """While this is held, the copy does not follow the source's compactions."""
+        """While this is held, the copy does not repeat the source's compactions."""
 
     # --- keys -------------------------------------------------------------------------------------
 
-    async def follow_keys(self, before_replay: Callable[[], Awaitable[None]]) -> None:
+    async def tail_keys(self, before_replay: Callable[[], Awaitable[None]]) -> None:
         """Copy the source if that is not done yet, and then replay its revisions forever."""
         replica = self._replica
         if replica.refresh().phase == Phase.COPYING:
@@ -148,7 +148,7 @@ class Copier:
         await self._steps.take(Verb.REPLAY, encode_revisions(Revisions(after, rows, events)))
 
     async def reach(self, revision: int) -> None:
-        """Wait until `follow_keys` has replayed a revision."""
+        """Wait until `tail_keys` has replayed a revision."""
         await self._replica.until(lambda: self._replica.revision >= revision)
 
     async def sync_compaction(self) -> None:

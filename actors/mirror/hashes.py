@@ -1,7 +1,7 @@
 """Compares HashKV of the copy and the source, on request and whenever the source may be another.
 
 The verification of a connection compares only a sample of the history. An *audit* follows it with
-the hashes, which cover everything, and ends following if they differ.
+the hashes, which cover everything, and ends the migration if they differ.
 """
 
 from __future__ import annotations

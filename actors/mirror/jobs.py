@@ -1,6 +1,6 @@
 """Repeats the mirror's jobs during one claim on the migration, and reports their problems.
 
-A job that fails is tried again, unless the source has diverged, which ends following for good.
+A job that fails is tried again, unless the source has diverged, which ends the migration.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from trouped.actors.source.client import Source
 from trouped.actors.source.connection import DivergedError, SourceError
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
-from trouped.kv.migration.fences import SUPERSEDED, alarm_problem
 from trouped.kv.migration.state import OVERTAKEN, Phase, Verb, encode_step, has_ended
+from trouped.policy.migration.fences import SUPERSEDED, alarm_problem
 from trouped.transport.local.log import Logger
 
 TICK_SECONDS: Final = 0.05
@@ -74,7 +74,7 @@ class Jobs:
             if replica.state.problem.startswith((SUPERSEDED, OVERTAKEN)):
                 self._lasting = replica.state.problem
             async with asyncio.TaskGroup() as jobs:
-                jobs.create_task(self._repeat(self._follow_keys, RETRY_SECONDS))
+                jobs.create_task(self._repeat(self._tail_keys, RETRY_SECONDS))
                 jobs.create_task(self._report_problems())
                 await replica.until(lambda: replica.state.phase != Phase.COPYING)
                 jobs.create_task(self._measure_lag())
@@ -101,14 +101,14 @@ class Jobs:
             await asyncio.sleep(pause)
 
     def _note(self, job: str, problem: str) -> None:
-        # An open watch may still bring the compacted revisions, so only `_follow_keys` can tell.
+        # An open watch may still bring the compacted revisions, so only `_tail_keys` can tell.
         is_open = problem.startswith(OVERTAKEN)
         self._problems[job] = "" if is_open else problem[:PROBLEM_CHARACTERS_MAX]
 
-    async def _follow_keys(self) -> None:
-        settled = self._loop.call_later(SETTLE_SECONDS, self._note, "follow_keys", "")
+    async def _tail_keys(self) -> None:
+        settled = self._loop.call_later(SETTLE_SECONDS, self._note, "tail_keys", "")
         try:
-            await self._copier.follow_keys(self._hashes.await_audit)
+            await self._copier.tail_keys(self._hashes.await_audit)
         except SourceError as error:
             if error.text.startswith(OVERTAKEN) and self._lasting != SUPERSEDED:
                 self._lasting = error.text
@@ -143,7 +143,7 @@ class Jobs:
             await asyncio.sleep(POLL_SECONDS)
             self._steps.check()
             problems = (self._problems[job] for job in sorted(self._problems))
-            with suppress(SourceError):  # following has ended in the meantime
+            with suppress(SourceError):  # copying has ended in the meantime
                 await self._report(self._lasting or next(filter(None, problems), ""))
         self._log.error("cannot follow the source", error=self._replica.state.problem)
         while True:

@@ -19,9 +19,9 @@ from trouped.actors.source.connection import DivergedError, SourceError
 from trouped.actors.source.replica import Replica
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import Code
-from trouped.kv.migration import fences
-from trouped.kv.migration.identity import Position
 from trouped.kv.migration.state import Phase, Verb
+from trouped.policy.migration import fences
+from trouped.policy.migration.identity import Position
 from trouped.transport.local.log import Logger
 
 HOLD_SECONDS: Final = 5.0

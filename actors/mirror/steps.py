@@ -71,7 +71,7 @@ class Steps:
                 raise SourceError(replica.state.rejected)
 
     async def end(self, reason: str) -> None:
-        """End following for good. Raises SupersededError."""
+        """End the copying for good. Raises SupersededError."""
         try:
             await self.take(Verb.REPORT, f"{ENDED}{reason}; {AFTER_THE_END}")
         except SourceError:

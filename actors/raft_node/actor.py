@@ -520,7 +520,9 @@ class RaftNode(Actor):
         if self._apply_queue.is_drained:
             return
         # A leader never lags, because its lessor answers for the leases of the whole cluster.
-        hurry = self._node.is_leader or bool(self._log.conf_indexes) or self._clients.is_followed()
+        hurry = (
+            self._node.is_leader or bool(self._log.conf_indexes) or self._clients.has_subscribers()
+        )
         self.actor_inbox.wake_at(self._apply_queue.pull(time.monotonic(), hurry=hurry))
 
     def stats(self) -> dict[str, Any]:

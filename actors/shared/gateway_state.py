@@ -51,7 +51,7 @@ class GatewayState(SharedState):
     )
     """The incarnation (start count) of the latest process of this gateway to accept clients."""
 
-    follows = Slot(
+    subscribed = Slot(
         Cell.SHARED + 2,
         readers="applier, raft node",
         ordering=Ordering.NONE,

@@ -1,1 +1,1 @@
-"""What the mirror actor and the gateways share to follow a source cluster (--follow)."""
+"""What the mirror actor and the gateways share to copy a source cluster (--follow)."""

@@ -43,11 +43,11 @@ from trouped.actors.source.verification import (
 from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import Code, EtcdError
-from trouped.kv.migration.fences import alarmed
-from trouped.kv.migration.identity import Position, Trust
 from trouped.kv.migration.state import OVERTAKEN, Phase, has_ended
 from trouped.net.grpc.client import GrpcClientConnection
 from trouped.net.grpc.failover_client import Endpoint, Upstream
+from trouped.policy.migration.fences import alarmed
+from trouped.policy.migration.identity import Position, Trust
 
 DIAL_SECONDS: Final = 2.0
 REFUSAL_SECONDS: Final = 0.2

@@ -61,7 +61,7 @@ class UnreachableError(SourceError):
 
 
 class DivergedError(UnreachableError):
-    """The source no longer has the history that was copied, so following must end."""
+    """The source no longer has the history that was copied, so the migration must end."""
 
 
 class Responses:

@@ -1,4 +1,4 @@
-"""Tracks how far this member's database has followed the source, and lets tasks wait for it."""
+"""Tracks how far this member's database has copied the source, and lets tasks wait for it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.kv.auth.state import FRESH
-from trouped.kv.migration.state import FollowState, Phase
+from trouped.kv.migration.state import MigrationState, Phase
 from trouped.storage.read.reader import Reader
 
 POLL_SECONDS: Final = 0.001
@@ -30,25 +30,25 @@ class Replica:
         self._index = -1
         self._waiters: dict[asyncio.Future[None], Callable[[], bool]] = {}
         self._is_polling = False
-        self.state = FollowState()
+        self.state = MigrationState()
         self.has_own_data = False
-        """Whether the cluster was used without a source, and so can never follow one."""
+        """Whether the cluster was used without a source, and so can never copy one."""
         self.revision = 1
         self.compact_revision = -1
         self.auth = FRESH
         self.refresh()
 
-    def refresh(self, at_least: int = 0) -> FollowState:
+    def refresh(self, at_least: int = 0) -> MigrationState:
         """Read the database if it has changed, and return the state.
 
         `at_least` is an index that the database is known to have applied.
         """
         if self._index < max(at_least, self._applier.applied_index):
             with self.reader.view() as view:
-                state = view.follow()
+                state = view.migration()
                 self._index, self.auth = view.applied_index, view.auth or FRESH
                 self.revision, self.compact_revision = view.revision, view.compact_revision
-            self.state = state or FollowState()
+            self.state = state or MigrationState()
             self.has_own_data = state is None and (self.revision, self.auth) != (1, FRESH)
         return self.state
 

@@ -1,4 +1,4 @@
-"""Finds out the source's auth state with as few questions as kv/migration/auth_polls.py allows."""
+"""Finds out the source's auth state with as few questions as its policy (AuthPolls) allows."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from trouped.actors.source.connection import DivergedError, SourceError, probe
 from trouped.actors.source.replica import Replica
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
-from trouped.kv.migration.auth_polls import AuthPolls, covers
-from trouped.kv.migration.identity import Position
 from trouped.kv.migration.state import NOTE_RELEASE, Step, note_step
+from trouped.policy.migration.auth_polls import AuthPolls, covers
+from trouped.policy.migration.identity import Position
 
 _PROBE: Final = probe().SerializeToString()
 

@@ -1,4 +1,4 @@
-"""Asks a server at the --follow address the questions of kv/migration/identity.py.
+"""Asks a server at the --follow address the questions of policy/migration/identity.py.
 
 All of them are reads. The migration's password is sent only once the cluster id is right, unless a
 proxy hides that id from anonymous clients.
@@ -23,18 +23,18 @@ from trouped.actors.source.connection import (
 from trouped.actors.source.replica import Replica
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import COMPACTED, FUTURE_REV, Code
-from trouped.kv.migration.identity import is_same_answer, samples
-from trouped.kv.migration.state import OVERTAKEN, FollowState, Phase
+from trouped.kv.migration.state import OVERTAKEN, MigrationState, Phase
+from trouped.policy.migration.identity import is_same_answer, samples
 
 IDENTIFY: Final = "/trouped.Follow/Identify"
-"""The method with which a following cluster tells its `FollowState.migration_id`."""
+"""The method with which a copy tells its `MigrationState.migration_id`."""
 LOOP: Final = "--follow leads back to this cluster; set it to the addresses of the source"
 START_AGAIN: Final = "move the clients back, and start this cluster again without its data"
 VALUE_BYTES_MAX: Final = 4096
 """Larger values are not fetched for a comparison."""
 
 
-def check_cluster(state: FollowState, cluster_id: int) -> None:
+def check_cluster(state: MigrationState, cluster_id: int) -> None:
     """Raise SourceError if a response came from another cluster than the one copied."""
     if state.phase != Phase.COPYING and cluster_id != state.source_id:
         raise SourceError(
@@ -49,7 +49,7 @@ def overtaken(revision: int) -> str:
     return f"{OVERTAKEN}it ends at revision {revision}; {START_AGAIN}"
 
 
-async def check_identity(connection: Connection, state: FollowState) -> None:
+async def check_identity(connection: Connection, state: MigrationState) -> None:
     """Raise SourceError unless the server has the source's cluster id, and is not this cluster."""
     # The cluster id cannot reveal a loop: with equal flags, the source and its copy have the same.
     try:

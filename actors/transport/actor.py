@@ -354,7 +354,7 @@ class Transport(Actor):
             with self._reader.view() as view:
                 index, past = view.applied_index, view.past()
                 version, release = view.cluster_version(), view.release()
-                migration = view.follow()
+                migration = view.migration()
                 members = [
                     PeerMember(
                         member.id,

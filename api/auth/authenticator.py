@@ -33,7 +33,7 @@ EVICTED_SECONDS: Final = 1.0
 A connection may keep using such an Identity after the cache has been cleared and refilled.
 """
 SOURCE_TOKEN_MARK: Final = "~"
-"""Separates a token from the source's token, if it was issued while following a source."""
+"""Separates a token from the source's token, if it was issued during a live migration."""
 _UNKNOWN: Final = -1
 
 

@@ -49,7 +49,7 @@ class Watcher:
         while True:
             try:
                 await client.connect()
-                await self._follow(client)
+                await self._tail(client)
             except DialError as error:
                 self._warn_once(error)
             except RpcError as error:
@@ -64,7 +64,7 @@ class Watcher:
             self._has_warned = True
             warn(f"Warning: the watch was interrupted and will resume: {error}")
 
-    async def _follow(self, client: Client) -> None:
+    async def _tail(self, client: Client) -> None:
         """Open one watch stream and print its events.
 
         Raises RpcError if the stream fails, or CommandError if the server cancels the watch.

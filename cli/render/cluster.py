@@ -47,7 +47,7 @@ def render(overview: dict[str, Any], width: int) -> RenderableType:
     )
 
 
-def follow(overview: dict[str, Any], fetch: Callable[[], dict[str, Any]]) -> None:
+def show_live(overview: dict[str, Any], fetch: Callable[[], dict[str, Any]]) -> None:
     """Redraw every second until the user quits. While `fetch` fails, the last figures remain."""
     output = console()
     live = Live(console=output, auto_refresh=False, vertical_overflow="crop")

@@ -64,7 +64,7 @@ def render(
     return below(table(COLUMNS, [cells(row) for row in rows], width, title), links, width)
 
 
-def follow(view: MemberView) -> None:
+def show_live(view: MemberView) -> None:
     """Redraw `troupectl top` every second, until the member exits or the user quits.
 
     The user quits with q or Ctrl-C.

@@ -9,7 +9,7 @@ from trouped.base.records import replaced
 from trouped.kv.auth.state import FRESH
 from trouped.kv.migration.state import (
     FORCE_BUMP,
-    FollowState,
+    MigrationState,
     Phase,
     Step,
     Verb,
@@ -18,8 +18,8 @@ from trouped.kv.migration.state import (
     decode_step,
     encode_state,
     is_allowed,
+    is_copy,
     is_current,
-    is_following,
 )
 from trouped.kv.replay import EventKind, ReplayError, Revisions, decode_revisions, replay
 from trouped.kv.writer import NO_ROW
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class Migration:
-    """The part of the state machine that follows a source."""
+    """The part of the state machine that copies a source."""
 
     def __init__(
         self, store: Store, state: State, writer: HistoryWriter, leases: Leases, auth: AuthManager
@@ -43,12 +43,12 @@ class Migration:
         self._writer = writer
         self._leases = leases
         self._auth = auth
-        self.state = decode_state(state.follow)
+        self.state = decode_state(state.migration)
 
     @property
-    def is_following(self) -> bool:
+    def is_copy(self) -> bool:
         """Whether clients' writes must be refused."""
-        return is_following(self.state)
+        return is_copy(self.state)
 
     def execute(self, data: bytes) -> None:
         """Apply a step, if it is current. Its proposer reads the outcome from the stored state."""
@@ -57,7 +57,7 @@ class Migration:
             is_empty = self._progress.revision == 1 and self._auth.state.packed == FRESH
             if step.verb != Verb.CLAIM or not is_empty:
                 return
-            state = FollowState()
+            state = MigrationState()
         if not is_current(state, step):
             return
         rejected = ""
@@ -73,9 +73,9 @@ class Migration:
         if step.number:
             state = replaced(state, number=step.number, rejected=rejected)
         self.state = state
-        self._store.save_follow(encode_state(state))
+        self._store.save_migration(encode_state(state))
 
-    def _change_data(self, state: FollowState, step: Step) -> None:
+    def _change_data(self, state: MigrationState, step: Step) -> None:
         progress = self._progress
         match step.verb, step.arguments:
             case Verb.BEGIN_COPY, _:

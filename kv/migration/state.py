@@ -13,7 +13,7 @@ accepting writes at the same time, whatever crashes or is delayed:
    only after its attempt has been rolled back, and that attempt can then never succeed. A late
    removal therefore cannot unfence the source for a later attempt.
 
-Following can also *end*, in any phase, if the source's history is no longer the one that was
+Copying can also *end*, in any phase, if the source's history is no longer the one that was
 copied. The owner records that as a `problem` that begins with ENDED, and no owner replaces it. It
 is not a phase, because members of release 0.3 must be able to apply every step.
 """
@@ -28,7 +28,7 @@ import msgpack
 
 from trouped.base.records import field_names, frozen, replaced
 
-FOLLOW_RELEASE: Final = 3
+MIGRATION_RELEASE: Final = 3
 """The first `kv.version.RELEASE` whose members can apply the steps."""
 NOTE_RELEASE: Final = 4
 """The first release that stores an AuthNote. Older ones ignore it."""
@@ -45,6 +45,7 @@ class Phase(IntEnum):
     COPYING = 1
     """The source's snapshot is being loaded. Clients are refused."""
     FOLLOWING = 2
+    """The copy tails the source's changes. Like the other names, this one is shown and stored."""
     CHECKING = 3
     """A promotion was requested, and the copy is being verified. Writes are still forwarded."""
     FENCING = 4
@@ -75,7 +76,7 @@ class Verb(IntEnum):
     UPDATE = 14
     """Argument: `kv.replay.Event`s for leases, users and roles."""
     REPORT = 15
-    """Argument: what keeps the owner from following, or ""."""
+    """Argument: what keeps the owner from copying, or ""."""
     COMPARED = 16
     """Arguments: the fields of a Comparison."""
     HOLD = 17
@@ -136,7 +137,7 @@ class Comparison:
 
 
 @frozen
-class FollowState:
+class MigrationState:
     """The replicated state of a migration. Later releases may append fields."""
 
     phase: int = Phase.COPYING
@@ -183,57 +184,57 @@ def decode_step(data: bytes) -> Step:
     return Step(*msgpack.unpackb(data, use_list=False)[: len(field_names(Step))])
 
 
-def encode_state(state: FollowState) -> bytes:
+def encode_state(state: MigrationState) -> bytes:
     """Encode the state for the store. Without a note, the bytes are those of release 0.3."""
     values = _values(state)
     data: bytes = msgpack.packb(values if state.note else values[:-1], default=_values)
     return data
 
 
-def decode_state(data: bytes) -> FollowState | None:
-    """Decode the stored state. It is empty, and the result None, if the cluster never followed."""
+def decode_state(data: bytes) -> MigrationState | None:
+    """Decode the stored state. It is empty, and the result None, if there was no migration."""
     if not data:
         return None
     stored = dict(
-        zip(field_names(FollowState), msgpack.unpackb(data, use_list=False), strict=False)
+        zip(field_names(MigrationState), msgpack.unpackb(data, use_list=False), strict=False)
     )
     stored["comparison"] = Comparison(*stored["comparison"])
-    return FollowState(**stored)
+    return MigrationState(**stored)
 
 
 def _values(record: Any) -> list[Any]:
     return [getattr(record, name) for name in field_names(type(record))]
 
 
-def is_following(state: FollowState | None) -> bool:
+def is_copy(state: MigrationState | None) -> bool:
     """Whether the cluster must not change keys, leases or users by itself."""
     return state is not None and state.phase != Phase.PROMOTED
 
 
-def has_ended(state: FollowState) -> bool:
-    """Whether the cluster will never follow its source again."""
+def has_ended(state: MigrationState) -> bool:
+    """Whether the cluster will never copy from its source again."""
     return state.problem.startswith(ENDED)
 
 
-def may_propose(state: FollowState, verb: Verb) -> bool:
+def may_propose(state: MigrationState, verb: Verb) -> bool:
     """Whether the owner may take a step. After the end, only a forced promotion is left."""
     if not has_ended(state):
         return True
     return verb in (Verb.ROLL_BACK, Verb.COMPARED) or (verb == Verb.TAKE_OVER and state.is_forced)
 
 
-def older_releases_from(state: FollowState | None) -> float:
-    """Return the index that a member older than FOLLOW_RELEASE must have applied to take part.
+def older_releases_from(state: MigrationState | None) -> float:
+    """Return the index that a member older than MIGRATION_RELEASE must have applied to take part.
 
     Such a member crashes on a step. Given a snapshot instead, it would ignore the phase, and apply
     writes that the other members refuse.
     """
     if state is None:
         return 0
-    return inf if is_following(state) else state.final_index
+    return inf if is_copy(state) else state.final_index
 
 
-def is_current(state: FollowState, step: Step) -> bool:
+def is_current(state: MigrationState, step: Step) -> bool:
     """Whether a step is neither from a former owner nor a duplicate, and the migration goes on."""
     if state.phase == Phase.PROMOTED:
         return False
@@ -242,7 +243,7 @@ def is_current(state: FollowState, step: Step) -> bool:
     return step.verb < Verb.BEGIN_COPY or (step.owner == state.owner and step.number > state.number)
 
 
-def is_allowed(state: FollowState, step: Step) -> bool:
+def is_allowed(state: MigrationState, step: Step) -> bool:
     """Whether the migration is in a phase that allows the step."""
     if step.verb == Verb.TAKE_OVER:
         return state.phase == (Phase.CHECKING if state.is_forced else Phase.FENCING)
@@ -251,7 +252,7 @@ def is_allowed(state: FollowState, step: Step) -> bool:
     return state.phase in _FROM.get(Verb(step.verb), (state.phase,))
 
 
-def advance(state: FollowState, step: Step, revision: int, index: int) -> FollowState:
+def advance(state: MigrationState, step: Step, revision: int, index: int) -> MigrationState:
     """Return the state after a step that is current and allowed.
 
     `revision` is the store's before the step, and `index` is the step's.

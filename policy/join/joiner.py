@@ -286,7 +286,7 @@ class Joiner:
                 f"the members with data that answer ({names}) have no leader: start the other "
                 "members, or recover the cluster from its lost quorum"
             )
-        return self._follow(leader, reports)
+        return self._leaders_step(leader, reports)
 
     def _own_entry(self, report: JoinReport) -> Member | None:
         return next((member for member in report.members if member.id == self.member_id), None)
@@ -299,7 +299,7 @@ class Joiner:
                 return member
         return None
 
-    def _follow(self, leader: JoinReport, reports: list[JoinReport]) -> Step | Obstacle:
+    def _leaders_step(self, leader: JoinReport, reports: list[JoinReport]) -> Step | Obstacle:
         """Return the leader's step if all other reports allow it (rule 4)."""
         if leader.step is None:
             return leader.obstacle or Obstacle("the leader has not decided yet")

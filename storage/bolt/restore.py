@@ -108,7 +108,7 @@ def _make_database(
     connection.pragma("synchronous", "OFF")
     store = SqliteStore(connection)
     store.begin()
-    progress = load(file, store, bump, WriteBehind(descriptor_of(path)).follow, replay)
+    progress = load(file, store, bump, WriteBehind(descriptor_of(path)).advance, replay)
     ids = founding.ids()
     for one, name in ids.items():
         store.save_member(Member(one, name, tuple(founding.members[name])))

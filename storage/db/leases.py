@@ -14,7 +14,7 @@ from typing import Final
 
 import apsw
 
-from trouped.kv.migration.state import FollowState, decode_state
+from trouped.kv.migration.state import MigrationState, decode_state
 from trouped.kv.store import Lease
 from trouped.storage.db.queries import Queries
 from trouped.storage.read.reopening_reader import ReopeningReader
@@ -68,7 +68,7 @@ def load_leased_keys(queries: Queries) -> list[bytes]:
     return [key for (key,) in queries.execute(statement).fetchall()]
 
 
-def load_follow(queries: Queries) -> bytes:
+def load_migration(queries: Queries) -> bytes:
     """Return the state of a live migration, during which the source's clocks decide on leases."""
     state: bytes = queries.execute("SELECT value FROM meta WHERE name = 'follow'").get or b""
     return state
@@ -116,9 +116,9 @@ class LeaseReader(ReopeningReader):
         finally:
             connection.execute("COMMIT")
 
-    def follow(self) -> FollowState | None:
+    def migration(self) -> MigrationState | None:
         """Return the state of a live migration; None if there never was one."""
-        return decode_state(load_follow(self._queries))
+        return decode_state(load_migration(self._queries))
 
     def some(self, lease_ids: Sequence[int]) -> dict[int, Lease]:
         """Return the leases with these ids, omitting any that do not exist."""

@@ -22,7 +22,7 @@ from trouped.kv.store import HistoryRow, Latest, Progress, State
 from trouped.raft.state import ConfState
 from trouped.storage.db.bulk_insert import BulkInsert
 from trouped.storage.db.database import BUSY_MILLISECONDS, sqlite_wal_bytes
-from trouped.storage.db.leases import load_follow
+from trouped.storage.db.leases import load_migration
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import BLANKS, V2_EXISTS, signed, unsigned
 from trouped.storage.db.sessions import SessionTable
@@ -114,7 +114,7 @@ class SqliteStore(SessionTable):
 
     def read_ahead(self) -> None:
         """Prefetch the part of the SQLite WAL that the next commits will overwrite."""
-        self._read_ahead.follow(self.wal_bytes())
+        self._read_ahead.advance(self.wal_bytes())
 
     def restart_wal(self) -> bool:
         """Reset the SQLite WAL, so that the next commit writes at its start.
@@ -213,7 +213,7 @@ class SqliteStore(SessionTable):
             meta(self, RELEASE, 0),
             meta(self, AUTH, FRESH),
             load_downgrade(self),
-            load_follow(self),
+            load_migration(self),
         )
 
     def save_progress(self, progress: Progress) -> None:
@@ -269,8 +269,8 @@ class SqliteStore(SessionTable):
         """Implement `Store.save_release`."""
         self.set_meta(RELEASE, release)
 
-    def save_follow(self, state: bytes) -> None:
-        """Implement `Store.save_follow`."""
+    def save_migration(self, state: bytes) -> None:
+        """Implement `Store.save_migration`."""
         self.set_meta("follow", state)
 
     def clear_keys(self) -> None:

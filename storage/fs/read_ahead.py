@@ -30,7 +30,7 @@ class ReadAhead:
         self._begin_reading = begin_reading
         self._offset = self._asked = 0
 
-    def follow(self, offset: int) -> None:
+    def advance(self, offset: int) -> None:
         """Prefetch the part of the file that follows `offset`, the position of the next write.
 
         The prefetched range is 1 MiB plus twice the size of the previous write, up to 16 MiB.

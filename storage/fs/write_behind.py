@@ -50,7 +50,7 @@ class WriteBehind:
         self._descriptor = descriptor
         self._start = 0
 
-    def follow(self) -> None:
+    def advance(self) -> None:
         """Start writeback if the file has grown by a few megabytes."""
         end = os.fstat(self._descriptor).st_size
         if end - self._start >= _PIECE_BYTES:

@@ -37,7 +37,7 @@ from trouped.storage.db.database import (
     set_current,
     snapshot_name,
 )
-from trouped.storage.db.leases import load_follow
+from trouped.storage.db.leases import load_migration
 from trouped.storage.db.page_size import choose_page_bytes, sample_history
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.failures import DISK_ERRORS
@@ -82,7 +82,7 @@ _SCHEMA: Final = (
 
 def is_loading_copy(store: SqliteStore) -> bool:
     """Return whether a live migration is loading its source's snapshot."""
-    migration = decode_state(load_follow(store))
+    migration = decode_state(load_migration(store))
     return migration is not None and migration.phase == Phase.COPYING
 
 

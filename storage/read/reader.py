@@ -22,20 +22,20 @@ import apsw
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.cluster import Member, Past
-from trouped.kv.migration.state import FollowState, decode_state
+from trouped.kv.migration.state import MigrationState, decode_state
 from trouped.kv.range import is_small, range_response
 from trouped.kv.store import SUB_BITS, Lease, Result, row_id
 from trouped.kv.txn import check_in_order, read_txn
 from trouped.raft.state import ConfState
 from trouped.storage.db.database import generation, open_current
 from trouped.storage.db.leases import (
-    load_follow,
     load_lease,
     load_lease_ids,
     load_lease_key,
     load_lease_keys,
     load_leased_keys,
     load_leases,
+    load_migration,
 )
 from trouped.storage.db.queries import NEWEST, Queries
 from trouped.storage.db.schema import signed
@@ -218,9 +218,9 @@ class View:
         """Return the target version of a cluster downgrade; "" if there is none."""
         return load_downgrade(self._queries)
 
-    def follow(self) -> FollowState | None:
+    def migration(self) -> MigrationState | None:
         """Return the state of a live migration; None if there never was one."""
-        return decode_state(load_follow(self._queries))
+        return decode_state(load_migration(self._queries))
 
     def changed_key(self, revision: int) -> tuple[int, bytes] | None:
         """Return the revision and key of the last change up to `revision` that is still stored."""

@@ -422,7 +422,7 @@ class Wal:
             previous=self._previous,
         )
         offset = self._offset
-        self._read_ahead.follow(offset)
+        self._read_ahead.advance(offset)
         started = monotonic_ns()
         try:
             written = self._files.pwrite(self._descriptor, parts, offset)

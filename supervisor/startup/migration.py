@@ -1,4 +1,4 @@
-"""Checks before a member starts that it can follow the source that --follow names."""
+"""Checks before a member starts that it can copy the source that --follow names."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from contextlib import closing
 
 from trouped.actors.source.connection import credentials_problem
 from trouped.kv.auth.state import FRESH
-from trouped.kv.errors import FOLLOW_HAS_DATA
+from trouped.kv.errors import MIGRATION_HAS_DATA
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
 
 
-def check_follow(config: Config) -> None:
+def check_migration(config: Config) -> None:
     """Raise StartError if the member has data of its own, or begins a copy without credentials.
 
     Unreadable credentials stop no other member. Its cluster may have been promoted without its
@@ -22,9 +22,9 @@ def check_follow(config: Config) -> None:
     directory = config.member_dir / "db"
     if exists(directory):
         with closing(Reader(directory)) as reader, reader.view() as view:
-            state, is_empty = view.follow(), (view.revision, view.auth or FRESH) == (1, FRESH)
+            state, is_empty = view.migration(), (view.revision, view.auth or FRESH) == (1, FRESH)
         if state is None and not is_empty:
-            raise StartError(FOLLOW_HAS_DATA.text.removeprefix("trouped: "))
+            raise StartError(MIGRATION_HAS_DATA.text.removeprefix("trouped: "))
         if state is not None:
             return
     may_join = config.manage_members or not config.is_new_cluster

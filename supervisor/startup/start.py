@@ -113,9 +113,9 @@ def start(config: Config, sink: LogSink) -> int:
     for msg, found in data_dir_warnings(config.data_dir):
         sink.log("warn", msg, **found)
     if config.follow:
-        from trouped.supervisor.startup.migration import check_follow
+        from trouped.supervisor.startup.migration import check_migration
 
-        check_follow(config)
+        check_migration(config)
     is_forced = False
     if initialized:
         is_forced = _prepare_data(config, sink, bound.get("peer", ()))

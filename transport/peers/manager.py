@@ -41,7 +41,7 @@ from typing import Any, Final
 import zmq
 
 from trouped.base.records import slotted
-from trouped.kv.migration.state import FOLLOW_RELEASE
+from trouped.kv.migration.state import MIGRATION_RELEASE
 from trouped.kv.version import RELEASE, VERSION
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.address import Resolver, split_urls
@@ -348,7 +348,7 @@ class Peers:
 
         A peer's release counts as 0 until the peer has reported it.
         """
-        return link.release < FOLLOW_RELEASE and link.applied_index < self.older_releases_from
+        return link.release < MIGRATION_RELEASE and link.applied_index < self.older_releases_from
 
     def _put(
         self, link: Link, now: float, lane: int, payload: bytes, fault: Fault | None

@@ -35,7 +35,7 @@ DENIALS: Final = frozenset(
         errors.AUTH_OLD_REVISION,
         errors.AUTH_FAILED,
         errors.NO_PASSWORD_USER,
-        errors.FOLLOW_NEEDS_TOKEN,
+        errors.MIGRATION_NEEDS_TOKEN,
     )
 )
 UNCERTAIN_TEXTS: Final = frozenset((UNREAD, DROPPED)) | {

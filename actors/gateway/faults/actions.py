@@ -20,7 +20,7 @@ from trouped.faults.clients.rules import Rules
 from trouped.kv.batch import Op
 from trouped.kv.errors import COMPACTED, LEASE_NOT_FOUND, EtcdError, Status
 from trouped.kv.lease_ops import encode_expiry
-from trouped.kv.migration.state import is_following
+from trouped.kv.migration.state import is_copy
 from trouped.kv.store import Lease
 from trouped.net.grpc.call import Call
 
@@ -71,7 +71,7 @@ class Actions:
 
     async def compact(self, **_: object) -> dict[str, Any]:
         """Compact the history at the current revision."""
-        await self._check_not_following()
+        await self._check_not_copy()
         revision = await self._read(lambda view: view.revision)
         try:
             await self._propose(
@@ -93,7 +93,7 @@ class Actions:
             ids = [each for each in ids if prefix is None or holds_prefix(view, each, prefix)]
             return [lease for each in ids if (lease := view.lease(each)) is not None]
 
-        await self._check_not_following()
+        await self._check_not_copy()
         leases = await self._read(find)
         if leases is None:
             raise ActionError(f"there are more than {LEASES_MAX} leases; name one by its ID")
@@ -104,9 +104,9 @@ class Actions:
         await asyncio.gather(*map(self._expire, leases))
         return {"leases": [f"{lease.id:016x}" for lease in leases]}
 
-    async def _check_not_following(self) -> None:
-        """A following cluster would pass the change to its source, which has not enabled faults."""
-        if await self._read(lambda view: is_following(view.follow())):
+    async def _check_not_copy(self) -> None:
+        """A copy would pass the change to its source, which has not enabled faults."""
+        if await self._read(lambda view: is_copy(view.migration())):
             raise ActionError("this cluster follows a source, whose data a fault must not change")
 
     async def _expire(self, lease: Lease) -> None:

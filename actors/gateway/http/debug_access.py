@@ -30,8 +30,8 @@ from trouped.api.v3.auth import Hasher
 from trouped.base.actor_config import ActorConfig
 from trouped.kv.errors import (
     AUTH_FAILED,
-    FOLLOW_COPYING,
     INVALID_AUTH_TOKEN,
+    MIGRATION_COPYING,
     PERMISSION_DENIED,
     USER_EMPTY,
     USER_NOT_FOUND,
@@ -117,7 +117,7 @@ class DebugAccess:
         """`read(call, serve, serializable=...)` queues a read of the database."""
         self._needs_certificate = config.requires_client_certificates
         self._metrics_are_exempt = config.unsafe_debug_on_metrics_urls
-        self._follows = bool(config.follow)
+        self._has_source = bool(config.follow)
         self._guard = guard
         self._passwords = passwords
         self._reader = reader
@@ -194,11 +194,11 @@ class DebugAccess:
     def _copy_refusal(self, client: _Client, view: Any) -> Response | None:
         """Return an error response while it is not known whether the source has users."""
         is_exempt = client.on_metrics_url and self._metrics_are_exempt
-        if not self._follows or self._guard.on or is_exempt or is_page_file(client.request.path):
+        if not self._has_source or self._guard.on or is_exempt or is_page_file(client.request.path):
             return None
-        state = view.follow()
+        state = view.migration()
         is_copying = state is None or state.phase == Phase.COPYING
-        return _refusal(503, FOLLOW_COPYING.text) if is_copying else None
+        return _refusal(503, MIGRATION_COPYING.text) if is_copying else None
 
     def _privilege(self, client: _Client) -> Privilege:
         """Return what an admitted client has proved, by which other members judge its requests."""

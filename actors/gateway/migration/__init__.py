@@ -1,4 +1,4 @@
-"""How a gateway serves clients while its cluster follows a source (--follow).
+"""How a gateway serves clients while its cluster is a copy of a source (--follow).
 
 A gateway without that flag loads none of these modules.
 """

@@ -1,4 +1,4 @@
-"""The backend of a gateway whose cluster follows a source.
+"""The backend of a gateway whose cluster is a copy of a source.
 
 Writes and keep-alives go to the source. A linearizable read first catches up with the source, and
 then takes the usual path too, because this member may not have heard of a promotion yet. Once it
@@ -26,14 +26,14 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op
 from trouped.kv.cluster import Kind, Member
 from trouped.kv.errors import (
-    FOLLOW_ENDED,
-    FOLLOWING,
+    MIGRATING,
+    MIGRATION_ENDED,
     REQUEST_TOO_MANY_REQUESTS,
     TIMEOUT,
     EtcdError,
     Status,
 )
-from trouped.kv.migration.state import FollowState, Phase, Step, Verb, encode_step, has_ended
+from trouped.kv.migration.state import MigrationState, Phase, Step, Verb, encode_step, has_ended
 from trouped.net.containment import fail_request
 from trouped.net.grpc.connection import Call
 from trouped.storage.read.reader import Reader
@@ -59,7 +59,7 @@ LOCAL_PATHS: Final = (
 """The methods that concern this cluster itself, and so must work without the source."""
 
 
-class FollowingBackend(GatewayBackend):
+class MigrationBackend(GatewayBackend):
     """Implements api.backend.Backend with the help of the source."""
 
     def __init__(self, resources: Resources, reader: Reader) -> None:
@@ -76,7 +76,7 @@ class FollowingBackend(GatewayBackend):
             subscribe=self._subscribe,
         )
         self.watch_calls: set[Call] = set()
-        """The watch streams, which must not stay open and silent if following breaks down."""
+        """The watch streams, which must not stay open and silent if the migration breaks down."""
         self._timeout = config.request_timeout_seconds
         self._tasks: set[asyncio.Task[None]] = set()
         self._bytes = 0
@@ -125,7 +125,7 @@ class FollowingBackend(GatewayBackend):
         elif op in FORWARDED:
             self.start(answer, partial(self._forward, op, request, answer), len(request))
         elif op == Op.V2 or (op == Op.ALARM and _is_fence(request)):
-            answer.fail(FOLLOWING)
+            answer.fail(MIGRATING)
         else:
             super().propose(op, request, answer)
 
@@ -194,7 +194,7 @@ class FollowingBackend(GatewayBackend):
         """
         return (await self.current_state()).phase == Phase.PROMOTED
 
-    async def current_state(self) -> FollowState:
+    async def current_state(self) -> MigrationState:
         """Read the migration's state linearizably. Raises EtcdError."""
         outcome = _Outcome()
 
@@ -225,7 +225,7 @@ class FollowingBackend(GatewayBackend):
         """Serve only the root role, because revoked permissions are no longer copied."""
         guard = self.guard
         if guard.on and not guard.state.is_root(guard.caller(call, view)[0]):
-            raise EtcdError(FOLLOW_ENDED)
+            raise EtcdError(MIGRATION_ENDED)
         serve(view, call)
 
     def probe_health(self, call: Any, serve: Serve, *, serializable: bool) -> None:

@@ -18,15 +18,15 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError
 from google.protobuf.wrappers_pb2 import BytesValue, UInt64Value
 
-from trouped.actors.gateway.migration.backend import FollowingBackend
+from trouped.actors.gateway.migration.backend import MigrationBackend
 from trouped.actors.source.connection import SourceError
 from trouped.actors.source.verification import IDENTIFY
 from trouped.api.auth.admin_only import as_root
-from trouped.kv.errors import FOLLOW_COPYING, FOLLOW_OLD_MEMBERS, Code, EtcdError, by_text
-from trouped.kv.migration.fences import alarm_problem, own_fences
-from trouped.kv.migration.identity import Position
+from trouped.kv.errors import MIGRATION_COPYING, MIGRATION_OLD_MEMBERS, Code, EtcdError, by_text
 from trouped.kv.migration.state import OVERTAKEN, Phase, Verb
 from trouped.net.grpc.call import Call, Method
+from trouped.policy.migration.fences import alarm_problem, own_fences
+from trouped.policy.migration.identity import Position
 
 LAG_SECONDS: Final = 2.5
 KNOWN_PROBLEM_SECONDS: Final = 0.5
@@ -37,10 +37,10 @@ REQUEST_BYTES_MAX: Final = 256
 NUMBER_END: Final = 1 << 24
 
 
-class FollowControl:
+class MigrationControl:
     """The methods of trouped.Follow."""
 
-    def __init__(self, backend: FollowingBackend) -> None:
+    def __init__(self, backend: MigrationBackend) -> None:
         self._backend = backend
 
     def methods(self) -> dict[bytes, Method]:
@@ -68,7 +68,7 @@ class FollowControl:
         if verb is not None and not backend.replica.is_promoted:
             relay.check_serving()
             if relay.has_old_member:
-                raise EtcdError(FOLLOW_OLD_MEMBERS)
+                raise EtcdError(MIGRATION_OLD_MEMBERS)
             # Such a request would wait for some later leader, and then run unattended.
             is_new = verb == Verb.PROMOTE and number > backend.replica.state.attempt
             if is_new and not await self._has_mirror():
@@ -115,14 +115,14 @@ class FollowControl:
             is_fenced = bool(own_fences(state, position.corrupt))
         refusal, compared = relay.refusal(), state.comparison
         if relay.has_old_member and not replica.is_promoted:
-            refusal = FOLLOW_OLD_MEMBERS
+            refusal = MIGRATION_OLD_MEMBERS
         return {
             "phase": Phase(state.phase).name.lower(),
             "source_cluster_id": f"{state.source_id:x}",
             "source_revision": source_revision,
             "revision": replica.revision,
             "lag": None if source_revision is None else max(0, source_revision - replica.revision),
-            "problem": refusal.text if refusal and refusal != FOLLOW_COPYING else problem,
+            "problem": refusal.text if refusal and refusal != MIGRATION_COPYING else problem,
             "attempt": state.attempt,
             "forced": state.is_forced,
             "failure": state.failure,

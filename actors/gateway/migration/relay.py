@@ -21,9 +21,9 @@ from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv import errors
 from trouped.kv.errors import Code, EtcdError
-from trouped.kv.migration import fences
-from trouped.kv.migration.identity import first_put, shows_put
-from trouped.kv.migration.state import ENDED, FOLLOW_RELEASE, OVERTAKEN, Phase
+from trouped.kv.migration.state import ENDED, MIGRATION_RELEASE, OVERTAKEN, Phase
+from trouped.policy.migration import fences
+from trouped.policy.migration.identity import first_put, shows_put
 
 RETRY_SECONDS: Final = 0.05
 PROBE_SECONDS: Final = 2.0
@@ -66,23 +66,23 @@ class Relay:
     @property
     def has_old_member(self) -> bool:
         """Whether a member runs a release that cannot apply the steps of a migration."""
-        return 0 < self._lowest_release() <= FOLLOW_RELEASE
+        return 0 < self._lowest_release() <= MIGRATION_RELEASE
 
     def refusal(self) -> errors.Status | None:
         """Return why clients cannot be served, if they cannot."""
         replica = self._replica
         if replica.refresh().phase == Phase.COPYING:
             if replica.has_own_data:
-                return errors.FOLLOW_HAS_DATA
-            return errors.FOLLOW_OLD_MEMBERS if self.has_old_member else errors.FOLLOW_COPYING
-        return None if self._config.follow or replica.is_promoted else errors.FOLLOW_NO_FLAG
+                return errors.MIGRATION_HAS_DATA
+            return errors.MIGRATION_OLD_MEMBERS if self.has_old_member else errors.MIGRATION_COPYING
+        return None if self._config.follow or replica.is_promoted else errors.MIGRATION_NO_FLAG
 
     def breakdown(self) -> errors.Status | None:
         """Return why the copy is no longer kept up to date, unless that is a mere outage."""
         problem = self._replica.refresh().problem
         if problem.startswith((ENDED, OVERTAKEN)):
-            return errors.FOLLOW_ENDED
-        return errors.FOLLOW_FENCED if problem == fences.SUPERSEDED else None
+            return errors.MIGRATION_ENDED
+        return errors.MIGRATION_FENCED if problem == fences.SUPERSEDED else None
 
     def check_serving(self) -> None:
         """Raise EtcdError if clients cannot be served."""
@@ -207,7 +207,7 @@ class Relay:
         if identity is not None:
             raise EtcdError(errors.INVALID_AUTH_TOKEN)  # the client then logs in again
         has_certificate = getattr(caller, "certificate_name", "")
-        raise EtcdError(errors.FOLLOW_NEEDS_TOKEN if has_certificate else errors.USER_EMPTY)
+        raise EtcdError(errors.MIGRATION_NEEDS_TOKEN if has_certificate else errors.USER_EMPTY)
 
     async def _accept(
         self, method: str, request: bytes, response: pb.CompactionResponse, *, is_write: bool

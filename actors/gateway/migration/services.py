@@ -1,4 +1,4 @@
-"""Adapts the gRPC methods for which a following backend alone is not enough.
+"""Adapts the gRPC methods for which the migration's backend alone is not enough.
 
 Changes to users and questions about leases are forwarded as they are. A login takes place in both
 clusters. The client's token then has two parts, of which the second is the source's token. Writes
@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final, cast
 
-from trouped.actors.gateway.migration.backend import FollowingBackend
+from trouped.actors.gateway.migration.backend import MigrationBackend
 from trouped.actors.source.connection import SourceError, parse
 from trouped.api.auth.admin_only import ADMIN_METHODS
 from trouped.api.auth.authenticator import SOURCE_TOKEN_MARK
@@ -34,7 +34,7 @@ Handler = Callable[[Call, bytes], None]
 
 LOGIN_SECONDS: Final = 2.0
 IMPATIENT_SECONDS: Final = 0.5
-"""How long a login waits for a connection, or for new users, while following has a problem."""
+"""How long a login waits for a connection, or for new users, while the migration has a problem."""
 USERS_BEHIND: Final = "trouped: the source accepts this password, but it has not been copied yet"
 USER_CHANGES: Final = (
     *(f"Auth/{name.decode()}" for name in CHANGES),
@@ -46,10 +46,10 @@ SOURCE_READS: Final = (
 )
 
 
-class FollowingServices:
+class MigrationServices:
     """The handlers that take the place of the usual ones until the cluster is promoted."""
 
-    def __init__(self, backend: FollowingBackend) -> None:
+    def __init__(self, backend: MigrationBackend) -> None:
         self._backend = backend
         self._replica = backend.replica
         self._relay = backend.relay

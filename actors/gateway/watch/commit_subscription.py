@@ -29,7 +29,7 @@ class V2Watchers(Protocol):
 class CommitSubscription:
     """Subscribes a gateway to notifications of all commits, for as long as it needs them.
 
-    The subscription is the flag GatewayState.follows in shared memory, which the applier reads
+    The subscription is the flag GatewayState.subscribed in shared memory, which the applier reads
     after each commit.
     """
 
@@ -40,9 +40,9 @@ class CommitSubscription:
         self._status = status
         self._reads = reads
         self._hub = hub
-        self._follows = False
+        self._is_subscribed = False
         self.v2: V2Watchers | None = None
-        shared.follows = 0
+        shared.subscribed = 0
 
     @property
     def _is_needed(self) -> bool:
@@ -59,9 +59,9 @@ class CommitSubscription:
         fence, the applier may miss the flag while the gateway misses the commit. That only causes a
         delay, because the gateway's tick checks for new commits regardless.
         """
-        if not self._follows and self._is_needed:
-            self._follows = True
-            self._shared.follows = 1
+        if not self._is_subscribed and self._is_needed:
+            self._is_subscribed = True
+            self._shared.subscribed = 1
             self._reads.wake()
             self._hub.notice()
             if self.v2 is not None:
@@ -72,9 +72,9 @@ class CommitSubscription:
 
         This runs only ten times a second, so that the subscription does not flap with every read.
         """
-        if self._follows and not self._is_needed:
-            self._follows = False
-            self._shared.follows = 0
+        if self._is_subscribed and not self._is_needed:
+            self._is_subscribed = False
+            self._shared.subscribed = 0
         self.subscribe_if_needed()
         self._reads.has_serializable_clients = False
-        self._reads.may_lag |= not self._follows
+        self._reads.may_lag |= not self._is_subscribed

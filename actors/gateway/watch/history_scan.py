@@ -198,4 +198,4 @@ def _add_previous(part: Slice, wanted: dict[int, tuple[Event, bytes]]) -> None:
         while row is not None and row[0] >> SUB_BITS == event.revision and row[2]:
             row = part.previous([row[2]]).get(row[2])
         if row is not None and row[0] >> SUB_BITS < event.revision:
-            event.follows(key, row)
+            event.set_previous(key, row)

@@ -1,7 +1,7 @@
 """Tracks what this member's clients wait for, so that a follower hurries only when it matters.
 
 A follower applies committed entries at once if they include a request of its own, or if a client
-follows its changes, as a watcher does (apply_queue.py). For such a client it must also receive
+has subscribed to changes, as a watcher has (apply_queue.py). For such a client it must also receive
 entries at once, which its leader decides (replication.py). The leader sees only ReadIndex requests,
 so the follower sends a periodic one whose sole purpose is to show that it has such a client.
 """
@@ -16,7 +16,7 @@ from trouped.kv.batch import session_prefix
 from trouped.raft.state import Entry
 from trouped.transport.shm.table import SharedTable
 
-FOLLOW_SECONDS: Final = 1.0
+SUBSCRIPTION_SECONDS: Final = 1.0
 """How long after a ReadIndex request the leader keeps a follower up to date."""
 CONTEXT: Final = b"clients"  # marks a ReadIndex that only signals the presence of watchers
 
@@ -45,13 +45,13 @@ class ClientActivity:
                 return True
         return False
 
-    def is_followed(self) -> bool:
+    def has_subscribers(self) -> bool:
         """Return whether a gateway has clients that need every change without delay."""
-        return any([gateway.follows for gateway in self._gateways])  # noqa: C419
+        return any([gateway.subscribed for gateway in self._gateways])  # noqa: C419
 
     def signal_due(self, now: float) -> bool:
-        """Return whether it is time to tell the leader again that this member is followed."""
-        due = now >= self._signal_at and self.is_followed()
+        """Return whether it is time to tell the leader again that this member has subscribers."""
+        due = now >= self._signal_at and self.has_subscribers()
         if due:
-            self._signal_at = now + FOLLOW_SECONDS / 2
+            self._signal_at = now + SUBSCRIPTION_SECONDS / 2
         return due

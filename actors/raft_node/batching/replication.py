@@ -6,7 +6,7 @@ This is the leader's half of the second rule in actors/runtime/batching.py. A cl
   that suffice (quorum.py).
 - the follower that forwarded the client's proposal, until that follower knows it is committed.
 - a follower with readers or watchers. Such a follower sends ReadIndex requests
-  (client_activity.py), and is kept up to date for FOLLOW_SECONDS after each.
+  (client_activity.py), and is kept up to date for SUBSCRIPTION_SECONDS after each.
 
 Every other message waits for one of these, or for LAZY_SECONDS. If a selected follower fails, the
 others therefore complete the quorum after that time, and are selected from then on. While the
@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from math import inf
 
-from trouped.actors.raft_node.batching.client_activity import FOLLOW_SECONDS
+from trouped.actors.raft_node.batching.client_activity import SUBSCRIPTION_SECONDS
 from trouped.actors.raft_node.batching.quorum import FastQuorum
 from trouped.actors.runtime.batching import LAZY_SECONDS
 from trouped.base.records import slotted
@@ -30,7 +30,7 @@ class _Follower:
     """What a follower's clients wait for, and when its deferred MsgApp is due."""
 
     forwarded_index: int = 0
-    follows_until: float = 0.0
+    subscribed_until: float = 0.0
     due: float = inf
 
 
@@ -62,7 +62,7 @@ class Replicator:
         """Record that a follower has sent a ReadIndex request."""
         follower = self._current_followers().get(member)
         if follower is not None:
-            follower.follows_until = now + FOLLOW_SECONDS
+            follower.subscribed_until = now + SUBSCRIPTION_SECONDS
 
     def acknowledged_entries(self, member: int, now: float) -> None:
         """Record that the core has handled a follower's MsgAppResp."""
@@ -93,7 +93,7 @@ class Replicator:
         due = []
         for member in raft.deferred:
             follower, progress = followers[member], progresses[member]
-            awaited = last if now < follower.follows_until else follower.forwarded_index
+            awaited = last if now < follower.subscribed_until else follower.forwarded_index
             if (
                 progress.next <= awaited
                 or progress.sent_commit < min(awaited, committed)

@@ -10,7 +10,7 @@ import pytest
 from tests.support.migration.clusters import Target, etcd_cluster
 from tests.support.space import troupectl
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv.errors import FOLLOW_OLD_MEMBERS
+from trouped.kv.errors import MIGRATION_OLD_MEMBERS
 from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = [
@@ -41,7 +41,7 @@ def test_copy_begins_only_after_the_last_older_member_is_upgraded(
         try:
             target.spawn()
             read = pb.RangeRequest(key=b"key")
-            refusal = FOLLOW_OLD_MEMBERS.text
+            refusal = MIGRATION_OLD_MEMBERS.text
             client = target.client(new)
             target.wait_for(lambda: refusal in str(client.answer(read)), "the refusal")
             assert refusal in troupectl("follow", "promote", f"--endpoints={new.endpoint}").stderr

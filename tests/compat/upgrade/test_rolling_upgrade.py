@@ -14,8 +14,8 @@ from tests.support.cluster_faults.direct_links import wait_joined
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.links import keyed
 from tests.support.cluster_faults.load import Load
-from tests.support.watch.following import Followings
 from tests.support.watch.history import PREFIX, read
+from tests.support.watch.resuming import WatcherStreams
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import trouped_binary
@@ -33,19 +33,19 @@ def observed(cluster: Cluster) -> Iterator[Load]:
     history = History()
     first = cluster.client(cluster.leader()).put(KEYS[0], b"begin")
     history.begin(cluster.client(cluster.leader()))
-    with closing(Followings(cluster.endpoints, seed=1, streams=6)) as watchers:
-        watchers.wait_created()
+    with closing(WatcherStreams(cluster.endpoints, seed=1, streams=6)) as watching:
+        watching.wait_created()
         with Load(history, cluster.endpoints, pause=PAUSE_SECONDS, keys=KEYS) as load:
             yield load
             load.wait_for(WRITES)
         cluster.wait_applied()
         client = cluster.client(cluster.leader())
         last = history.check(client)
-        watchers.finish(read(client, first, last), compacted=0)
-    events = sum(len(events) for each in watchers.followers for _, events in each.received)
+        watching.finish(read(client, first, last), compacted=0)
+    events = sum(len(events) for each in watching.watchers for _, events in each.received)
     print(f"\n{history.checked} operations linearizable, {events} events")  # noqa: T201
     assert events > last - first > WRITES
-    assert all(each.resumed for each in watchers.followers)
+    assert all(each.resumed for each in watching.watchers)
     assert len(cluster.hashes()) == 1
     assert not any("actor crashed" in member.log for member in cluster.members), cluster.log_ends()
 

@@ -45,7 +45,7 @@ def test_a_first_local_read_and_a_watch_wait_for_a_follower_but_not_for_ever(
 
     with members.frozen(follower, "applier"), Watches(follower.endpoint) as watches:
         revision = members.client(members.leader()).put(b"unseen", b"value")
-        eventually(lambda: not gateway.follows, "the follower is idle")
+        eventually(lambda: not gateway.subscribed, "the follower is idle")
         began = time.monotonic()
         value = members.client(follower).get(b"unseen", serializable=True)
         read_seconds = time.monotonic() - began

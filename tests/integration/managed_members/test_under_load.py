@@ -29,7 +29,7 @@ from tests.support.cluster_faults.managed import (
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, milliseconds
 from tests.support.watch import history as reference
-from tests.support.watch.following import Followings
+from tests.support.watch.resuming import WatcherStreams
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
 pytestmark = pytest.mark.e2e
@@ -53,18 +53,18 @@ def checked_load(cluster: Cluster, seed: int) -> Iterator[Load]:
     """Run clients and watchers at all members, and check what they saw afterwards."""
     history = History(judge)
     history.begin(cluster.client(cluster.leader()))
-    with closing(Followings(cluster.endpoints, seed, streams=3)) as watchers:
-        watchers.wait_created()
+    with closing(WatcherStreams(cluster.endpoints, seed, streams=3)) as watching:
+        watching.wait_created()
         endpoints = cluster.endpoints
         with Load(history, endpoints, CLIENTS, seed=seed, pause=CALM_SECONDS, keys=KEYS) as load:
             load.wait_for(CLIENTS)
             yield load
         client = cluster.client(cluster.leader())
         revision = history.check(client)
-        watchers.finish(reference.read(client, 2, revision), compacted=0)
+        watching.finish(reference.read(client, 2, revision), compacted=0)
     cluster.wait_applied()
     assert len(cluster.hashes()) == 1
-    events = sum(len(follower.received) for follower in watchers.followers)
+    events = sum(len(watcher.received) for watcher in watching.watchers)
     print(f"{history.checked} operations linearizable, {events} watch events")  # noqa: T201
 
 

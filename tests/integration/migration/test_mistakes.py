@@ -16,7 +16,7 @@ from tests.support.watch.streams import StreamEndedError, Watches
 from trouped.actors.gateway.migration.services import USERS_BEHIND
 from trouped.actors.source.verification import LOOP
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv.errors import FOLLOW_ENDED
+from trouped.kv.errors import MIGRATION_ENDED
 from trouped.kv.migration.state import ENDED
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.supervisor.local.ports import free_port
@@ -43,7 +43,7 @@ def applied_entries(source):
     return families(scrape(source.members[0]))["etcd_server_proposals_applied_total"].values["{}"]
 
 
-def test_source_that_has_lost_its_data_ends_following_for_all_clients(tmp_path):
+def test_source_that_has_lost_its_data_ends_the_migration_for_all_clients(tmp_path):
     with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
         (old,), (member,) = source.members, target.members
         ours = target.client(member)
@@ -55,17 +55,17 @@ def test_source_that_has_lost_its_data_ends_following_for_all_clients(tmp_path):
             shutil.rmtree(old.data_dir)
             old.start()
             target.wait_for(lambda: ENDED in target.follow("status").stderr, "the report")
-            with pytest.raises(StreamEndedError, match=FOLLOW_ENDED.text):
+            with pytest.raises(StreamEndedError, match=MIGRATION_ENDED.text):
                 stream.next()
 
         for request in (pb.PutRequest(key=b"key"), pb.RangeRequest(key=b"key")):
-            assert ours.answer(request).text == FOLLOW_ENDED.text
+            assert ours.answer(request).text == MIGRATION_ENDED.text
         assert ours.range(pb.RangeRequest(key=b"key", serializable=True)).count == 1
         assert source.status(old).header.revision == 1
         assert ENDED in target.follow("promote").stderr
 
 
-def test_operator_learns_why_following_is_broken_and_no_old_password_works(tmp_path):
+def test_operator_learns_why_the_migration_is_broken_and_no_old_password_works(tmp_path):
     source = etcd_cluster(tmp_path, flags=[CHEAP_HASHES])
     with source, with_users(tmp_path, source) as target:
         (member,) = target.members

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from tests.support.supervisor.toys import ToyMember, eventually
-from trouped.cli.render.top import follow
+from trouped.cli.render.top import show_live
 from trouped.cli.tools.dispatch import other_program
 from trouped.cli.troupectl import parser, run
 from trouped.observe import edges, peek, top, tree
@@ -133,7 +133,7 @@ def test_top_runs_until_q_is_pressed(
 
         monkeypatch.setattr(sys, "stdin", stdin)
         monkeypatch.setattr(top, "samples", press_q)
-        follow(view)
+        show_live(view)
 
     printed = capsys.readouterr().out
     assert "q: quit" in printed

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.watch.following import Followings
 from tests.support.watch.history import PREFIX, Happened, read
+from tests.support.watch.resuming import WatcherStreams
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, CallError, Client
 from trouped.pytest_trouped.cluster import Cluster
@@ -135,9 +135,9 @@ def one_round(members: Sequence[Member], seed: int, seconds: float) -> Totals:
     compactions = 0
     with Client(endpoints[0]) as client:
         first = client.put(PREFIX + b"00", b"begin")
-        followings = Followings(endpoints, seed)
+        watching = WatcherStreams(endpoints, seed)
         try:
-            followings.wait_created()
+            watching.wait_created()
             reader = HistoryReader(client, first)
             writers = Writers(endpoints, seed * 100)
             try:
@@ -166,14 +166,14 @@ def one_round(members: Sequence[Member], seed: int, seconds: float) -> Totals:
             last = with_retries(reader.to_end)
             there = {(event.revision, event.pair.key) for event in reader.events}
             assert there.issuperset(writers.acknowledged)
-            followings.finish(reader.events, reader.compacted)
+            watching.finish(reader.events, reader.compacted)
         finally:
-            followings.close()
-    followers = followings.followers
-    events = sum(len(events) for f in followers for _, events in f.received)
+            watching.close()
+    watchers = watching.watchers
+    events = sum(len(events) for f in watchers for _, events in f.received)
     assert events > 0
-    assert sum(len(f.bookmarks) for f in followers) > 0
-    cancelled = sum(len(f.gaps) for f in followers)
+    assert sum(len(f.bookmarks) for f in watchers) > 0
+    cancelled = sum(len(f.gaps) for f in watchers)
     return Totals(last - first, events, kills, compactions, cancelled)
 
 

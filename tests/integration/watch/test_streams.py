@@ -195,26 +195,26 @@ def test_a_thousand_watchers_on_one_stream_each_get_the_event(
 
 
 def test_gateways_subscribe_to_all_commits_only_while_they_have_watchers(tmp_path: Path) -> None:
-    follows = GatewayState.follows.cell
+    cell = GatewayState.subscribed.cell
     with Member(tmp_path, flags=["--gateways=2"]) as member, Client(member.endpoint) as client:
         shm = member.view.shm
 
-        def following() -> int:
-            return sum(shm.get(name, follows) for name in ("gateway-0", "gateway-1"))
+        def subscribers() -> int:
+            return sum(shm.get(name, cell) for name in ("gateway-0", "gateway-1"))
 
         client.put(b"k", b"0")
-        eventually(lambda: following() == 0, "no gateway is subscribed yet")
+        eventually(lambda: subscribers() == 0, "no gateway is subscribed yet")
         with ExitStack() as stack:
             streams: list[Stream] = []
 
-            def both_follow() -> bool:
+            def both_subscribe() -> bool:
                 """Open one more connection, which may reach the other gateway."""
                 watches = stack.enter_context(Watches(member.endpoint))
                 streams.append(watches.stream())
                 streams[-1].watch(b"k")
-                return following() == 2
+                return subscribers() == 2
 
-            eventually(both_follow, "both follow")
+            eventually(both_subscribe, "both subscribe")
             client.put(b"k", b"1")
             assert [len(stream.next().events) for stream in streams] == [1] * len(streams)
-        eventually(lambda: following() == 0, "both gateways have unsubscribed")
+        eventually(lambda: subscribers() == 0, "both gateways have unsubscribed")

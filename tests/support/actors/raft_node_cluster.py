@@ -77,7 +77,7 @@ class Node:
 
     def turn(self) -> list[PeerMessages]:
         """Flush, wait for syncs in flight, and apply. Return the messages for peers."""
-        self.actor._clients.is_followed = lambda: True  # so that nothing is delayed
+        self.actor._clients.has_subscribers = lambda: True  # so that nothing is delayed
         self.actor._batcher._entry_window._patience = 0.0
         for member in self.actor._applied.conf_state.voters:
             self.actor._replicator.has_readers(member, inf)

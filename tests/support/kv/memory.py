@@ -135,9 +135,9 @@ class MemoryStore:
         """Implement `Store.save_release`."""
         self._data.state.release = release
 
-    def save_follow(self, state: bytes) -> None:
-        """Implement `Store.save_follow`."""
-        self._data.state.follow = state
+    def save_migration(self, state: bytes) -> None:
+        """Implement `Store.save_migration`."""
+        self._data.state.migration = state
 
     def clear_keys(self) -> None:
         """Implement `Store.clear_keys`."""

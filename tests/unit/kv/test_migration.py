@@ -13,10 +13,8 @@ from trouped.etcdpb.kv_pb2 import Event, KeyValue
 from trouped.kv.auth.management import AuthOp, encode_token
 from trouped.kv.auth.state import TOKEN_ROW, USER_ROW
 from trouped.kv.batch import Op, encode_batch
-from trouped.kv.errors import FOLLOWING
+from trouped.kv.errors import MIGRATING
 from trouped.kv.lease_ops import encode_expiry
-from trouped.kv.migration.changes import BATCH_BYTES, auth_events, batches, rows_of
-from trouped.kv.migration.fences import abandoned_fences, fence_id
 from trouped.kv.migration.state import (
     Phase,
     Step,
@@ -27,11 +25,13 @@ from trouped.kv.migration.state import (
 )
 from trouped.kv.replay import EventKind, Revisions, encode_revisions
 from trouped.kv.store import row_id
+from trouped.policy.migration.changes import BATCH_BYTES, auth_events, batches, rows_of
+from trouped.policy.migration.fences import abandoned_fences, fence_id
 
 LEASE = 7
 
 
-class Following(MemoryDriver):
+class Copy(MemoryDriver):
     """A state machine that has copied one leased key, at revision 5."""
 
     def __init__(self):
@@ -44,7 +44,7 @@ class Following(MemoryDriver):
 
     @property
     def state(self):
-        return decode_state(self.store.load().follow)
+        return decode_state(self.store.load().migration)
 
     def request(self, op, data):
         return self.entries(encode_batch(0, 0, 0, bytes((op,)), [data]))[0].results[0]
@@ -59,7 +59,7 @@ class Following(MemoryDriver):
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_nothing_local_changes_keys_leases_or_users_until_the_promotion(restarts):
-    driver = Following()
+    driver = Copy()
     if restarts:
         driver.restart()
     put = pb.PutRequest(key=b"key")
@@ -74,19 +74,19 @@ def test_nothing_local_changes_keys_leases_or_users_until_the_promotion(restarts
     expiry = encode_expiry(1, LEASE, driver.store.lease(LEASE).granted_index)
     for op, data in ((Op.LEASE_EXPIRE, expiry), (Op.AUTH, bytes((AuthOp.ENABLE,))), (Op.V2, b"")):
         refused.append(driver.request(op, data))
-    assert set(refused) == {-FOLLOWING.number}
+    assert set(refused) == {-MIGRATING.number}
 
     driver.send(Step(Verb.PROMOTE, (1, False)))
     assert driver.take(Verb.TAKE_OVER) == "TAKE_OVER is not possible while CHECKING"
     driver.take(Verb.HOLD, False)
-    assert driver.propose(put) == [-FOLLOWING.number]
+    assert driver.propose(put) == [-MIGRATING.number]
     driver.take(Verb.TAKE_OVER)
     assert driver.propose(put) == [6]
 
 
 def test_older_release_may_take_part_only_once_it_has_applied_the_promotion():
     assert older_releases_from(None) == 0
-    driver = Following()
+    driver = Copy()
     driver.send(Step(Verb.PROMOTE, (1, True)))
     assert older_releases_from(driver.state) > 1 << 64
     driver.take(Verb.TAKE_OVER)
@@ -102,7 +102,7 @@ def test_cluster_with_keys_cannot_be_claimed():
 
 
 def test_gap_is_rejected_and_a_lease_outlives_its_keys():
-    driver = Following()
+    driver = Copy()
     revoke = [(0, EventKind.LEASE_REVOKED, LEASE, 0)]
 
     def delete_at(revision):
@@ -118,7 +118,7 @@ def test_gap_is_rejected_and_a_lease_outlives_its_keys():
 
 
 def test_token_ends_when_the_source_changes_its_users_password():
-    driver = Following()
+    driver = Copy()
 
     def copy_users(packed, **passwords):
         rows = {USER_ROW + n: User(password=p).SerializeToString() for n, p in passwords.items()}
@@ -134,7 +134,7 @@ def test_token_ends_when_the_source_changes_its_users_password():
 @pytest.mark.parametrize("seed", range(20))
 def test_late_and_repeated_messages_never_unfence_the_source_of_a_promoted_cluster(seed):
     """Three mirrors act on states of any age, and all they send may arrive late and often."""
-    chance, driver = random.Random(seed), Following()
+    chance, driver = random.Random(seed), Copy()
     seen, sent, alarms = [driver.state], [], set()
     for owner in range(2, 1000):
         state = chance.choice(seen[-3:] if chance.random() < 0.9 else seen)

@@ -41,7 +41,7 @@ def lengths(one: dict[str, object]) -> list[tuple[str, str, float]]:
     return [(str(s["actor"]), str(s["what"]), int(str(s["length_ns"])) / MS) for s in spans]
 
 
-def test_a_put_is_followed_through_every_mailbox(trace: RecordWriter) -> None:
+def test_a_put_is_traced_through_every_mailbox(trace: RecordWriter) -> None:
     put(trace)
 
     one = trace.explained()

@@ -38,7 +38,7 @@ def facts(used_mib: float, revision: int = 100, **more: Any) -> Facts:
 
 
 def test_copy_of_a_live_migration_is_not_compacted() -> None:
-    assert SpacePolicy(QUOTA, 0).poll(0, facts(900, is_following=True)) == Actions()
+    assert SpacePolicy(QUOTA, 0).poll(0, facts(900, is_copy=True)) == Actions()
 
 
 def test_history_is_kept_until_the_database_nears_the_quota() -> None:
@@ -187,15 +187,15 @@ def test_compaction_leaves_room_for_a_copy_on_a_small_volume(quota: int) -> None
 
 
 @pytest.mark.parametrize(
-    ("grown_mib", "is_following", "raises"), [(1, False, True), (0, False, False), (1, True, False)]
+    ("grown_mib", "is_copy", "raises"), [(1, False, True), (0, False, False), (1, True, False)]
 )
 def test_only_a_growing_database_raises_the_alarm(
-    grown_mib: int, is_following: bool, raises: bool
+    grown_mib: int, is_copy: bool, raises: bool
 ) -> None:
     policy = SpacePolicy(QUOTA, 60)
     policy.poll(0, on_volume(250, 50))
 
-    later = on_volume(250 + grown_mib, 50, is_following=is_following)
+    later = on_volume(250 + grown_mib, 50, is_copy=is_copy)
 
     assert policy.poll(1, later).raise_alarm == raises
 

@@ -14,8 +14,8 @@ from tests.support.migration.model.etcd import Etcd
 from tests.support.migration.model.network import Address, VirtualLoop
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import EtcdError
-from trouped.kv.migration.identity import TRUST_SECONDS
 from trouped.kv.migration.state import Phase, has_ended
+from trouped.policy.migration.identity import TRUST_SECONDS
 
 SOURCE_ID = 9
 EFFECTS = {"KV/Put", "Maintenance/Alarm", "Auth/AuthStatus"}

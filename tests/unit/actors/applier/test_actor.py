@@ -108,7 +108,7 @@ def test_a_gateway_is_notified_of_other_commits_only_while_subscribed(bench: Ben
     bench.actor.welcome("gateway-1", SESSION + 1)
     bench.apply(put(1, b"k", b"v"))
     assert bench.told() == ["gateway-0"]
-    bench.actor.shm.set("gateway-1", GatewayState.follows.cell, 1)
+    bench.actor.shm.set("gateway-1", GatewayState.subscribed.cell, 1)
     bench.apply(put(2, b"k", b"w"))
 
     assert bench.told() == ["gateway-0", "gateway-0", "gateway-1"]

@@ -9,7 +9,7 @@ from tests.support.migration.model.world import run
 from trouped.etcdpb import rpc_pb2 as pb
 
 
-def test_other_hash_of_a_source_without_keys_does_not_end_following(tmp_path):
+def test_other_hash_of_a_source_without_keys_does_not_end_the_migration(tmp_path):
     async def story(world):
         hashed = pb.HashKVResponse(hash=1)
         with patch.object(world.source, "_hash", return_value=hashed) as hashes:

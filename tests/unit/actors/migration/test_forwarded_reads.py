@@ -7,14 +7,14 @@ from types import SimpleNamespace
 
 from tests.support.api.wire import LATER, Wire
 from trouped.actors.gateway import backend
-from trouped.actors.gateway.migration.backend import FollowingBackend
-from trouped.actors.gateway.migration.services import FollowingServices
+from trouped.actors.gateway.migration.backend import MigrationBackend
+from trouped.actors.gateway.migration.services import MigrationServices
 from trouped.net.grpc.connection import Limits
 
 PIECE = 50_000
 
 
-class LargeAnswers(FollowingBackend):
+class LargeAnswers(MigrationBackend):
     """A backend whose source answers each call at once, with PIECE bytes."""
 
     def __init__(self):
@@ -35,7 +35,7 @@ class LargeAnswers(FollowingBackend):
 def test_forwarded_reads_count_towards_the_limit_on_unread_responses(monkeypatch):
     monkeypatch.setattr(backend, "UNREAD_BYTES_MAX", 20 * PIECE)
     wire = Wire(limits=Limits(connection_queue_bytes=10 * PIECE), reads=False)
-    services = FollowingServices(LargeAnswers())
+    services = MigrationServices(LargeAnswers())
     for _ in range(50):
         wire.call(LATER, b"")
         call, _ = wire.service.waiting.pop()

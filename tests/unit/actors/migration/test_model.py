@@ -13,9 +13,9 @@ from trouped.actors.mirror.hashes import Hashes
 from trouped.actors.mirror.promotion import SECOND_SUCCESSOR, TWIN
 from trouped.actors.source import client
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv.migration import fences
-from trouped.kv.migration.identity import Trust
 from trouped.kv.migration.state import OVERTAKEN, has_ended
+from trouped.policy.migration import fences
+from trouped.policy.migration.identity import Trust
 
 pytestmark = pytest.mark.thorough
 ONCE_FAILED = (137,)
@@ -141,7 +141,7 @@ async def test_hashes_find_a_restore_that_the_sampled_revisions_miss(world, copy
 
 
 @story
-async def test_restore_that_loses_nothing_is_followed(world, copy):
+async def test_copying_survives_a_restore_that_loses_nothing(world, copy):
     world.source = world.new_cluster(SOURCE_ID, world.source.log)
     await world.lead_to(world.source)
     assert await world.put(copy)

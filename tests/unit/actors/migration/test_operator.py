@@ -7,7 +7,7 @@ import pytest
 from trouped.cli.tools import follow
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.load import parse
-from trouped.supervisor.startup.migration import check_follow
+from trouped.supervisor.startup.migration import check_migration
 
 
 @pytest.mark.parametrize("joins", ["--manage-members", "--initial-cluster-state=existing"])
@@ -22,8 +22,8 @@ from trouped.supervisor.startup.migration import check_follow
 def test_missing_credentials_stop_only_a_new_cluster(tmp_path, credentials, joins):
     flags = [f"--data-dir={tmp_path}", "--follow=127.0.0.1:1", *credentials]
     with pytest.raises(StartError, match="--follow-"):
-        check_follow(parse(flags, {}))
-    check_follow(parse([*flags, joins], {}))
+        check_migration(parse(flags, {}))
+    check_migration(parse([*flags, joins], {}))
 
 
 @pytest.mark.parametrize("is_fenced", [False, True, None])

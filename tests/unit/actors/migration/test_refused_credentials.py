@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 from tests.support.migration.model.world import run, until
 from trouped.kv.errors import USER_EMPTY, EtcdError
-from trouped.kv.migration.identity import TRUST_SECONDS
+from trouped.policy.migration.identity import TRUST_SECONDS
 
 
 def test_keys_are_not_copied_while_the_users_that_protect_them_cannot_be(tmp_path):

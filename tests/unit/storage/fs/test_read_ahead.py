@@ -23,7 +23,7 @@ def hints(offsets):
     given = []
     ahead = ReadAhead(lambda start, end: given.append((start, end)))
     for offset in offsets:
-        ahead.follow(offset)
+        ahead.advance(offset)
     return given
 
 

@@ -18,7 +18,7 @@ from tests.support.storage.compaction import prune_all
 from tests.support.storage.database_driver import Filled, filled
 from tests.support.storage.power import Disk
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, PutRequest
-from trouped.kv.migration.state import FollowState, Phase, encode_state
+from trouped.kv.migration.state import MigrationState, Phase, encode_state
 from trouped.storage.db import page_size
 from trouped.storage.db.database import generation, open_reader
 from trouped.storage.fs.files import FAULT_VARIABLE, RECORD_VARIABLE, OsFiles
@@ -124,10 +124,10 @@ def test_a_rewrite_needs_a_reason_and_room(driver: Filled, monkeypatch: pytest.M
 
 
 def test_no_rewrite_begins_while_a_migration_may_discard_its_copy(driver: Filled) -> None:
-    driver.store.save_follow(encode_state(FollowState(Phase.COPYING)))
+    driver.store.save_migration(encode_state(MigrationState(Phase.COPYING)))
     assert begin_rewrite(driver.directory, driver.store, FILES, defragments=True) is None
 
-    driver.store.save_follow(encode_state(FollowState(Phase.FOLLOWING)))
+    driver.store.save_migration(encode_state(MigrationState(Phase.FOLLOWING)))
     begin(driver).close()
 
 

@@ -49,10 +49,10 @@ def test_a_read_waits_again_once_the_subscription_has_lapsed():
     harness.catch_ups.pop().end()
 
     harness.subscription.tick()
-    assert (harness.shared.follows, harness.waits()) == (1, False)
+    assert (harness.shared.subscribed, harness.waits()) == (1, False)
 
     harness.subscription.tick()
-    assert (harness.shared.follows, harness.waits()) == (0, True)
+    assert (harness.shared.subscribed, harness.waits()) == (0, True)
 
 
 def test_nothing_waits_for_a_member_that_cannot_catch_up():
@@ -69,4 +69,4 @@ def test_a_learner_is_always_subscribed():
     harness.subscription.tick()
     harness.subscription.tick()
 
-    assert harness.shared.follows == 1
+    assert harness.shared.subscribed == 1

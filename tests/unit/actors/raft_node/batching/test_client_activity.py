@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.support.actors.shm import make_shm
-from trouped.actors.raft_node.batching.client_activity import FOLLOW_SECONDS, ClientActivity
+from trouped.actors.raft_node.batching.client_activity import SUBSCRIPTION_SECONDS, ClientActivity
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.kv.batch import Op, encode_batch
 from trouped.raft.state import Entry
@@ -42,7 +42,7 @@ def test_watchers_are_signalled_to_the_leader_periodically(tmp_path: Path) -> No
     clients = ClientActivity(shm)
     assert not clients.signal_due(10.0)
 
-    GatewayStateWriter(shm, "gateway-1").follows = 1
+    GatewayStateWriter(shm, "gateway-1").subscribed = 1
 
-    pauses = (0.0, 0.1, FOLLOW_SECONDS / 2)
+    pauses = (0.0, 0.1, SUBSCRIPTION_SECONDS / 2)
     assert [clients.signal_due(10.0 + pause) for pause in pauses] == [True, False, True]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 
 from tests.support.raft.network import Network
-from trouped.actors.raft_node.batching.client_activity import FOLLOW_SECONDS
+from trouped.actors.raft_node.batching.client_activity import SUBSCRIPTION_SECONDS
 from trouped.actors.raft_node.batching.replication import Replicator
 from trouped.actors.runtime.batching import LAZY_SECONDS
 from trouped.raft.messages import MsgApp, MsgAppResp, MsgHeartbeat, MsgHeartbeatResp, PeerMessage
@@ -114,7 +114,7 @@ def test_a_follower_with_readers_is_kept_up_to_date_for_a_while() -> None:
     cluster.put(b"b")
     assert cluster.applied()[2] == [b"a", b"b"]
 
-    cluster.now += FOLLOW_SECONDS
+    cluster.now += SUBSCRIPTION_SECONDS
     cluster.put(b"c")
 
     assert cluster.applied()[2] == [b"a", b"b"]

@@ -12,8 +12,8 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from trouped.kv.migration.identity import Position
 from trouped.kv.migration.state import AuthNote
+from trouped.policy.migration.identity import Position
 
 LOGGED_PROOFS: Final = 2
 FREE_POLLS: Final = 3
@@ -59,7 +59,7 @@ class AuthPolls:
     def may_poll(self, position: Position, now: float) -> bool:
         """Whether to ask although no client waits.
 
-        Two clusters that follow one source share no notes, so only a pause ends their exchange.
+        Two clusters that copy one source share no notes, so only a pause ends their exchange.
         """
         if self._fruitless < FREE_POLLS or not self.is_idle(position):
             return True

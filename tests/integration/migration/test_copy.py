@@ -172,7 +172,7 @@ def test_copy_restarts_after_a_crash_and_a_compaction_that_overtakes_it_is_repor
             (ours,) = clients(target)
             probe = pb.RangeRequest(key=b"x", serializable=True)
             target.wait_for(
-                lambda: errors.FOLLOW_COPYING.text in str(ours.answer(probe)), "refusal"
+                lambda: errors.MIGRATION_COPYING.text in str(ours.answer(probe)), "refusal"
             )
             target.failpoint(member, "afterCommit", 'sleep("100ms")')
         try:
@@ -196,7 +196,7 @@ def test_copy_restarts_after_a_crash_and_a_compaction_that_overtakes_it_is_repor
             member.flags = []
             member.spawn()
             target.wait_for(
-                lambda: errors.FOLLOW_NO_FLAG.text in str(ours.answer(probe)), "refusal"
+                lambda: errors.MIGRATION_NO_FLAG.text in str(ours.answer(probe)), "refusal"
             )
         finally:
             target.stop()
@@ -307,7 +307,7 @@ def test_administration_is_refused_until_the_copy_is_complete(tmp_path):
                 (ours,) = clients(target)
                 target.wait_for(lambda: ours.answer(pb.StatusRequest()).ok, "the gateway")
                 for request in (add, alarm, pb.HashKVRequest(), pb.DefragmentRequest()):
-                    assert errors.FOLLOW_COPYING.text in str(ours.answer(request))
+                    assert errors.MIGRATION_COPYING.text in str(ours.answer(request))
                 body = json.dumps({"peerURLs": [peer]}).encode()
                 assert http_status(member, "/v2/members", body) == 500
                 assert http_status(member, "/debug/vars") == 503
@@ -379,7 +379,7 @@ def test_source_with_a_nospace_alarm_is_not_fenced(tmp_path):
 
 
 @pytest.mark.long
-def test_cluster_with_data_of_its_own_does_not_follow(tmp_path):
+def test_cluster_with_data_of_its_own_copies_nothing(tmp_path):
     with Cluster(tmp_path / "own", 1) as cluster:
         (member,) = cluster.members
         cluster.client(member).put(b"key", b"")

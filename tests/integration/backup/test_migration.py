@@ -26,7 +26,7 @@ def test_backup_begins_before_the_promotion_and_goes_on(tmp_path, is_forced):
             ours = target.client(target.members[0])
             theirs.call(pb.LeaseGrantRequest(ID=7, TTL=600), pb.LeaseGrantResponse)
             theirs.call(pb.PutRequest(key=b"leased", lease=7), pb.PutResponse)
-            followed = ours.range(pb.RangeRequest(key=b"leased")).header.revision
+            copied = ours.range(pb.RangeRequest(key=b"leased")).header.revision
             target.wait_for(lambda: restored(bucket, tmp_path)[1] == {7: 600}, "the lease")
             if is_forced:
                 source.stop()
@@ -34,6 +34,6 @@ def test_backup_begins_before_the_promotion_and_goes_on(tmp_path, is_forced):
             wait_archived(target, bucket, ours.put(b"own", b""))
 
     assert len(list_chains(bucket)) == 1 + is_forced
-    assert len(restored(bucket, tmp_path, revision=followed)[0]) == 301
+    assert len(restored(bucket, tmp_path, revision=copied)[0]) == 301
     keys, leases, _ = restored(bucket, tmp_path)
     assert (len(keys), leases) == (302, {7: 600})

@@ -32,7 +32,7 @@ RANGES: Final = (
 
 
 @dataclass
-class Follower:
+class Watcher:
     """One watcher and the record of what it has received.
 
     `after` is the revision up to which it has every event. Each of `bookmarks` is a progress
@@ -136,13 +136,13 @@ def random_wanted(chance: random.Random) -> Wanted:
     )
 
 
-class Following:
+class WatcherStream:
     """A stream of watchers that reopens whenever it ends, and sometimes drops itself on purpose."""
 
     def __init__(self, endpoint: str, seed: int) -> None:
         self._chance = random.Random(seed)
-        self.followers = {
-            number: Follower(random_wanted(self._chance))
+        self.watchers = {
+            number: Watcher(random_wanted(self._chance))
             for number in range(1, WATCHERS_OF_A_STREAM + 1)
         }
         self._watches = Watches(endpoint)
@@ -156,7 +156,7 @@ class Following:
     @property
     def created(self) -> bool:
         """Whether all watchers have been created."""
-        return all(follower.first >= 0 for follower in self.followers.values())
+        return all(watcher.first >= 0 for watcher in self.watchers.values())
 
     def turn(self) -> None:
         """Process the responses that have arrived."""
@@ -180,37 +180,37 @@ class Following:
 
     def _open(self) -> Stream:
         stream = self._stream = self._watches.stream()
-        for number, follower in self.followers.items():
-            stream.send(follower.wanted.create(number, follower.after + 1))
+        for number, watcher in self.watchers.items():
+            stream.send(watcher.wanted.create(number, watcher.after + 1))
         return stream
 
     def _lose(self) -> None:
         self._stream = None
-        for follower in self.followers.values():
-            follower.broken()
+        for watcher in self.watchers.values():
+            watcher.broken()
 
     def _take(self, response: pb.WatchResponse) -> None:
         if response.watch_id == -1:
             assert not response.canceled, response
-            for follower in self.followers.values():
-                follower.take(response)
+            for watcher in self.watchers.values():
+                watcher.take(response)
             return
-        follower = self.followers[response.watch_id]
+        watcher = self.watchers[response.watch_id]
         if response.canceled:
-            follower.compacted(response.compact_revision)
+            watcher.compacted(response.compact_revision)
             raise StreamEndedError("to be opened again without the gap")
         if response.created:
-            follower.begun(response.header.revision)
+            watcher.begun(response.header.revision)
         else:
-            follower.take(response)
+            watcher.take(response)
 
 
-class Followings:
+class WatcherStreams:
     """Several resuming streams, polled by one thread."""
 
     def __init__(self, endpoints: Sequence[str], seed: int, streams: int = 8) -> None:
         self._all = [
-            Following(endpoints[number % len(endpoints)], seed * 1000 + number)
+            WatcherStream(endpoints[number % len(endpoints)], seed * 1000 + number)
             for number in range(streams)
         ]
         self._over = threading.Event()
@@ -219,8 +219,8 @@ class Followings:
         self._thread.start()
 
     @property
-    def followers(self) -> list[Follower]:
-        return [follower for each in self._all for follower in each.followers.values()]
+    def watchers(self) -> list[Watcher]:
+        return [watcher for each in self._all for watcher in each.watchers.values()]
 
     def wait_created(self, seconds: float = 60.0) -> None:
         """Wait until all watchers have been created."""
@@ -229,11 +229,11 @@ class Followings:
     def finish(self, history: list[Happened], compacted: int, seconds: float = 60.0) -> None:
         """Wait until every watcher has received enough events, then close and check them."""
 
-        def complete(follower: Follower) -> bool:
-            received = sum(len(events) for _, events in list(follower.received))
-            return received >= len(follower.goal(history))
+        def complete(watcher: Watcher) -> bool:
+            received = sum(len(events) for _, events in list(watcher.received))
+            return received >= len(watcher.goal(history))
 
-        waiting = self.followers
+        waiting = self.watchers
         self._wait(lambda: all(map(complete, waiting)), seconds, strict=False)
         self.close()
         created = {
@@ -241,8 +241,8 @@ class Followings:
             for event in history
             if not event.deleted and event.before is None
         }
-        for follower in self.followers:
-            follower.check(history, created, compacted)
+        for watcher in self.watchers:
+            watcher.check(history, created, compacted)
 
     def close(self) -> None:
         """End the streams."""

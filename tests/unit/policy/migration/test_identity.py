@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv.migration.identity import first_put
+from trouped.policy.migration.identity import first_put
 
 PUT = pb.PutRequest(key=b"k")
 DELETE_ALL = {"request_delete_range": {"key": b"a", "range_end": b"\0"}}

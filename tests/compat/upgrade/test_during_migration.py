@@ -15,7 +15,7 @@ from trouped.pytest_trouped.member import trouped_binary
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 
 
-def test_following_goes_on_through_a_rolling_upgrade_and_a_downgrade(
+def test_migration_goes_on_through_a_rolling_upgrade_and_a_downgrade(
     released: Callable[[str], str], tmp_path: Path
 ) -> None:
     old, new = released("0.3"), trouped_binary()

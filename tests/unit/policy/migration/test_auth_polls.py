@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from trouped.kv.migration.auth_polls import LOGGED_PROOFS, AuthPolls
-from trouped.kv.migration.identity import Position
+from trouped.policy.migration.auth_polls import LOGGED_PROOFS, AuthPolls
+from trouped.policy.migration.identity import Position
 
 AUTH = 7
 
