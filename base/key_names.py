@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from trouped.base.redaction import escaped
+
 SEPARATOR: Final = b"/"
 NAME_BYTES_MAX: Final = 256
 """Reports cut keys to this length, which bounds their memory. Keys that are then equal merge."""
@@ -32,18 +34,8 @@ def key_text(key: bytes) -> str:
     Backslashes, control and format characters, and invalid UTF-8 are escaped, so different keys
     have different texts. A key of NAME_BYTES_MAX bytes or more is cut, and ends with an ellipsis.
     """
-    text = key[:NAME_BYTES_MAX].replace(b"\\", b"\\\\").decode(errors="backslashreplace")
-    if not text.isprintable():
-        text = "".join(map(_printable, text))
+    text = escaped(key[:NAME_BYTES_MAX].replace(b"\\", b"\\\\").decode(errors="surrogateescape"))
     return text + "…" if len(key) >= NAME_BYTES_MAX else text
-
-
-def _printable(character: str) -> str:
-    if character.isprintable():
-        return character
-    if "\x80" <= character <= "\xff":  # \x80 would look like an invalid byte
-        return f"\\u{ord(character):04x}"
-    return ascii(character)[1:-1]
 
 
 def most_specific(amounts: Mapping[str, float]) -> list[str]:

@@ -22,6 +22,7 @@ URL_FLAGS: Final = frozenset({"backup-url", "follow"})
 # Patterns are compiled at first use: most processes never need them.
 _URL_CREDENTIALS: Final = r"(?<=://)[^/\s]+@"
 _BYTES_LITERAL: Final = r"""\bb('(?:[^'\\\n]|\\.)*'?|"(?:[^"\\\n]|\\.)*"?)"""
+_NAMED_ESCAPES: Final = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\v": r"\v"}
 
 
 def redact_urls(text: str) -> str:
@@ -69,16 +70,30 @@ def redact_arguments(arguments: Sequence[str]) -> list[str]:
     return shown
 
 
-def printable(text: str) -> str:
-    """Return `text` as one line that is safe to print to a terminal, with URL credentials hidden.
+def escaped(text: str, keep: str = "") -> str:
+    r"""Replace what a terminal would interpret by Go's escapes, such as `\x1b`, except `keep`.
 
-    Control characters (C0 and C1), line breaks and format characters such as bidirectional
-    overrides are replaced by their Python escape sequences.
+    This covers control characters (C0 and C1), line breaks, format characters such as bidirectional
+    overrides, and bytes that are not valid UTF-8, if they were decoded with `surrogateescape`.
     """
-    text = redact_urls(text)
     if text.isprintable():
         return text
-    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+    return "".join(char if char.isprintable() or char in keep else _escape(char) for char in text)
+
+
+def _escape(char: str) -> str:
+    if char in _NAMED_ESCAPES:
+        return _NAMED_ESCAPES[char]
+    if "\udc80" <= char <= "\udcff":
+        return f"\\x{ord(char) - 0xDC00:02x}"
+    if "\x80" <= char <= "\xff":  # \x80 would look like an invalid byte
+        return f"\\u{ord(char):04x}"
+    return ascii(char)[1:-1]
+
+
+def printable(text: str) -> str:
+    """Return `text` as one line that is safe to print to a terminal, without URL credentials."""
+    return escaped(redact_urls(text))
 
 
 def printable_lines(text: str) -> str:

@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from trouped.base.redaction import escaped
+
 TRUE: Final = frozenset({"1", "t", "T", "true", "TRUE", "True"})
 FALSE: Final = frozenset({"0", "f", "F", "false", "FALSE", "False"})
 
@@ -28,17 +30,6 @@ _UNITS: Final = {
     "s": SECOND,
     "m": MINUTE,
     "h": HOUR,
-}
-_ESCAPES: Final = {
-    '"': '\\"',
-    "\\": "\\\\",
-    "\a": "\\a",
-    "\b": "\\b",
-    "\f": "\\f",
-    "\n": "\\n",
-    "\r": "\\r",
-    "\t": "\\t",
-    "\v": "\\v",
 }
 _TERM: Final = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h)")
 _DIGITS: Final = re.compile(
@@ -164,17 +155,4 @@ def _decimal(value: int, unit: int) -> str:
 
 def quote(text: str) -> str:
     """Return `text` in double quotes, escaped as by Go's %q."""
-    return f'"{"".join(map(_escaped, text))}"'
-
-
-def _escaped(character: str) -> str:
-    if character in _ESCAPES:
-        return _ESCAPES[character]
-    if character.isprintable():
-        return character
-    code = ord(character)
-    if 0xDC80 <= code <= 0xDCFF:  # a surrogate escape: a byte that is not valid UTF-8
-        code -= 0xDC00
-    if code <= 0xFF and not 0x80 <= ord(character) <= 0xFF:
-        return f"\\x{code:02x}"
-    return f"\\u{code:04x}" if code < 1 << 16 else f"\\U{code:08x}"
+    return '"' + escaped(text.replace("\\", "\\\\").replace('"', '\\"')) + '"'

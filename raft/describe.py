@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
+from trouped.base.redaction import escaped
 from trouped.raft.conf_change_codec import (
     Change,
     ConfChangeDecodeError,
@@ -36,16 +37,8 @@ _ENTRY_TYPES = {
 
 def quote(data: bytes) -> str:
     """Return `data` in double quotes, with unprintable characters escaped."""
-    return '"' + "".join(map(_shown, data.decode("utf-8", "surrogateescape"))) + '"'
-
-
-def _shown(char: str) -> str:
-    if 0xDC80 <= ord(char) <= 0xDCFF:
-        # A byte that is not UTF-8.
-        return f"\\x{ord(char) - 0xDC00:02x}"
-    if char in '"\\':
-        return "\\" + char
-    return char if char.isprintable() else char.encode("unicode_escape").decode()
+    text = data.replace(b"\\", b"\\\\").replace(b'"', b'\\"').decode(errors="surrogateescape")
+    return f'"{escaped(text)}"'
 
 
 def describe_target(id_: int) -> str:

@@ -20,7 +20,7 @@ from trouped.cli.etcdctl.config import (
 )
 from trouped.cli.etcdctl.dialer import DialError
 from trouped.cli.etcdctl.errors import CommandError
-from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.output import warn
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.grpc.client import MESSAGE_BYTES_MAX
 

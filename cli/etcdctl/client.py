@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError, Message
 from trouped.cli.etcdctl.config import ClientConfig
 from trouped.cli.etcdctl.dialer import DialError, dial, keep_alive
 from trouped.cli.etcdctl.errors import BAD_CONNECTION, FAILED, CommandError
-from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.output import warn
 from trouped.etcdpb.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 from trouped.kv import errors
 from trouped.kv.errors import Code

@@ -18,8 +18,7 @@ from typing import Any, Final
 
 from trouped.cli.etcdctl.errors import FAILED, CommandError
 from trouped.cli.etcdctl.global_flags import GLOBAL_FLAGS
-from trouped.cli.etcdctl.terminal import warn
-from trouped.cli.output import describe, discard_unwritable_output
+from trouped.cli.output import describe, discard_unwritable_output, warn
 from trouped.cli.pflag import Option, OptionError, read_options
 from trouped.net.go_syntax import quote
 from trouped.supervisor.config.errors import HelpRequested

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from trouped.cli.etcdctl.command_line import Arguments
 from trouped.cli.etcdctl.errors import CommandError, UsageError
-from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.output import warn
 from trouped.net.go_syntax import SECOND, quote
 from trouped.net.grpc.client import MESSAGE_BYTES_MAX
 from trouped.net.tls.certificates import CertificateError, make_client_context

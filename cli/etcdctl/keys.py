@@ -16,7 +16,7 @@ from trouped.cli.etcdctl.config import client_config
 from trouped.cli.etcdctl.errors import BAD_FEATURE, CommandError, UsageError
 from trouped.cli.etcdctl.key_ranges import key_range
 from trouped.cli.etcdctl.printers import Printer, Response
-from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.output import warn
 from trouped.cli.pflag import Option
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.go_syntax import quote

@@ -14,9 +14,9 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from trouped.base.redaction import escaped
 from trouped.cli.etcdctl.command_line import Arguments
 from trouped.cli.etcdctl.errors import BAD_FEATURE, CommandError
-from trouped.cli.etcdctl.terminal import escaped
 from trouped.etcdpb.kv_pb2 import Event, KeyValue
 from trouped.etcdpb.rpc_pb2 import DeleteRangeResponse, PutResponse, RangeResponse, WatchResponse
 from trouped.net.go_syntax import quote

@@ -18,7 +18,7 @@ from trouped.cli.etcdctl.errors import BAD_FEATURE, INTERRUPTED, CommandError, U
 from trouped.cli.etcdctl.key_ranges import key_range
 from trouped.cli.etcdctl.keys import PREFIX, PREV_KV
 from trouped.cli.etcdctl.printers import Printer
-from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.output import warn
 from trouped.cli.pflag import Option
 from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from trouped.kv import errors

@@ -21,7 +21,7 @@ from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
 from trouped.cli.etcdctl.errors import CommandError, UsageError
 from trouped.cli.etcdctl.key_ranges import NO_END, key_range
 from trouped.cli.etcdctl.printers import Printer
-from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.output import warn
 from trouped.cli.pflag import Option
 from trouped.cli.tools.snapshot import FAILURES, RESTORE_FLAGS, bump_of, finish_restore, new_member
 from trouped.etcdpb.kv_pb2 import KeyValue

@@ -19,7 +19,7 @@ from trouped.cli.etcdctl.client import Client, RpcError, with_client
 from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
 from trouped.cli.etcdctl.config import client_config
 from trouped.cli.etcdctl.errors import CommandError, UsageError
-from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.output import warn
 from trouped.cli.pflag import Option
 from trouped.kv.errors import Code
 from trouped.net.go_syntax import SECOND, quote

@@ -17,10 +17,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from trouped.base.redaction import escaped
 from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
 from trouped.cli.etcdctl.config import ClientConfig, client_config
 from trouped.cli.etcdctl.errors import BAD_ARGUMENTS, FAILED, CommandError
-from trouped.cli.etcdctl.terminal import escaped, warn
+from trouped.cli.output import warn
 from trouped.cli.pflag import Option
 from trouped.cli.tools.scenario_access import MemberConnection, given_cluster
 from trouped.scenario import report

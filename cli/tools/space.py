@@ -16,7 +16,7 @@ from urllib.parse import urlencode
 
 from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
 from trouped.cli.etcdctl.errors import CommandError, UsageError
-from trouped.cli.etcdctl.terminal import warn
+from trouped.cli.output import warn
 from trouped.cli.pflag import Option
 from trouped.cli.privileges import enter_run_directory
 from trouped.cli.render.console import show

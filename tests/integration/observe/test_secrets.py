@@ -21,7 +21,7 @@ from trouped.pytest_trouped.member import Member
 pytestmark = pytest.mark.e2e
 SECRET = "hunter2"
 NAME = "m\x1b]0;x\x07\x9b2J\u202e[red]"
-ESCAPED_NAME = r"m\x1b]0;x\x07\x9b2J\u202e[red]"
+ESCAPED_NAME = r"m\x1b]0;x\a\u009b2J\u202e[red]"
 
 
 @pytest.fixture(scope="module")

@@ -51,7 +51,7 @@ def test_bytes_in_an_exception_are_hidden() -> None:
 
 
 def test_printable_escapes_controls_and_keeps_other_scripts() -> None:
-    assert printable("\x1b[2J\x7f\x9b\r\n\u202e\udc80") == r"\x1b[2J\x7f\x9b\r\n\u202e\udc80"
+    assert printable("\x1b[2J\x7f\x9b\r\n\u202e\udc80") == r"\x1b[2J\x7f\u009b\r\n\u202e\x80"
     assert printable("größe 節点 [red]") == "größe 節点 [red]"
 
 

@@ -9,7 +9,7 @@ from trouped.cli.render import edges, state
 from trouped.cli.render.console import show
 
 HOSTILE = "\x1b[2J\x9b\u202e\n[/red]"
-ESCAPED = r"\x1b[2J\x9b\u202e\n[/red]"
+ESCAPED = r"\x1b[2J\u009b\u202e\n[/red]"
 
 
 def test_keys_and_values_of_a_state_are_escaped(capsys: pytest.CaptureFixture[str]) -> None:
