@@ -6,15 +6,24 @@ transaction, and `MemberStatus` for the member's Raft state and database size.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Protocol
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.cluster import Kind, Member, Past
+from trouped.kv.errors import Status
 from trouped.kv.store import Lease
 from trouped.net.grpc.connection import Call
+
+if TYPE_CHECKING:
+    from trouped.kv.v2.rows import TreeView
+
+T = TypeVar("T")
+T_contra = TypeVar("T_contra", contravariant=True)
+V_co = TypeVar("V_co", covariant=True)
+W = TypeVar("W", bound="Waiter")
 
 
 class View(Protocol):
@@ -49,7 +58,7 @@ class View(Protocol):
     def auth_rows(self, prefix: str) -> Mapping[str, bytes]:
         """Return the stored users, roles or tokens whose record names start with `prefix`."""
 
-    def v2(self) -> Any:
+    def v2(self) -> TreeView:
         """Return a reader for the v2 API's key tree."""
 
     def release(self) -> int:
@@ -74,30 +83,91 @@ class View(Protocol):
         """Return the IDs of all leases, in the order in which they were granted."""
 
 
-class Scan(Protocol):
-    """A range read too large for one event-loop iteration. It has its own read transaction."""
+class Waiter(Protocol):
+    """A request that waits in a queue: a client's Call, or an object that stands in for one."""
 
-    revision: int
+    @property
+    def closed(self) -> bool:
+        """Whether the outcome is no longer wanted."""
 
-    def step(self) -> bool:
-        """Read for about a millisecond; return True when finished. Raises EtcdError."""
-
-    def body(self) -> list[bytes]:
-        """Return the serialised RangeResponse in pieces, without its header."""
-
-    def chunks(self) -> Iterator[bytes]:
-        """Yield the serialised RangeResponse chunks that are ready to be streamed."""
-
-    def close(self) -> None:
-        """End the read transaction."""
+    def fail(self, status: Status, /) -> None:
+        """Receive the error with which the request failed."""
 
 
-Serve = Callable[[Any, Call], None]
-Found = Callable[[Any], bytes | None]
+class Answer(Waiter, Protocol):
+    """The receiver of a proposal's result, unless that goes straight to a client's Call."""
+
+    def answered(self, revision: int, body: bytes) -> None:
+        """Receive the store's revision, and the encoded response without its header."""
+
+
+class LeaseAnswer(Protocol[T_contra]):
+    """The receiver of the lessor's responses for a call. A `token` identifies each request."""
+
+    @property
+    def call(self) -> Call:
+        """The client's call. Once it is closed, the responses are no longer wanted."""
+
+    def responded(self, token: T_contra, seconds: int) -> None:
+        """Receive the lease's remaining seconds, or -1 if there is no such lease."""
+
+    def refused(self, token: T_contra, status: Status) -> None:
+        """Receive the error with which the request failed."""
+
+    def settle(self) -> None:
+        """Called after each batch of responses, so that the receiver can send them together."""
+
+
+Found = Callable[[View], bytes | None]
 Changed = Callable[[Sequence[Member], Member], None]
 
 
-class Backend(Protocol):
+class Dispatcher(Protocol[V_co]):
+    """The operations whose route depends on which cluster is in charge of the data.
+
+    That is the member's own cluster, except during a live migration. `V_co` is the type of a view.
+    """
+
+    def propose(self, op: int, request: bytes, answer: Call | Answer) -> None:
+        """Propose a request to the Raft log, and pass the result to `answer`."""
+
+    def read(
+        self,
+        call: W,
+        serve: Callable[[V_co, W], None],
+        *,
+        serializable: bool,
+        found: Found | None = None,
+    ) -> None:
+        """Queue a read, and call `serve(view, call)` with a read transaction when it may run.
+
+        A serializable read uses the local database as it is. A linearizable read first waits until
+        the database is known to be up to date. If `serve` raises EtcdError, the call fails with
+        that error.
+
+        The optional `found(view)` lets the gateway compute the response speculatively, while a
+        ReadIndex is in flight. It returns the response that `serve` would send, or None if the
+        response depends on more than the view.
+        """
+
+    def probe(self, call: W, serve: Callable[[V_co, W], None], *, serializable: bool) -> None:
+        """Queue a health check's read. A linearizable one uses ReadIndex even on a sole voter."""
+
+    def catch_up(self, done: Callable[[], None]) -> bool:
+        """Call `done` once this member has applied every write that any member has acknowledged.
+
+        `done` is also called if that takes too long, as it does without a quorum. Returns False,
+        and never calls `done`, if there is nothing to wait for.
+        """
+
+    def ask_lessor(self, kind: int, lease: int, answer: LeaseAnswer[T], token: T) -> None:
+        """Ask the lessor to renew a lease (`kind` 1) or for its remaining TTL (`kind` 2)."""
+
+    def change_members(self, call: Waiter, kind: Kind, member: Member, done: Changed) -> None:
+        """Propose a membership change, then call `done(members, member)` to answer the call."""
+
+
+class Backend(Dispatcher[View], Protocol):
     """The operations that the gateway actor provides to the API services."""
 
     header: HeaderWriter
@@ -113,35 +183,10 @@ class Backend(Protocol):
     def later(self, seconds: float, callback: Callable[[], None]) -> None:
         """Run `callback` after `seconds`."""
 
-    def propose(self, op: int, request: bytes, answer: Any) -> None:
-        """Propose a request to the Raft log, and pass the result to `answer`.
-
-        `answer` is a Call, or an object with `answered`, `fail` and `closed`.
-        """
-
-    def propose_if(self, check: Callable[[Any], None], op: int, request: bytes, call: Call) -> None:
-        """Propose a request if `check(view)` raises no EtcdError on an up-to-date read view."""
-
-    def read(
-        self, call: Call, serve: Serve, *, serializable: bool, found: Found | None = None
+    def propose_if(
+        self, check: Callable[[View], None], op: int, request: bytes, call: Call
     ) -> None:
-        """Queue a read, and call `serve(view, call)` with a read transaction when it may run.
-
-        A serializable read uses the local database as it is. A linearizable read first waits until
-        the database is known to be up to date. If `serve` raises EtcdError, the call fails with
-        that error.
-
-        The optional `found(view)` lets the gateway compute the response speculatively, while a
-        ReadIndex is in flight. It returns the response that `serve` would send, or None if the
-        response depends on more than the view.
-        """
-
-    def catch_up(self, done: Callable[[], None]) -> bool:
-        """Call `done` once this member has applied every write that any member has acknowledged.
-
-        `done` is also called if that takes too long, as it does without a quorum. Returns False,
-        and never calls `done`, if there is nothing to wait for.
-        """
+        """Propose a request if `check(view)` raises no EtcdError on an up-to-date read view."""
 
     def end_lag(self, done: Callable[[], None]) -> bool:
         """Like `catch_up`, but only if the member has been delaying entries for lack of clients.
@@ -178,23 +223,8 @@ class Backend(Protocol):
     def lease_expiries(self) -> Mapping[int, int]:
         """Return each lease's expiry time in nanoseconds, by lease ID; empty on a non-leader."""
 
-    def ask_lessor(self, kind: int, lease: int, answer: Any, token: Any = None) -> None:
-        """Ask the lessor to renew a lease (`kind` 1) or for its remaining TTL (`kind` 2).
-
-        The request does not go through the Raft log. The outcome is passed to `answer` along with
-        `token`, an arbitrary value that identifies the request to the caller:
-
-        - `answer.responded(token, seconds)` receives the TTL, or -1 if the lease does not exist.
-        - `answer.refused(token, status)` receives the error if the request fails.
-        - `answer.settle()` is called after each batch of responses.
-        - `answer.closed` must be true once the response is no longer wanted.
-        """
-
     def move_leader(self, call: Call, target: int) -> None:
         """Transfer leadership to the voter `target`; answer the call once it is the leader."""
-
-    def change_members(self, call: Call, kind: Kind, member: Member, done: Changed) -> None:
-        """Propose a membership change, then call `done(members, member)` to answer the call."""
 
     def status(self) -> MemberStatus:
         """Return this member's local status, without contacting another actor or member."""

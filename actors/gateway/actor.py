@@ -14,7 +14,7 @@ connection for all new responses.
 
 This module dispatches messages and ends each iteration. The rest is in resources.py (state that
 exists from the start), wiring.py (what is built once the database is open), backend.py (what the
-services call), session.py, startup.py and timers.py.
+services call), dispatcher.py (the queues), session.py, startup.py and timers.py.
 """
 
 from __future__ import annotations
@@ -110,9 +110,9 @@ class Gateway(LoopActor):
         if self._serving is None:
             self.loop.stop()
             return
-        backend = self._serving.backend
-        if backend.is_removed():
-            backend.proposals.stop()
+        local = self._serving.backend.local
+        if local.is_removed():
+            local.proposals.stop()
             self.schedule_flush()
         timeout = self.context.config.request_timeout_seconds
         drained = self.loop.create_task(self._listeners.shutdown(timeout))
@@ -126,7 +126,7 @@ class Gateway(LoopActor):
         if serving is not None and self._timers is not None:
             self._reopen_if_replaced(serving)
             self._timers.tick(now)
-        is_open = serving is not None and serving.backend.proposals.open
+        is_open = serving is not None and serving.backend.local.proposals.open
         pause = TICK_SECONDS if is_open else self._start_pause(now)
         return min(pause, max(START_SECONDS, (self.links.next_hello() or inf) - now))
 
@@ -139,20 +139,20 @@ class Gateway(LoopActor):
         serving = self._serving
         if serving is None:
             return 0.0
-        backend = serving.backend
-        reads, proposals = backend.reads, backend.proposals
+        local = serving.backend.local
+        reads, proposals = local.reads, local.proposals
         now = time.monotonic()
         self._reopen_if_replaced(serving)
-        backend.header.term = self._status.term
-        backend.guard.now = boottime_ns() / 1e9  # after a pause, requests arrive before the tick
+        local.header.term = self._status.term
+        local.guard.now = boottime_ns() / 1e9  # after a pause, requests arrive before the tick
         if proposals.stopped:  # the member was removed, so no leader will answer it
             reads.fail_linearizable(STOPPED)
-            backend.lease_calls.fail_all(STOPPED)
+            local.lease_calls.fail_all(STOPPED)
         # Messages to other processes go first, so that those can work in parallel with the rest.
         pauses = reads.flush(now), proposals.flush(now)
-        backend.check_member()
+        local.check_member()
         serving.subscription.subscribe_if_needed()
-        backend.lease_calls.flush(now)
+        local.lease_calls.flush(now)
         serving.watches.hub.read_now()
         self._listeners.flush()
         if reads.can_speculate:
@@ -173,7 +173,7 @@ class Gateway(LoopActor):
         if serving.backend.reader.reopen():
             serving.watches.hub.reopen()
             serving.session.recover()
-            serving.backend.reads.wake()
+            serving.backend.local.reads.wake()
 
     # --- messages ---------------------------------------------------------------------------------
 
@@ -184,17 +184,17 @@ class Gateway(LoopActor):
         if serving is None:
             return
         self._reopen_if_replaced(serving)
-        backend, hub = serving.backend, serving.watches.hub
-        backend.header.term = self._status.term
+        local, hub = serving.backend.local, serving.watches.hub
+        local.header.term = self._status.term
         if self._status.is_learner:  # it must serve as soon as it is promoted
-            self._status.refresh(backend.reader)
+            self._status.refresh(local.reader)
         serving.session.applied(message)
         if message.revision > hub.revision:
             hub.notice()
         if serving.subscription.v2 is not None:
             serving.subscription.v2.poll()
-        backend.reads.wake()
-        if len(backend.proposals) <= WATCHED_REQUESTS_MAX:
+        local.reads.wake()
+        if len(local.proposals) <= WATCHED_REQUESTS_MAX:
             self._listeners.flush()  # under light load, do not wait for the end of the iteration
 
     @handles(ReadStates)
@@ -202,7 +202,7 @@ class Gateway(LoopActor):
         """Serve the reads whose ReadIndex the raft node has confirmed."""
         if self._serving is None:
             return
-        reads = self._serving.backend.reads
+        reads = self._serving.backend.local.reads
         reads.confirmed(message.id, message.index)
         if len(reads) <= WATCHED_REQUESTS_MAX:
             self._listeners.flush()  # under light load, do not wait for the end of the iteration
@@ -211,17 +211,17 @@ class Gateway(LoopActor):
     def lease_answered(self, message: LeaseTold) -> None:
         """Deliver the lessor's responses to keep-alive and TTL requests."""
         if self._serving is not None:
-            self._serving.backend.lease_calls.answered(message.ids, message.seconds)
+            self._serving.backend.local.lease_calls.answered(message.ids, message.seconds)
 
     @handles(LeaderIs)
     def leader_is(self, message: LeaderIs) -> None:
         """After a failover, resend whatever the previous leader left unanswered."""
         if self._serving is not None and message.leader:
-            backend = self._serving.backend
+            local = self._serving.backend.local
             self._serving.session.recover()
-            backend.reads.ask_again()
-            backend.lease_calls.ask_again(time.monotonic())
-            backend.member_changes.ask_again()
+            local.reads.ask_again()
+            local.lease_calls.ask_again(time.monotonic())
+            local.member_changes.ask_again()
 
     @handles(Welcome)
     def welcomed(self, message: Welcome) -> None:
@@ -231,15 +231,15 @@ class Gateway(LoopActor):
         """
         if self._serving is None:
             return
-        backend, session = self._serving.backend, self._serving.session
-        if not backend.proposals.open:
+        local, session = self._serving.backend.local, self._serving.session
+        if not local.proposals.open:
             session.try_open(time.monotonic())
         elif message.sender in ("raft-node", "applier"):
             session.recover()
         if message.sender == "raft-node":
-            backend.reads.ask_again()
+            local.reads.ask_again()
         elif message.sender == "lessor":
-            backend.lease_calls.ask_again(time.monotonic())
+            local.lease_calls.ask_again(time.monotonic())
 
     def welcome(self, receiver: str, have: int) -> list[int]:
         """Prepare the Welcome, the handshake that reopens the message stream to `receiver`.
@@ -252,9 +252,9 @@ class Gateway(LoopActor):
         return super().welcome(receiver, have)
 
     def _resend_to_raft_node(self) -> None:
-        if self._serving is not None and self._serving.backend.proposals.open:
+        if self._serving is not None and self._serving.backend.local.proposals.open:
             self._serving.session.recover()
-            self._serving.backend.reads.ask_again()
+            self._serving.backend.local.reads.ask_again()
 
     # --- the control mailbox ----------------------------------------------------------------------
 
@@ -283,7 +283,7 @@ class Gateway(LoopActor):
             return {"pending": 0, **identity}
         hub = serving.watches.hub
         return {
-            "pending": len(serving.backend.proposals),
+            "pending": len(serving.backend.local.proposals),
             **identity,
             "connections": self._listeners.connections,
             "calls": serving.call_counts.open(),

@@ -23,6 +23,7 @@ from typing import Final
 
 import msgpack
 
+from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.runtime import failpoints
 from trouped.kv.batch import Op
@@ -115,7 +116,7 @@ class Publisher:
             data = msgpack.packb((self._member_id, name, list(urls)))
             if len(members) == 1:
                 data = self.attributes(RELEASE)
-            self._proposals.add(Op.MEMBER_ATTRIBUTES, data, _PublishResult(self))
+            self._proposals.add(Op.MEMBER_ATTRIBUTES, data, Outcome(self._finished))
 
     def _awaits_agreement(self, version: str | None, release: int) -> bool:
         lowest = self._lowest_release()
@@ -125,28 +126,12 @@ class Publisher:
             self._agreement_deadline = self._clock() + AGREEMENT_SECONDS
         return self._clock() < self._agreement_deadline
 
-    def proposal_finished(self, *, refused: bool) -> None:
+    def _finished(self, refused: Status | None) -> None:
         """Handle the outcome of proposing the member's name and client URLs.
 
         After a success, check at once whether the gateway is ready. A refused proposal is repeated
         by the next `start`.
         """
         self._in_flight = False
-        if not refused:
+        if refused is None:
             self.start(publish=True)
-
-
-class _PublishResult:
-    """Receives the result of proposing the member's name and client URLs, at most once."""
-
-    def __init__(self, publisher: Publisher) -> None:
-        self._publisher = publisher
-        self.closed = False
-
-    def answered(self, revision: int, body: bytes) -> None:
-        self.closed = True
-        self._publisher.proposal_finished(refused=False)
-
-    def fail(self, status: Status) -> None:
-        self.closed = True
-        self._publisher.proposal_finished(refused=True)

@@ -12,11 +12,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
+from trouped.actors.gateway.kv.reads import Serve
 from trouped.actors.shared.gateway_state import gateway_states
-from trouped.api.backend import Serve
+from trouped.api.backend import W
 from trouped.kv.errors import TIMEOUT
+from trouped.storage.read.reader import View
 from trouped.transport.shm.table import SharedTable
 
 POLL_SECONDS: Final = 0.02
@@ -53,10 +55,10 @@ class Readiness:
         serializable read does not wait.
         """
 
-        def probe(call: Any, serve: Serve, *, serializable: bool) -> None:
+        def probe(call: W, serve: Serve[W], *, serializable: bool) -> None:
             deadline = time.monotonic() + self._timeout
 
-            def serve_when_ready(view: Any, call: Any) -> None:
+            def serve_when_ready(view: View, call: W) -> None:
                 if serializable or self.is_ready():
                     serve(view, call)
                 elif time.monotonic() >= deadline:

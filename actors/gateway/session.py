@@ -13,7 +13,7 @@ from typing import Final
 
 import msgpack
 
-from trouped.actors.gateway.backend import GatewayBackend
+from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.kv.retry import applier_is_busy, recover, retry_late
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import (
@@ -34,7 +34,7 @@ class Session:
     """
 
     def __init__(
-        self, resources: Resources, backend: GatewayBackend, on_open: Callable[[], None]
+        self, resources: Resources, local: LocalDispatcher, on_open: Callable[[], None]
     ) -> None:
         """`on_open` is called once, when the session has been opened."""
         self._actor = resources.actor
@@ -42,9 +42,9 @@ class Session:
         self._id = resources.session_id
         self._slot = resources.slot
         self._applier = ProcessState(resources.actor.shm, "applier")
-        self._reader = backend.reader
-        self._proposals = backend.proposals
-        self._reads = backend.reads
+        self._reader = local.reader
+        self._proposals = local.proposals
+        self._reads = local.reads
         self._on_open = on_open
         self._next_attempt = 0.0
 

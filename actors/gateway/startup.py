@@ -33,7 +33,7 @@ class Startup:
         if config.has_feature("StopGRPCServiceOnDefrag"):
             self.defrag_health = DefragHealth(actor.shm, actor.log, self.health.changed)
         self.publisher = Publisher(
-            backend.proposals,
+            backend.local.proposals,
             backend.reader,
             member_id=status.member_id,
             name=actor.context.member_name,
@@ -42,7 +42,7 @@ class Startup:
             lowest_release=lambda: status.lowest_release,
         )
         self._cluster_version = ClusterVersion(
-            backend.proposals,
+            backend.local.proposals,
             backend.reader,
             lambda: status.lowest_version,
             actor.log,

@@ -38,9 +38,9 @@ class Timers:
             self._resources.listeners.tick(now, leaderless=False)
             self._components.watches.tick(now)
             return
-        backend = self._components.backend
-        backend.check_member()
-        backend.check_log_stall()
+        local = self._components.backend.local
+        local.check_member()
+        local.check_log_stall()
         self._tick_session(now)
         self._tick_requests(now)
         self._tick_connections(now)
@@ -51,13 +51,13 @@ class Timers:
 
     def _rests(self, now: float) -> bool:
         resources, backend = self._resources, self._components.backend
-        status, proposals = resources.status, backend.proposals
+        status, proposals = resources.status, backend.local.proposals
         applier, leader = status.applier, status.leader
         state = (
             resources.listeners.traffic,
             (applier.applied_index, applier.pruned_to, leader, status.lowest_release),
         )
-        requests = len(proposals) + len(backend.reads) + len(backend.lease_calls)
+        requests = len(proposals) + len(backend.local.reads) + len(backend.local.lease_calls)
         is_waiting = requests + len(backend.scans) + len(resources.defragments) > 0
         is_settled = proposals.open and leader != 0 and not status.is_learner
         return self._rest.may_skip(now, state, is_waiting=is_waiting, is_settled=is_settled)
@@ -71,7 +71,7 @@ class Timers:
 
     def _tick_session(self, now: float) -> None:
         session, startup = self._components.session, self._components.startup
-        proposals = self._components.backend.proposals
+        proposals = self._components.backend.local.proposals
         session.retry_overdue(now)
         if proposals.open:
             startup.publish()
@@ -84,17 +84,17 @@ class Timers:
     def _tick_requests(self, now: float) -> None:
         actor, defragments = self._resources.actor, self._resources.defragments
         backend, startup = self._components.backend, self._components.startup
-        reads = backend.reads
+        reads = backend.local.reads
         failed_before = reads.failed
         actor.count(GatewayMetric.SLOW_READ_INDEXES, reads.check_overdue(now))
         actor.count(GatewayMetric.READ_INDEXES_FAILED, reads.failed - failed_before)
-        backend.lease_calls.retry_overdue(now)
+        backend.local.lease_calls.retry_overdue(now)
         backend.finish_physical_compactions()
         if len(defragments):
             defragments.poll()
         if startup.defrag_health is not None:
             startup.defrag_health.poll()
-        actor.metric(GatewayMetric.PENDING, len(backend.proposals))
+        actor.metric(GatewayMetric.PENDING, len(backend.local.proposals))
         actor.metric(GatewayMetric.SCANS, len(backend.scans))
 
     def _tick_connections(self, now: float) -> None:
@@ -117,6 +117,6 @@ class Timers:
         if now >= self._next_sizes or len(backend.scans) or status.is_learner:
             self._next_sizes = now + SIZES_SECONDS
             self._components.refresh_metrics()
-            backend.quota.seen(status.db_in_use_bytes)
+            backend.local.quota.seen(status.db_in_use_bytes)
             if backend.misses_migration():  # the next gateway process refuses clients
                 raise EtcdError(MIGRATION_NO_FLAG)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from trouped.actors.gateway.admin.passwords import Passwords
 from trouped.actors.gateway.admin.token_upkeep import AgesFile, TokenUpkeep
 from trouped.actors.gateway.backend import GatewayBackend
+from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.http.debug_access import DebugAccess
 from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.gateway.kv.hot_sampler import HotSampler
@@ -48,6 +49,7 @@ from trouped.storage.read.reader import Reader
 if TYPE_CHECKING:
     from trouped.actors.gateway.faults.injector import ClientFaults
     from trouped.actors.gateway.http.debug_actors import DebugRoutes
+    from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
     from trouped.actors.metrics.collector import MemberCollector
 
 
@@ -90,18 +92,20 @@ def wire(resources: Resources, reader: Reader) -> Components:
     config = actor.context.config
     reader.keep_scan_connection()
     status.refresh(reader)
-    backend = _backend(resources, reader)
+    local = LocalDispatcher(resources, reader)
+    migration = _migration(resources, local)
+    backend = GatewayBackend(resources, local, migration or local)
     passwords = Passwords(config.bcrypt_cost, actor.loop, actor.log)
     watches = WatchServices(resources, backend)
     startup = Startup(resources, backend)
     is_published = startup.publisher.is_known()
     router = _grpc_router(config, backend, startup.health, passwords, watches)
-    own_methods = _add_migration(backend, router)
+    own_methods = _add_migration(backend, migration, router) if migration else {}
     times = RequestTimes(
         actor.shm,
         actor.name,
         router,
-        lambda: backend.proposals.txns,
+        lambda: local.proposals.txns,
         extensive=config.metrics == EXTENSIVE,
     )
     resources.slow_requests.answered = times.answered
@@ -113,17 +117,17 @@ def wire(resources: Resources, reader: Reader) -> Components:
 
     components = Components(
         backend=backend,
-        session=Session(resources, backend, startup.session_opened),
+        session=Session(resources, local, startup.session_opened),
         startup=startup,
         watches=watches,
-        subscription=CommitSubscription(resources.shared, status, backend.reads, watches.hub),
+        subscription=CommitSubscription(resources.shared, status, local.reads, watches.hub),
         token_upkeep=_token_upkeep(resources, backend, has_run=is_published),
         call_counts=CallCounts(actor.shm, actor.name, router),
         client_faults=_client_faults(resources, backend, watches, router),
         hot=HotSampler(router, resources.guard, actor.loop),
         refresh_metrics=refresh_metrics,
     )
-    _add_migration_watches(backend, router)
+    _add_migration_watches(migration, router)
     endpoints = _http_endpoints(resources, components, passwords)
     endpoints.add_key_routes = partial(_add_key_routes, resources)
     if config.enable_v2:
@@ -138,42 +142,39 @@ def wire(resources: Resources, reader: Reader) -> Components:
         Interceptor(status),
         endpoints,
         backend,
-        backend.proposals.is_congested,
+        local.proposals.is_congested,
         holds=not is_published,
     )
     return components
 
 
-def _backend(resources: Resources, reader: Reader) -> GatewayBackend:
-    with reader.view() as view:
-        is_migrating = is_copy(view.migration())
-    if not (is_migrating or resources.actor.context.config.follow):
-        return GatewayBackend(resources, reader)
-    from trouped.actors.gateway.migration.backend import MigrationBackend
+def _migration(resources: Resources, local: LocalDispatcher) -> MigrationDispatcher | None:
+    with local.reader.view() as view:
+        if not (resources.actor.context.config.follow or is_copy(view.migration())):
+            return None
+    from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
 
-    return MigrationBackend(resources, reader)
+    return MigrationDispatcher(resources, local)
 
 
-def _add_migration(backend: GatewayBackend, router: dict[bytes, Method]) -> dict[bytes, Method]:
+def _add_migration(
+    backend: GatewayBackend, migration: MigrationDispatcher, router: dict[bytes, Method]
+) -> dict[bytes, Method]:
     """Adapt `router` to a migration. Return the extra methods, which have no metrics."""
-    if type(backend) is GatewayBackend:
-        return {}
-    from trouped.actors.gateway.migration.backend import MigrationBackend
     from trouped.actors.gateway.migration.control import MigrationControl
     from trouped.actors.gateway.migration.services import MigrationServices
 
-    assert isinstance(backend, MigrationBackend)
-    MigrationServices(backend).wrap(router)
-    return MigrationControl(backend).methods()
+    MigrationServices(migration).wrap(router)
+    return MigrationControl(backend, migration).methods()
 
 
-def _add_migration_watches(backend: GatewayBackend, router: dict[bytes, Method]) -> None:
-    if type(backend) is not GatewayBackend:
-        from trouped.actors.gateway.migration.backend import MigrationBackend
+def _add_migration_watches(
+    migration: MigrationDispatcher | None, router: dict[bytes, Method]
+) -> None:
+    if migration is not None:
         from trouped.actors.gateway.migration.services import MigrationServices
 
-        assert isinstance(backend, MigrationBackend)
-        MigrationServices(backend).wrap_watch(router)
+        MigrationServices(migration).wrap_watch(router)
 
 
 def _grpc_router(
@@ -216,7 +217,7 @@ def _token_upkeep(
     if not isinstance(guard.tokens, SimpleTokens):
         return None
     file = AgesFile(actor.context.data_dir, actor.name, actor.log)
-    upkeep = TokenUpkeep(guard, guard.tokens, backend.reader, backend.proposals, file)
+    upkeep = TokenUpkeep(guard, guard.tokens, backend.reader, backend.local.proposals, file)
     upkeep.restore(boottime_ns() / 1e9, has_run=has_run)
     return upkeep
 
@@ -251,7 +252,7 @@ def _http_endpoints(
         return DebugRoutes(actor.context.run_dir, actor.loop)
 
     return MemberEndpoints(
-        resources.readiness.gated(backend.probe_health),
+        resources.readiness.gated(backend.probe),
         backend.reader,
         resources.status,
         collector,
@@ -261,7 +262,7 @@ def _http_endpoints(
         memory,
         refresh=components.refresh_metrics,
         access=DebugAccess(
-            config, resources.guard, passwords, backend.reader, backend.read_own, actor.loop
+            config, resources.guard, passwords, backend.reader, backend.local.read, actor.loop
         ),
     )
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
-from trouped.api.backend import Backend
+from trouped.api.backend import Backend, View
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call, Method
 
@@ -37,7 +37,7 @@ def as_root(
 ) -> None:
     """Call `proceed` if the caller has the root role or authentication is disabled."""
 
-    def serve(view: Any, call: Call) -> None:
+    def serve(view: View, call: Call) -> None:
         backend.guard.check_root(call, view)
         backend.soon(guarded(call, proceed))  # deferred: it may open a read view itself
 

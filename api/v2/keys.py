@@ -15,9 +15,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
-from trouped.api.backend import Backend
+from trouped.api.backend import Answer, Backend, View
 from trouped.api.v2.form import Parameters, read_parameters
 from trouped.api.v2.responses import ERRORS, error_text, file_text, get_texts
 from trouped.kv.batch import Op
@@ -34,7 +34,7 @@ from trouped.kv.v2.request import (
     encode_result,
     encode_set,
 )
-from trouped.kv.v2.rows import FIRST_INDEX
+from trouped.kv.v2.rows import FIRST_INDEX, Reads
 from trouped.kv.v2.text import brief_line, event_line
 from trouped.kv.v2.tree import why_missing
 from trouped.net.containment import guarded
@@ -81,7 +81,7 @@ class Watches(Protocol):
     """The registry of v2 watch requests that wait for events."""
 
     def add(
-        self, request: Request, view: Any, path: bytes, parameters: Parameters, lines: bytes
+        self, request: Request, view: View, path: bytes, parameters: Parameters, lines: bytes
     ) -> None:
         """Answer a watch from the event history, or when its event occurs. Raises V2Error."""
 
@@ -93,7 +93,7 @@ class Listings(Protocol):
         self,
         request: Request,
         floor: int,
-        write: Callable[[Any], Iterator[str]],
+        write: Callable[[Reads], Iterator[str]],
         found: Callable[[int], bytes],
         refused: Callable[[V2Error, int], None],
     ) -> None:
@@ -195,7 +195,7 @@ class KeysService:
             and (self._unguarded or not status.auth_enabled)
         )
 
-    def propose(self, path: bytes, value: bytes, answer: Any) -> None:
+    def propose(self, path: bytes, value: bytes, answer: Answer) -> None:
         """Propose setting the key `path` to `value`.
 
         The caller must check that writes are allowed.
@@ -229,9 +229,7 @@ class KeysService:
             raise V2Error(V2Code.RAFT_INTERNAL, NO_SPACE.text.encode())
         if value_bytes > VALUE_BYTES_MAX:
             raise V2Error(V2Code.RAFT_INTERNAL, REQUEST_TOO_LARGE.text.encode())
-        pending: Any = PendingRequest(
-            request, self.failed, self._brief_done if brief else self.done
-        )
+        pending = PendingRequest(request, self.failed, self._brief_done if brief else self.done)
         if status.lowest_release > V2_RELEASE:
             self._backend.propose(Op.V2, data, pending)
         else:
@@ -274,7 +272,7 @@ class KeysService:
             result = encode_result(index, brief_line(event_line(rest)), made=code == MADE)
         self.done(request, result)
 
-    def _propose_when_supported(self, pending: Any, propose: Callable[[], None]) -> None:
+    def _propose_when_supported(self, pending: PendingRequest, propose: Callable[[], None]) -> None:
         """Call `propose` once it is known that no member is too old to apply v2 writes.
 
         The members of a newly bootstrapped cluster may still be starting, so wait for them for up
@@ -297,7 +295,7 @@ class KeysService:
             else:
                 backend.read(pending, serve, serializable=True)
 
-        def serve(view: Any, _: Any) -> None:
+        def serve(view: View, _: object) -> None:
             # If the Raft log already has v2 writes, a member that has not been heard from must
             # apply those anyway, so one more does no harm.
             if view.release() >= V2_RELEASE or view.v2().index() > FIRST_INDEX:
@@ -316,7 +314,7 @@ class KeysService:
     def _read(self, request: Request, path: bytes, parameters: Parameters) -> None:
         waits = parameters.wait and not parameters.quorum and request.method == "GET"
 
-        def serve(view: Any, pending: Any) -> None:
+        def serve(view: View, pending: PendingRequest) -> None:
             pending.close()
             if self._backend.guard.on and not self._unguarded:  # as of this view
                 self._refuse(request, V2Error(V2Code.UNAUTHORIZED, NO_USERS))
@@ -332,14 +330,14 @@ class KeysService:
         quorum = parameters.quorum and request.method == "GET"
         if not (quorum or waits) and path and len(self._prefetch) < PREFETCH_MAX:
             self._prefetch.append(path)
-        pending: Any = PendingRequest(request, self.failed)
+        pending = PendingRequest(request, self.failed)
         self._backend.read(pending, serve, serializable=not quorum)
 
-    def _watch(self, request: Request, view: Any, path: bytes, parameters: Parameters) -> None:
+    def _watch(self, request: Request, view: View, path: bytes, parameters: Parameters) -> None:
         lines = self._headers(view.v2().index())
         self._watches.add(request, view, path, parameters, lines)
 
-    def _get(self, request: Request, view: Any, path: bytes, *, recursive: bool) -> None:
+    def _get(self, request: Request, view: View, path: bytes, *, recursive: bool) -> None:
         """Serve a get: at once if the response is small, otherwise as an incremental listing."""
         now = time.time_ns()
         reads = view.v2()
@@ -353,7 +351,7 @@ class KeysService:
             request.reply(Response(200, body, JSON, lines=self._headers(reads.index())))
             return
 
-        def write(reads: Any) -> Iterator[str]:
+        def write(reads: Reads) -> Iterator[str]:
             node = reads.node(path) if path else ROOT
             if node is None:
                 raise why_missing(reads, path)

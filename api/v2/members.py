@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from trouped.api.backend import Backend
+from trouped.api.backend import Backend, View
 from trouped.api.json.go_errors import TOO_SOON, reason
 from trouped.kv.cluster import Kind, Member
 from trouped.kv.errors import MEMBER_NOT_FOUND, PEER_URL_EXIST, USER_EMPTY, Status
@@ -158,15 +158,15 @@ class MembersService:
 
         self._read(request, serve)
 
-    def _read(self, request: Request, answer: Any) -> None:
+    def _read(self, request: Request, answer: Callable[[list[Member]], Response]) -> None:
         """Read the cluster's members, and respond with `answer(members)`.
 
         In a new cluster, first wait up to START_SECONDS for some member to publish a client URL.
         """
-        waiting: Any = _PendingRequest(self, request, 0)
+        waiting = _PendingRequest(self, request, 0)
         until = time.monotonic() + START_SECONDS
 
-        def serve(view: Any, waiting: Any) -> None:
+        def serve(view: View, waiting: _PendingRequest) -> None:
             members = view.members()
             if any(member.client_urls for member in members) or time.monotonic() > until:
                 waiting.reply(answer(members))
@@ -221,7 +221,7 @@ class MembersService:
         if self._backend.status().auth_enabled:
             request.reply(self.failure(401, NO_CREDENTIALS))
             return
-        waiting: Any = _PendingRequest(self, request, member.id)
+        waiting = _PendingRequest(self, request, member.id)
 
         def done(members: Sequence[Member], member: Member) -> None:
             if kind == "add":
@@ -234,9 +234,9 @@ class MembersService:
 
     def reply_missing(self, request: Request, member_id: int) -> None:
         """Send the error for a member that never existed or has been removed."""
-        waiting: Any = _PendingRequest(self, request, member_id)
+        waiting = _PendingRequest(self, request, member_id)
 
-        def serve(view: Any, waiting: Any) -> None:
+        def serve(view: View, waiting: _PendingRequest) -> None:
             if member_id not in view.past().removed:
                 waiting.reply(self.failure(404, f"No such member: {member_id:x}"))
             elif request.method == "DELETE":

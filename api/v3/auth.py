@@ -19,7 +19,7 @@ from typing import Any, Final, Protocol, TypeVar, cast
 from google.protobuf.message import Message
 
 from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest, new_letters
-from trouped.api.backend import Backend
+from trouped.api.backend import Backend, View, Waiter
 from trouped.api.v3.kv import parsed
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
@@ -74,28 +74,17 @@ PASSWORD_BYTES_MAX: Final = 72
 TOO_LONG: Final = f"bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes"
 
 
-class Asker(Protocol):
-    """A call, or a stand-in for one, that waits for a password to be hashed or verified."""
-
-    @property
-    def closed(self) -> bool:
-        """Whether the result is no longer wanted."""
-
-    def fail(self, status: Status) -> None:
-        """Report that the password could not be processed."""
-
-
 class Hasher(Protocol):
     """Hashes and verifies passwords without blocking the event loop.
 
     Each request ends with a call of either `done` or `asker.fail`.
     """
 
-    def hash(self, password: str, done: Callable[[bytes], None], asker: Asker) -> None:
+    def hash(self, password: str, done: Callable[[bytes], None], asker: Waiter) -> None:
         """Hash `password`, then call `done` with the hash."""
 
     def check(
-        self, password: str, hashed: bytes, done: Callable[[bool], None], asker: Asker
+        self, password: str, hashed: bytes, done: Callable[[bool], None], asker: Waiter
     ) -> None:
         """Compare `password` with `hashed`, then call `done` with whether they match."""
 
@@ -144,7 +133,7 @@ class AuthService:
             has_old_member = backend.status().lowest_release == FIRST_RELEASE
             backend.read(call, partial(serve, has_old_member), serializable=True)
 
-        def serve(has_old_member: bool, view: Any, call: Call) -> None:
+        def serve(has_old_member: bool, view: View, call: Call) -> None:
             self._authenticator.check_root(call, view)
             if view.release() and not has_old_member:
                 backend.soon(guarded(call, proceed))
@@ -160,7 +149,7 @@ class AuthService:
         if parsed(pb.AuthDisableRequest, call, data) is None:
             return
 
-        def serve(view: Any, call: Call) -> None:
+        def serve(view: View, call: Call) -> None:
             if view.auth is None:
                 call.reply(self._backend.header(view.revision))
             else:
@@ -219,8 +208,8 @@ class AuthService:
 
     # --- reads ------------------------------------------------------------------------------------
 
-    def _read(self, call: Call, answer: Callable[[Any], Message]) -> None:
-        def serve(view: Any, call: Call) -> None:
+    def _read(self, call: Call, answer: Callable[[View], Message]) -> None:
+        def serve(view: View, call: Call) -> None:
             body = answer(view).SerializeToString()
             call.reply(self._backend.header(view.revision) + body)
 
@@ -231,7 +220,7 @@ class AuthService:
         if parsed(pb.AuthStatusRequest, call, data) is None:
             return
 
-        def answer(view: Any) -> Message:
+        def answer(view: View) -> Message:
             state = self._authenticator.state
             if state.enabled:
                 self._authenticator.caller(call, view)
@@ -244,7 +233,7 @@ class AuthService:
         if parsed(pb.AuthUserListRequest, call, data) is None:
             return
 
-        def answer(view: Any) -> Message:
+        def answer(view: View) -> Message:
             self._authenticator.check_root(call, view)
             return pb.AuthUserListResponse(
                 users=_sorted(self._authenticator.full_state(view).users)
@@ -257,7 +246,7 @@ class AuthService:
         if parsed(pb.AuthRoleListRequest, call, data) is None:
             return
 
-        def answer(view: Any) -> Message:
+        def answer(view: View) -> Message:
             self._authenticator.check_root(call, view)
             return pb.AuthRoleListResponse(
                 roles=_sorted(self._authenticator.full_state(view).roles)
@@ -271,7 +260,7 @@ class AuthService:
         if request is None:
             return
 
-        def answer(view: Any) -> Message:
+        def answer(view: View) -> Message:
             state = self._authenticator.full_state(view)
             if state.enabled and self._authenticator.caller(call, view)[0] != request.name:
                 self._authenticator.check_root(call, view)
@@ -287,7 +276,7 @@ class AuthService:
         if request is None:
             return
 
-        def answer(view: Any) -> Message:
+        def answer(view: View) -> Message:
             state = self._authenticator.full_state(view)
             if state.enabled:
                 user = state.users.get(self._authenticator.caller(call, view)[0])
@@ -327,7 +316,7 @@ class _Authentication:
         """Start verifying the password against a linearizable read view."""
         self._backend.read(self._call, self._serve, serializable=False)
 
-    def _serve(self, view: Any, call: Call) -> None:
+    def _serve(self, view: View, call: Call) -> None:
         guard = self._backend.guard
         if not guard.on:
             raise EtcdError(AUTH_NOT_ENABLED)

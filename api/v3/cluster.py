@@ -7,7 +7,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from trouped.api.backend import Backend
+from trouped.api.backend import Backend, View
 from trouped.api.v3.kv import parsed
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.cluster import Kind, Member
@@ -39,7 +39,7 @@ class ClusterService:
         if request is None:
             return
 
-        def serve(view: Any, call: Call) -> None:
+        def serve(view: View, call: Call) -> None:
             self._backend.guard.check_known(call, view)
             self._answer(call, pb.MemberListResponse(members=_to_protobuf(view.members())))
 

@@ -11,11 +11,11 @@ Rules, in the order in which they apply:
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from trouped.api.backend import Backend
+from trouped.api.backend import Backend, Dispatcher, View
 from trouped.api.v3.validate import (
     check_compact_request,
     check_delete_request,
@@ -122,7 +122,7 @@ class KvService:
 
         guard = self._authenticator
 
-        def serve(view: Any, call: Call) -> None:
+        def serve(view: View, call: Call) -> None:
             if guard.on and (request.range_end or not guard.may_read(call, request.key)):
                 check_range(guard.state, guard.caller(call, view), request)
             body = view.range(request)
@@ -133,7 +133,7 @@ class KvService:
                 return
             call.reply(self._backend.header(view.revision) + body)
 
-        def found(view: Any) -> bytes | None:
+        def found(view: View) -> bytes | None:
             if guard.on:
                 return None
             body = view.range(request)
@@ -191,7 +191,7 @@ class KvService:
 
         guard = self._authenticator
 
-        def serve(view: Any, call: Call) -> None:
+        def serve(view: View, call: Call) -> None:
             if guard.on:
                 check_txn(guard.state, guard.caller(call, view), request, view.lease_key)
             body = view.txn(request)
@@ -230,13 +230,13 @@ class KvService:
         return request
 
 
-def check_space(view: Any) -> None:
+def check_space(view: View) -> None:
     """Raise etcd's "database space exceeded" error while the NOSPACE alarm is active."""
     if any(kind == AlarmType.NOSPACE for _, kind in view.alarms()):
         raise EtcdError(NO_SPACE)
 
 
-def refused(backend: Backend, call: Call, status: Status) -> None:
+def refused(backend: Dispatcher[View], call: Call, status: Status) -> None:
     """Fail a call whose proposal the state machine has rejected with `status`.
 
     A txn may be invalid for several reasons, and the state machine may find a different error first
@@ -249,7 +249,7 @@ def refused(backend: Backend, call: Call, status: Status) -> None:
         call.fail(status)
         return
 
-    def serve(view: Any, call: Call) -> None:
+    def serve(view: View, call: Call) -> None:
         view.check_txn(request)
         call.fail(status)
 
@@ -270,7 +270,7 @@ class _PhysicalCompaction:
     def closed(self) -> bool:
         return self._call.closed
 
-    def fail(self, status: Any) -> None:
+    def fail(self, status: Status) -> None:
         """Fail the call."""
         self._call.fail(status)
 

@@ -24,11 +24,11 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Any, Final, cast
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from trouped.api.backend import Backend
+from trouped.api.backend import Backend, View
 from trouped.api.v3.kv import parsed
 from trouped.api.v3.validate import check_lease_grant_request
 from trouped.etcdpb.rpc_pb2 import (
@@ -117,7 +117,7 @@ class LeaseService:
             proceed()
             return
 
-        def serve(view: Any, call: Call) -> None:
+        def serve(view: View, call: Call) -> None:
             guard.check_known(call, view)
             self._backend.soon(guarded(call, proceed))
 
@@ -133,7 +133,7 @@ class LeaseService:
         if request is None:
             return
 
-        def serve(view: Any, call: Call) -> None:
+        def serve(view: View, call: Call) -> None:
             guard = self._backend.guard
             guard.check_known(call, view)
             if request.keys:
@@ -145,7 +145,7 @@ class LeaseService:
                 answer.responded(None, -1)
                 return
             response.grantedTTL = lease.ttl
-            self._backend.ask_lessor(REMAINING, request.ID, answer)
+            self._backend.ask_lessor(REMAINING, request.ID, answer, None)
 
         self._backend.read(call, serve, serializable=False)
 
@@ -157,7 +157,7 @@ class LeaseService:
         if parsed(LeaseLeasesRequest, call, data) is None:
             return
 
-        def serve(view: Any, call: Call) -> None:
+        def serve(view: View, call: Call) -> None:
             self._backend.guard.check_keys(call, view, view.leased_keys)
             if _defer_if_buffer_full(self._backend, call, serve):
                 return
@@ -170,7 +170,9 @@ class LeaseService:
         self._backend.read(call, serve, serializable=True)
 
 
-def _defer_if_buffer_full(backend: Backend, call: Call, serve: Callable[[Any, Call], None]) -> bool:
+def _defer_if_buffer_full(
+    backend: Backend, call: Call, serve: Callable[[View, Call], None]
+) -> bool:
     """If the client's send buffer is full, postpone the read `serve` and return True.
 
     The read runs again when the buffer has drained. It can then be serializable, because the local
@@ -209,26 +211,22 @@ class _TimeToLive:
     ) -> None:
         self._keys = keys
         self._backend = backend
-        self._call = call
+        self.call = call
         self._revision = revision
         self._response = response
 
-    @property
-    def closed(self) -> bool:
-        return self._call.closed
-
-    def responded(self, token: Any, seconds: int) -> None:
+    def responded(self, token: None, seconds: int) -> None:
         """Handle the lessor's response. A lease that is gone by now is reported as unknown."""
         if seconds < 0:
             self._answer_not_found(self._revision)
             return
         self._response.TTL = seconds
         if self._keys:
-            self._backend.read(self._call, self._serve_keys, serializable=True)
+            self._backend.read(self.call, self._serve_keys, serializable=True)
         else:
             self._answer(self._revision, self._response)
 
-    def _serve_keys(self, view: Any, call: Call) -> None:
+    def _serve_keys(self, view: View, call: Call) -> None:
         response = self._response
         if view.lease(response.ID) is None:
             self._answer_not_found(view.revision)
@@ -242,11 +240,11 @@ class _TimeToLive:
         self._answer(revision, LeaseTimeToLiveResponse(ID=self._response.ID, TTL=-1))
 
     def _answer(self, revision: int, response: LeaseTimeToLiveResponse) -> None:
-        _reply(self._call, self._backend.header(revision) + response.SerializeToString())
+        _reply(self.call, self._backend.header(revision) + response.SerializeToString())
 
-    def refused(self, token: Any, status: Status) -> None:
+    def refused(self, token: None, status: Status) -> None:
         """Fail the call, because the lessor could not be asked or did not respond."""
-        self._call.fail(status)
+        self.call.fail(status)
 
     def settle(self) -> None:
         """Do nothing: the call has only one response, so there is no batch to flush."""
@@ -266,8 +264,7 @@ class _Renewal:
 class _PermissionCheck:
     """The pending permission check of one lease keep-alive.
 
-    The check needs a database read, and the read queue expects a client's Call. This object takes
-    the Call's place, and passes a failure on to the keep-alive stream.
+    It waits for a database read, and passes a failure on to the keep-alive stream.
     """
 
     def __init__(self, stream: KeepAlives, renewal: _Renewal) -> None:
@@ -276,7 +273,7 @@ class _PermissionCheck:
 
     @property
     def closed(self) -> bool:
-        return self._stream.closed
+        return self._stream.call.closed
 
     def fail(self, status: Status) -> None:
         self._stream.refused(self.renewal, status)
@@ -291,11 +288,6 @@ class KeepAlives:
         self._in_flight: deque[_Renewal] = deque()
         self._queued: deque[int] = deque()
         self._half_closed = False
-
-    @property
-    def closed(self) -> bool:
-        """Whether the stream has ended, so that responses are no longer wanted."""
-        return self.call.closed
 
     def on_message(self, message: bytes) -> None:
         """Handle one keep-alive request."""
@@ -317,13 +309,11 @@ class KeepAlives:
         renewal = _Renewal(backend.header(status.revision), lease)
         self._in_flight.append(renewal)
         if backend.guard.on or status.auth_enabled:
-            backend.read(
-                cast(Call, _PermissionCheck(self, renewal)), self._check, serializable=True
-            )
+            backend.read(_PermissionCheck(self, renewal), self._check, serializable=True)
         else:
             backend.ask_lessor(RENEW, lease, self, renewal)
 
-    def _check(self, view: Any, pending: Any) -> None:
+    def _check(self, view: View, pending: _PermissionCheck) -> None:
         """Renew the lease if the caller may write all of its keys. Raises EtcdError otherwise."""
         guard, lease = self._backend.guard, pending.renewal.lease
         guard.check_known(self.call, view)

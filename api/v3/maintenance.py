@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from trouped.api.auth.admin_only import as_root
-from trouped.api.backend import Backend
+from trouped.api.backend import Backend, View
 from trouped.api.v3.kv import parsed
 from trouped.etcdpb.rpc_pb2 import (
     AlarmRequest,
@@ -76,7 +76,7 @@ class MaintenanceService:
             return
         status = self._backend.fresh_status()
 
-        def serve(view: Any, call: Call) -> None:
+        def serve(view: View, call: Call) -> None:
             self._backend.guard.check_known(call, view)
             response = StatusResponse(
                 version=VERSION,
@@ -112,7 +112,7 @@ class MaintenanceService:
             as_root(self._backend, call, lambda: propose(Op.ALARM, data, call), serializable=False)
             return
 
-        def serve(view: Any, call: Call) -> None:
+        def serve(view: View, call: Call) -> None:
             self._backend.guard.check_known(call, view)
             response = AlarmResponse()
             for member_id, alarm in view.alarms():
@@ -163,7 +163,7 @@ class MaintenanceService:
                 return
         old_members = 0 < self._backend.status().lowest_release <= DOWNGRADE_RELEASE
 
-        def serve(view: Any, call: Call) -> None:
+        def serve(view: View, call: Call) -> None:
             self._backend.guard.check_root(call, view)
             version = view.cluster_version()
             if version is None:
@@ -219,7 +219,7 @@ class MaintenanceService:
             return
         target = request.targetID
 
-        def serve(view: Any, call: Call) -> None:
+        def serve(view: View, call: Call) -> None:
             if any(member.id == target and not member.is_learner for member in view.members()):
                 self._backend.move_leader(call, target)
             else:

@@ -20,11 +20,11 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from sys import getsizeof
-from typing import Any, Final, Protocol, cast
+from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError
 
-from trouped.api.backend import Backend
+from trouped.api.backend import Backend, View
 from trouped.base.records import slotted
 from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from trouped.kv.auth.state import NOBODY
@@ -271,7 +271,7 @@ class WatchStream:
         self._is_identifying = True
         # Pass `self` instead of the call, so that a failed lookup does not end the stream: it may
         # have other watchers.
-        self._service.backend.read(cast(Call, self), self._identify, serializable=True)
+        self._service.backend.read(self, self._identify, serializable=True)
         return False
 
     @property
@@ -279,7 +279,7 @@ class WatchStream:
         """Whether the call has ended, so that the token lookup is no longer wanted."""
         return self.call.closed
 
-    def _identify(self, view: Any, _: Call) -> None:
+    def _identify(self, view: View, _: object) -> None:
         """Look up the stream's token. If this raises EtcdError, the backend calls `fail`."""
         self._service.backend.guard.caller(self.call, view)
         self._service.backend.soon(guarded(self.call, self._identified))

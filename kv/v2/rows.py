@@ -28,6 +28,14 @@ REMOVED_DIRECTORY: Final = 2
 class Reads(Protocol):
     """Read access to the v2 tree."""
 
+    def index(self) -> int:
+        """Return the v2 store's index, which grows by one with each change."""
+        ...
+
+    def look_up(self, paths: Sequence[bytes]) -> None:
+        """Prefetch nodes for later calls of `node`. The paths may include the root."""
+        ...
+
     def node(self, path: bytes) -> Node | None:
         """Return the node at a path, or None. The root is not stored."""
         ...
@@ -37,12 +45,18 @@ class Reads(Protocol):
         ...
 
 
+class TreeView(Reads, Protocol):
+    """The v2 tree and its recent events, as one read transaction shows them."""
+
+    def events(self, first: int, last: int) -> list[tuple[int, bytes, int]]:
+        """Return (index, path, kind) of each retained event from `first` to `last`."""
+
+    def event(self, index: int) -> bytes:
+        """Return an encoded event that the last call of `events` has listed."""
+
+
 class Rows(Reads, Protocol):
     """Read and write access to the v2 tree."""
-
-    def index(self) -> int:
-        """Return the v2 store's index, which grows by one with each change."""
-        ...
 
     def counts(self) -> list[int]:
         """Return the counts of v2 requests by action and outcome, as last passed to `save`."""
@@ -50,10 +64,6 @@ class Rows(Reads, Protocol):
 
     def save(self, index: int, counts: list[int]) -> None:
         """Save the v2 store's index and the counts of v2 requests by action and outcome."""
-        ...
-
-    def look_up(self, paths: Sequence[bytes]) -> None:
-        """Prefetch nodes for later calls of `node`. The paths may include the root."""
         ...
 
     def put(self, node: Node) -> None:

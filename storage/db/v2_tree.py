@@ -132,7 +132,7 @@ class TreeReads:
         self._row, self._data = 0, b""
 
     def index(self) -> int:
-        """Implement `Rows.index`."""
+        """Implement `Reads.index`."""
         if not self._index:
             self._index = self._execute("SELECT number FROM v2_state").get
         return self._index
@@ -219,7 +219,7 @@ class EmptyTree:
     """Stands in for `TreeReads` in a database where the v2 API has never been used."""
 
     def index(self) -> int:
-        """Implement `Rows.index`."""
+        """Implement `Reads.index`."""
         return FIRST_INDEX
 
     def counts(self) -> list[int]:
@@ -235,15 +235,15 @@ class EmptyTree:
         return ()
 
     def events(self, first: int, last: int) -> list[tuple[int, bytes, int]]:
-        """Implement `TreeReads.events`."""
+        """Implement `TreeView.events`."""
         return []
 
     def event(self, index: int) -> bytes:
-        """Implement `TreeReads.event`."""
+        """Implement `TreeView.event`."""
         raise LookupError(index)
 
     def look_up(self, paths: Sequence[bytes]) -> None:
-        """Implement `TreeReads.look_up`."""
+        """Implement `Reads.look_up`."""
 
 
 class TreeRows(TreeReads):

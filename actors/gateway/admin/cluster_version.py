@@ -17,8 +17,10 @@ release* determines which trouped features the cluster may use.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
+from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.kv.batch import Op
 from trouped.kv.errors import Status
@@ -89,7 +91,7 @@ class ClusterVersion:
         elif lowest_release and lowest_release != release + 1:
             self._in_flight = True
             request = self._attributes(lowest_release - 1)
-            self._proposals.add(Op.MEMBER_ATTRIBUTES, request, _Release(self))
+            self._proposals.add(Op.MEMBER_ATTRIBUTES, request, Outcome(self._release_finished))
 
     def _propose(self, decided: str | None, wanted: str) -> None:
         if decided is None:
@@ -99,55 +101,20 @@ class ClusterVersion:
         else:
             self._log.info("updating cluster version using v3 API", to=wanted, **{"from": decided})
         self._in_flight = True
-        self._proposals.add(Op.CLUSTER_VERSION, wanted.encode(), _Update(self, wanted))
+        outcome = Outcome(partial(self._version_finished, wanted))
+        self._proposals.add(Op.CLUSTER_VERSION, wanted.encode(), outcome)
 
-    def release_finished(self) -> None:
+    def _release_finished(self, refused: Status | None) -> None:
         """Note that the proposal to record the members' lowest trouped release has ended.
 
         `poll` may now propose again. It learns from the database whether the proposal succeeded.
         """
         self._in_flight = False
 
-    def version_finished(self, version: str, refused: Status | None) -> None:
+    def _version_finished(self, version: str, refused: Status | None) -> None:
         """Log the outcome of a version proposal. If it was refused, the next poll repeats it."""
         self._in_flight = False
         if refused is None:
             self._log.info("cluster version is updated", cluster_version=version)
         else:
             self._log.warning("failed to update cluster version", error=refused.text)
-
-
-class _Release:
-    """Receives the result of proposing the lowest release that any member runs.
-
-    A failure needs no handling here: the next poll finds the release unrecorded and proposes it
-    again.
-    """
-
-    def __init__(self, owner: ClusterVersion) -> None:
-        self._owner = owner
-        self.closed = False
-
-    def answered(self, revision: int, body: bytes) -> None:
-        self.fail(None)
-
-    def fail(self, status: Status | None) -> None:
-        self.closed = True
-        self._owner.release_finished()
-
-
-class _Update:
-    """Receives the result of proposing the cluster version."""
-
-    def __init__(self, owner: ClusterVersion, version: str) -> None:
-        self._owner = owner
-        self._version = version
-        self.closed = False
-
-    def answered(self, revision: int, body: bytes) -> None:
-        self.closed = True
-        self._owner.version_finished(self._version, None)
-
-    def fail(self, status: Status) -> None:
-        self.closed = True
-        self._owner.version_finished(self._version, status)

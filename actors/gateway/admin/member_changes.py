@@ -23,17 +23,17 @@ import random
 import time
 from collections.abc import Callable
 from math import inf
-from typing import Any, Final
+from typing import Final
 
+from trouped.actors.gateway.kv.reads import Serve
 from trouped.actors.messages import ProposeChange
 from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.shared.member_status import SharedMemberStatus
-from trouped.api.backend import Changed, Serve
+from trouped.api.backend import Changed, Waiter
 from trouped.base.records import replaced, slotted
 from trouped.kv.cluster import Kind, Member, MemberChange, check_member_change
 from trouped.kv.errors import LEARNER_NOT_READY, EtcdError, Status
 from trouped.kv.identity import member_id
-from trouped.net.grpc.connection import Call
 from trouped.policy.reconfiguration import HEALTH_SECONDS, check_learner, check_quorum
 from trouped.storage.read.reader import Reader, View
 
@@ -50,7 +50,7 @@ class _Waiting:
     change has been validated.
     """
 
-    call: Call
+    call: Waiter
     change: MemberChange
     done: Changed
     began: float
@@ -64,7 +64,7 @@ class MemberChanges:
     def __init__(
         self,
         reader: Reader,
-        read: Callable[[Call, Serve], None],
+        read: Callable[[Waiter, Serve[Waiter]], None],
         send: Callable[[ProposeChange], object],
         status: SharedMemberStatus,
         timed_out: Callable[[float], Status],
@@ -92,7 +92,7 @@ class MemberChanges:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def begin(self, call: Call, kind: Kind, member: Member, done: Changed) -> None:
+    def begin(self, call: Waiter, kind: Kind, member: Member, done: Changed) -> None:
         """Validate and propose a membership change. A new member is assigned its id here.
 
         Once the change has been applied, `done(members, member)` is called to answer the call.
@@ -109,7 +109,7 @@ class MemberChanges:
                 call.fail(error.status)
                 return
 
-        def serve(view: Any, call: Call) -> None:
+        def serve(view: View, call: Waiter) -> None:
             now = time.monotonic()
             pending = _Waiting(call, change, done, now, ask_at=inf)
             if not self._try_finish(pending, view, now):

@@ -16,7 +16,8 @@ from collections.abc import Callable
 from hashlib import blake2b
 from typing import Any, Final
 
-from trouped.api.v3.auth import PASSWORD_BYTES_MAX, Asker
+from trouped.api.backend import Waiter
+from trouped.api.v3.auth import PASSWORD_BYTES_MAX
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, TIMEOUT
 from trouped.net.containment import guarded
 from trouped.transport.local.log import Logger
@@ -36,7 +37,7 @@ COSTS: Final = range(4, 32)
 DEFAULT_COST: Final = 10
 
 Done = Callable[[bytes], None]
-Job = tuple[bytes, Done, Asker, bytes]
+Job = tuple[bytes, Done, Waiter, bytes]
 """One bcrypt job: (request for the child process, result callback, waiting call, cache key).
 
 The key identifies the password in the cache of verified ones. It is empty if the job creates a
@@ -59,12 +60,12 @@ class Passwords:
         self._key = os.urandom(32)
         self._verified: OrderedDict[bytes, None] = OrderedDict()
 
-    def hash(self, password: str, done: Done, asker: Asker) -> None:
+    def hash(self, password: str, done: Done, asker: Waiter) -> None:
         """Hash a password and call `done` with the result."""
         self._add(bytes((self._cost, 0)) + password.encode(), done, asker)
 
     def check(
-        self, password: str, hashed: bytes, done: Callable[[bool], None], asker: Asker
+        self, password: str, hashed: bytes, done: Callable[[bool], None], asker: Waiter
     ) -> None:
         """Call `done` with whether a password matches a hash."""
         secret = password.encode()[:PASSWORD_BYTES_MAX]
@@ -84,7 +85,7 @@ class Passwords:
         hashed = hashed[:HASH_BYTES_MAX]
         self._add(bytes((0, len(hashed))) + hashed + secret, checked, asker, digest)
 
-    def _add(self, job: bytes, done: Done, asker: Asker, digest: bytes = b"") -> None:
+    def _add(self, job: bytes, done: Done, asker: Waiter, digest: bytes = b"") -> None:
         if len(self._waiting) >= WAITING_MAX:
             asker.fail(REQUEST_TOO_MANY_REQUESTS)
             return

@@ -24,13 +24,13 @@ from typing import Final
 
 import msgpack
 
+from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest
 from trouped.kv.auth.management import decode_used, encode_tokens_used
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.batch import Op
-from trouped.kv.errors import Status
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.log import Logger
 
@@ -88,21 +88,6 @@ class AgesFile:
             self._failing = False
 
 
-class _Outcome:
-    """Records that a token renewal or deletion has finished, whether or not it succeeded.
-
-    A failure needs no handling, because the periodic work on tokens proposes the request again.
-    """
-
-    closed = False
-
-    def answered(self, revision: int, body: bytes) -> None:
-        self.closed = True
-
-    def fail(self, status: Status) -> None:
-        self.closed = True
-
-
 class TokenUpkeep:
     """The periodic work of one gateway on simple auth tokens: ageing, renewal and deletion.
 
@@ -125,7 +110,7 @@ class TokenUpkeep:
         self._file = file
         self._saved: set[int] = set()
         self._next_renewal = self._next_scan = 0.0
-        self._deletion: _Outcome | None = None
+        self._deletion: Outcome | None = None
         self._cursor = ""  # the last row of this pass; empty between passes
         self._unseen: set[int] = set()  # known stamps that this pass has not found yet
 
@@ -185,7 +170,9 @@ class TokenUpkeep:
         if used and self._proposals.open:
             digests = [digest(token.partition(".")[0]) for token in used]
             request = encode_tokens_used(digests, self._ages.next_stamp(now), KEEP_ALL)
-            self._proposals.add(Op.AUTH, request, _Outcome())
+            self._proposals.add(
+                Op.AUTH, request, Outcome()
+            )  # if it fails, the next round repeats it
 
     def _delete_expired(self, stamps: dict[str, int], now: float) -> None:
         first_seen, cutoff = self._ages.first_seen, now - 2 * self._ttl
@@ -196,7 +183,7 @@ class TokenUpkeep:
         below = min([max(expired.values()) + 2, *live])
         buckets = {_bucket(name) for name, stamp in expired.items() if stamp < below - 1}
         for bucket in sorted(buckets):
-            self._deletion = _Outcome()
+            self._deletion = Outcome()
             self._proposals.add(Op.AUTH, deletion(bucket, below), self._deletion)
 
 

@@ -16,7 +16,7 @@ from trouped.actors.gateway.audit.lines import Entry, Result, Span
 from trouped.actors.gateway.audit.log import AuditLog
 from trouped.actors.gateway.audit.operations import OPERATIONS, Operation
 from trouped.actors.gateway.audit.put_fast_path import PutFastPath
-from trouped.actors.gateway.backend import DROPPED, UNREAD
+from trouped.actors.gateway.dispatcher import DROPPED, UNREAD
 from trouped.api.auth.authenticator import Authenticator, Identity
 from trouped.api.json.call import JsonCall
 from trouped.etcdpb.rpc_pb2 import CompactionResponse

@@ -8,23 +8,22 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final
 
 from trouped.actors.gateway.backend import GatewayBackend
 from trouped.actors.gateway.faults.matching import holds_prefix
+from trouped.actors.gateway.kv.own_requests import read, write
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import TransferLeader
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.faults.clients.rules import Rules
 from trouped.kv.batch import Op
-from trouped.kv.errors import COMPACTED, LEASE_NOT_FOUND, EtcdError, Status
+from trouped.kv.errors import COMPACTED, LEASE_NOT_FOUND, EtcdError
 from trouped.kv.lease_ops import encode_expiry
 from trouped.kv.migration.state import is_copy
 from trouped.kv.store import Lease
-from trouped.net.grpc.call import Call
+from trouped.storage.read.reader import View
 
-T = TypeVar("T")
 POLL_SECONDS: Final = 0.01
 LEASES_MAX: Final = 10_000
 """The most leases that `expire-lease` searches for a prefix. The search blocks the gateway."""
@@ -33,27 +32,6 @@ EXPIRY_ATTEMPTS: Final = 3
 
 class ActionError(Exception):
     """A fault cannot be injected. The text gives the reason."""
-
-
-class _Pending:
-    """Takes the place of a client's call in the queues of reads and proposals."""
-
-    def __init__(self) -> None:
-        self.future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        self.closed = False
-
-    def resolve(self, result: object) -> None:
-        if not self.closed:
-            self.closed = True
-            self.future.set_result(result)
-
-    def answered(self, revision: int, body: bytes) -> None:
-        self.resolve(revision)
-
-    def fail(self, status: Status) -> None:
-        if not self.closed:
-            self.closed = True
-            self.future.set_exception(EtcdError(status))
 
 
 class Actions:
@@ -72,10 +50,10 @@ class Actions:
     async def compact(self, **_: object) -> dict[str, Any]:
         """Compact the history at the current revision."""
         await self._check_not_copy()
-        revision = await self._read(lambda view: view.revision)
+        revision = await read(self._backend, lambda view: view.revision)
         try:
-            await self._propose(
-                Op.COMPACT, CompactionRequest(revision=revision).SerializeToString()
+            await write(
+                self._backend, Op.COMPACT, CompactionRequest(revision=revision).SerializeToString()
             )
         except EtcdError as error:
             if error.status != COMPACTED:  # otherwise the history is gone already
@@ -85,7 +63,7 @@ class Actions:
     async def expire_lease(self, target: str, prefix: bytes | None) -> dict[str, Any]:
         """Expire the lease `target`, or all leases that have a key with the prefix."""
 
-        def find(view: Any) -> list[Lease] | None:
+        def find(view: View) -> list[Lease] | None:
             ids = [int(target, 16)] if target else view.lease_ids()
             if len(ids) > LEASES_MAX:
                 return None
@@ -94,7 +72,7 @@ class Actions:
             return [lease for each in ids if (lease := view.lease(each)) is not None]
 
         await self._check_not_copy()
-        leases = await self._read(find)
+        leases = await read(self._backend, find)
         if leases is None:
             raise ActionError(f"there are more than {LEASES_MAX} leases; name one by its ID")
         if not leases:
@@ -106,14 +84,14 @@ class Actions:
 
     async def _check_not_copy(self) -> None:
         """A copy would pass the change to its source, which has not enabled faults."""
-        if await self._read(lambda view: is_copy(view.migration())):
+        if await read(self._backend, lambda view: is_copy(view.migration())):
             raise ActionError("this cluster follows a source, whose data a fault must not change")
 
     async def _expire(self, lease: Lease) -> None:
         for _ in range(EXPIRY_ATTEMPTS):  # an expiry is ignored if the term changes meanwhile
             expiry = encode_expiry(self._status.term, lease.id, lease.granted_index)
-            await self._propose(Op.LEASE_EXPIRE, expiry)
-            left = await self._read(lambda view: view.lease(lease.id))
+            await write(self._backend, Op.LEASE_EXPIRE, expiry)
+            left = await read(self._backend, lambda view: view.lease(lease.id))
             if left is None or left.granted_index != lease.granted_index:
                 return
         raise ActionError("the leader keeps changing; try again")
@@ -122,7 +100,9 @@ class Actions:
         """Raise this member's NOSPACE alarm, as a full quota does."""
         async with self._alarm_lock:
             own = (self._status.member_id, AlarmType.NOSPACE)
-            if not self.has_raised_alarm and await self._read(lambda view: own in view.alarms()):
+            if not self.has_raised_alarm and await read(
+                self._backend, lambda view: own in view.alarms()
+            ):
                 raise ActionError("this member has a real NOSPACE alarm")
             self._alarm_marker.touch()
             self.has_raised_alarm = True
@@ -142,11 +122,11 @@ class Actions:
         alarm = AlarmRequest(
             action=action, memberID=self._status.member_id, alarm=AlarmType.NOSPACE
         )
-        await self._propose(Op.ALARM, alarm.SerializeToString())
+        await write(self._backend, Op.ALARM, alarm.SerializeToString())
 
     async def change_leader(self, target: str, **_: object) -> dict[str, Any]:
         """Transfer leadership to the member `target`, or to any other voter."""
-        members = await self._read(lambda view: view.members())
+        members = await read(self._backend, lambda view: view.members())
         voters = {member.id: member.name for member in members if not member.is_learner}
         raft, own = self._status.raft, self._status.member_id
         old = raft.leader
@@ -178,16 +158,3 @@ class Actions:
                 again = now + config.election_timeout_ms / 1000
                 self._actor.send("raft-node", TransferLeader(new))
             await asyncio.sleep(POLL_SECONDS)
-
-    async def _read(self, query: Callable[[Any], T]) -> T:
-        """Return the result of `query` on a linearizable view."""
-        pending = _Pending()
-        self._backend.read(
-            cast(Call, pending), lambda view, _: pending.resolve(query(view)), serializable=False
-        )
-        return cast(T, await pending.future)
-
-    async def _propose(self, op: Op, request: bytes) -> None:
-        pending = _Pending()
-        self._backend.propose(op, request, pending)
-        await pending.future

@@ -11,7 +11,7 @@ import json
 import zlib
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from trouped.actors.gateway.http.debug_access import DebugAccess
 from trouped.actors.metrics.health_counts import LIVEZ, READYZ, CheckCounts
@@ -53,7 +53,7 @@ class _Probe:
         """Report that the read failed."""
         self._done(status.text)
 
-    def passed(self, view: Any, _: Any) -> None:
+    def passed(self, view: object, _: object) -> None:
         """Report that the read succeeded."""
         self._done("")
 

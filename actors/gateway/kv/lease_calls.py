@@ -19,38 +19,22 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
+from trouped.actors.gateway.kv.reads import Serve
 from trouped.actors.messages import LeaseAsk
 from trouped.actors.runtime import failpoints
+from trouped.api.backend import LeaseAnswer, T
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, TIMEOUT, Status
 from trouped.net.containment import INTERNAL_ERROR, contain
 from trouped.policy.lease_expiry import AGAIN, UNKNOWN
+from trouped.storage.read.reader import View
 
 RETRY_SECONDS: Final = 0.5
 PAUSE_SECONDS_MIN: Final = 0.005
 PAUSE_SECONDS_MAX: Final = 0.25
 BATCH_MAX: Final = 1000
 WAITING_MAX: Final = 200_000
-
-
-class LeaseAnswer(Protocol):
-    """The receiver of the lessor's responses to keep-alive and TTL requests.
-
-    Each response comes with the `token` that was passed to `LeaseCalls.ask`, which identifies the
-    request.
-    """
-
-    closed: bool
-
-    def responded(self, token: Any, seconds: int) -> None:
-        """Receive the lease's remaining seconds, or UNKNOWN if there is no such lease."""
-
-    def refused(self, token: Any, status: Status) -> None:
-        """Receive the error with which the request failed."""
-
-    def settle(self) -> None:
-        """Called after each batch of responses, so that the receiver can send them together."""
 
 
 class _Request:
@@ -66,14 +50,20 @@ class _Request:
     __slots__ = ("answer", "asked", "calls", "deadline", "id", "kind", "lease", "pause", "token")
 
     def __init__(
-        self, calls: LeaseCalls, number: int, kind: int, lease: int, answer: LeaseAnswer, token: Any
+        self,
+        calls: LeaseCalls,
+        number: int,
+        kind: int,
+        lease: int,
+        answer: LeaseAnswer[T],
+        token: T,
     ) -> None:
         self.calls = calls
         self.id = number
         self.kind = kind
         self.lease = lease
-        self.answer = answer
-        self.token = token
+        self.answer: LeaseAnswer[Any] = answer
+        self.token: Any = token
         self.deadline = 0.0
         self.asked = 0.0
         self.pause = PAUSE_SECONDS_MIN
@@ -91,8 +81,8 @@ class LeaseCalls:
         self,
         gateway: str,
         send: Callable[[LeaseAsk], bool],
-        read: Callable[[Any, Callable[[Any, Any], None]], None],
-        later: Callable[[float, Callable[[], None]], Any],
+        read: Callable[[_Request, Serve[_Request]], None],
+        later: Callable[[float, Callable[[], None]], object],
         has_leader: Callable[[], bool],
         *,
         timeout: float,
@@ -112,7 +102,7 @@ class LeaseCalls:
     def __len__(self) -> int:
         return self._waiting
 
-    def ask(self, kind: int, lease: int, answer: LeaseAnswer, token: Any) -> None:
+    def ask(self, kind: int, lease: int, answer: LeaseAnswer[T], token: T) -> None:
         """Queue a request about `lease` for the next `flush`. `kind` is a messages.LeaseKind."""
         if self._waiting >= WAITING_MAX:
             answer.refused(token, REQUEST_TOO_MANY_REQUESTS)
@@ -133,7 +123,7 @@ class LeaseCalls:
         leases: list[int] = []
         kinds = bytearray()
         for request in requests:
-            if request.answer.closed:
+            if request.answer.call.closed:
                 self.done(request)
                 continue
             if not request.deadline:
@@ -151,7 +141,7 @@ class LeaseCalls:
 
     def answered(self, ids: list[int], seconds: list[int]) -> None:
         """Deliver the lessor's responses. Duplicates are ignored."""
-        settled: dict[LeaseAnswer, None] = {}
+        settled: dict[LeaseAnswer[Any], None] = {}
         pop = self._in_flight.pop
         for number, left in zip(ids, seconds, strict=True):
             request = pop(number, None)
@@ -165,7 +155,7 @@ class LeaseCalls:
                     contain(error)
                     request.answer.refused(request.token, INTERNAL_ERROR)
                 settled[request.answer] = None
-            elif request.answer.closed:
+            elif request.answer.call.closed:
                 self._waiting -= 1
             elif left == AGAIN:
                 self._ask_later(request)
@@ -174,9 +164,9 @@ class LeaseCalls:
         for answer in settled:
             answer.settle()
 
-    def _check_database(self, view: Any, request: _Request) -> None:
+    def _check_database(self, view: View, request: _Request) -> None:
         failpoints.hit("beforeLookupWhenLeaseTimeToLive")
-        if view.lease(request.lease) is not None and not request.answer.closed:
+        if view.lease(request.lease) is not None and not request.answer.call.closed:
             self._ask_later(request)
             return
         self.done(request)
@@ -220,7 +210,7 @@ class LeaseCalls:
 
     def _ask_again(self, requests: list[_Request], now: float) -> None:
         for request in requests:
-            if request.deadline <= now and not request.answer.closed:
+            if request.deadline <= now and not request.answer.call.closed:
                 self._time_out(request)
             else:
                 self._new.append(request)

@@ -23,10 +23,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import field
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from trouped.actors.messages import Propose
 from trouped.actors.runtime.batching import BatchWindow
+from trouped.api.backend import Answer
 from trouped.base.records import slotted
 from trouped.kv.batch import Caller, Op, decode_batch, encode_batch
 from trouped.kv.errors import (
@@ -39,8 +40,10 @@ from trouped.kv.errors import (
 )
 from trouped.kv.operations import operations_of
 from trouped.kv.session import CLOSED
+from trouped.net.grpc.call import Call
 
 Result = int | tuple[int, bytes]
+Receiver = Call | Answer
 CREDIT_REQUESTS: Final = 5000
 CREDIT_BYTES: Final = 64 << 20
 BATCH_REQUESTS_MAX: Final = 1000
@@ -61,27 +64,12 @@ class SessionClosedError(Exception):
     """
 
 
-class Answer(Protocol):
-    """The receiver of a proposal's result: a client's call, or a part of the gateway itself."""
-
-    closed: bool
-
-    def answered(self, revision: int, body: bytes) -> None:
-        """Receive the result of the proposed request.
-
-        `revision` is the store's revision, and `body` is the encoded response without its header.
-        """
-
-    def fail(self, status: Status) -> None:
-        """Receive the error with which the request failed."""
-
-
 @slotted
 class _Batch:
     first_id: int
     payload: bytes
     count: int
-    answers: list[Answer]
+    answers: list[Receiver]
     deadline: float
     next_try: float
     pause: float
@@ -96,7 +84,7 @@ class _Draft:
 
     ops: bytearray = field(default_factory=bytearray)
     requests: list[bytes] = field(default_factory=list)
-    answers: list[Answer] = field(default_factory=list)
+    answers: list[Receiver] = field(default_factory=list)
     size: int = 0
 
 
@@ -107,7 +95,7 @@ class _Queue:
 
     def __init__(self) -> None:
         self.bytes = 0
-        self._items: deque[tuple[int, bytes, Answer]] = deque()
+        self._items: deque[tuple[int, bytes, Receiver]] = deque()
         self._taken = 0  # the total number of requests ever removed
         self._ages: deque[tuple[float, int]] = deque()  # (time, total added by then)
 
@@ -118,7 +106,7 @@ class _Queue:
     def is_full(self) -> bool:
         return len(self._items) >= QUEUE_MAX or self.bytes >= QUEUE_BYTES_MAX
 
-    def add(self, op: int, request: bytes, answer: Answer) -> None:
+    def add(self, op: int, request: bytes, answer: Receiver) -> None:
         self._items.append((op, request, answer))
         self.bytes += len(request)
 
@@ -150,15 +138,15 @@ class _Queue:
         batch.size, self.bytes = size, queued_bytes
         self._taken += before - len(items)
 
-    def take_all(self) -> list[Answer]:
-        """Empty the queue, and return the Answer of each request that was in it."""
+    def take_all(self) -> list[Receiver]:
+        """Empty the queue, and return the receiver of each request that was in it."""
         answers = [answer for _, _, answer in self._items]
         self._taken += len(answers)
         self._items.clear()
         self.bytes = 0
         return answers
 
-    def take_older(self, now: float, timeout: float) -> Iterator[tuple[Answer, float]]:
+    def take_older(self, now: float, timeout: float) -> Iterator[tuple[Receiver, float]]:
         """Remove the requests that have timed out, and yield (answer, start time) for each.
 
         Requests carry no timestamp. A request's age counts from the first call of this method that
@@ -183,13 +171,13 @@ class Proposals:
         self,
         session: int,
         send: Callable[[Propose], bool],
-        deliver: Callable[[Answer, int, bytes], None],
+        deliver: Callable[[Receiver, int, bytes], None],
         *,
         timeout: float,
         timed_out: Callable[[float], Status] = lambda start: TIMEOUT,
-        refuse: Callable[[Answer, Status], None] = lambda answer, status: answer.fail(status),
-        callers: Callable[[list[Answer]], list[Caller] | None] = lambda answers: None,
-        again: Callable[[int, bytes, Answer], None] | None = None,
+        refuse: Callable[[Receiver, Status], None] = lambda answer, status: answer.fail(status),
+        callers: Callable[[list[Receiver]], list[Caller] | None] = lambda answers: None,
+        again: Callable[[int, bytes, Receiver], None] | None = None,
         is_removed: Callable[[], bool] = lambda: False,
     ) -> None:
         """`timeout` is in seconds. It is etcd's ReqTimeout: 5 s plus two election timeouts.
@@ -257,7 +245,7 @@ class Proposals:
             return first_id
         return self._next_id
 
-    def add(self, op: int, request: bytes, answer: Answer) -> None:
+    def add(self, op: int, request: bytes, answer: Receiver) -> None:
         """Queue one request for the next batch."""
         (self._urgent if op in URGENT else self._queue).add(op, request, answer)
 
@@ -422,7 +410,7 @@ class Proposals:
                 due.append((batch.first_id, batch.count))
         return due
 
-    def _time_out(self, answers: Sequence[Answer], start: float) -> None:
+    def _time_out(self, answers: Sequence[Receiver], start: float) -> None:
         waiting = [answer for answer in answers if not answer.closed]
         if waiting:
             status = self._timed_out(start)

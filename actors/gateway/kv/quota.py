@@ -25,7 +25,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from trouped.actors.gateway.kv.proposals import LARGE_BATCH_BYTES, Answer, Proposals
+from trouped.actors.gateway.kv.own_requests import Outcome
+from trouped.actors.gateway.kv.proposals import LARGE_BATCH_BYTES, Proposals
+from trouped.api.backend import Answer, Waiter
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType
 from trouped.kv.batch import Op
 from trouped.kv.errors import NO_SPACE, REQUEST_TOO_MANY_REQUESTS, Status
@@ -66,7 +68,7 @@ class SpaceQuota:
         self._propose = propose
         self._member_id = member_id
         self._free_estimate = -1
-        self._waiting: list[Answer] = []
+        self._waiting: list[Waiter] = []
         self._raising = False
         self._is_alarmed = False
 
@@ -79,7 +81,7 @@ class SpaceQuota:
         quota_room = self._limit + EMPTY_BYTES - used - NEAR_BYTES
         self._free_estimate = -1 if self._is_alarmed else min(quota_room, self._room())
 
-    def refuses(self, op: int, request: bytes, answer: Answer) -> bool:
+    def refuses(self, op: int, request: bytes, answer: Waiter) -> bool:
         """Whether a request that adds data would exceed the quota.
 
         If so, the caller must not answer the request: this object fails it once the NOSPACE alarm
@@ -88,7 +90,7 @@ class SpaceQuota:
         self._free_estimate -= len(request) + KV_OVERHEAD
         return self._free_estimate < 0 and self._refuses_near(op, request, answer)
 
-    def _refuses_near(self, op: int, request: bytes, answer: Answer) -> bool:
+    def _refuses_near(self, op: int, request: bytes, answer: Waiter) -> bool:
         wanted = cost(op, request)
         if not wanted:
             return False
@@ -108,7 +110,7 @@ class SpaceQuota:
             return False
         return True
 
-    def _refuse(self, answer: Answer) -> None:
+    def _refuse(self, answer: Waiter) -> None:
         is_raised = not self._raising and self._member_id in self._alarmed_members()
         if is_raised or len(self._waiting) >= WAITING_MAX:
             answer.fail(NO_SPACE)
@@ -119,13 +121,13 @@ class SpaceQuota:
             alarm = AlarmRequest(
                 action=AlarmRequest.ACTIVATE, memberID=self._member_id, alarm=AlarmType.NOSPACE
             )
-            self._propose(Op.ALARM, alarm.SerializeToString(), _AlarmResult(self))
+            self._propose(Op.ALARM, alarm.SerializeToString(), Outcome(self._raised))
 
     def _alarmed_members(self) -> list[int]:
         with self._reader.view() as view:
             return [member for member, kind in view.alarms() if kind == AlarmType.NOSPACE]
 
-    def raised(self) -> None:
+    def _raised(self, error: Status | None) -> None:
         """Fail the requests that exceeded the quota and were waiting for the NOSPACE alarm.
 
         Called when the proposal of the alarm has finished, whether or not it succeeded.
@@ -135,19 +137,3 @@ class SpaceQuota:
         for answer in waiting:
             if not answer.closed:
                 answer.fail(NO_SPACE)
-
-
-class _AlarmResult:
-    """Receives the result of proposing the NOSPACE alarm."""
-
-    def __init__(self, quota: SpaceQuota) -> None:
-        self._quota = quota
-        self.closed = False
-
-    def answered(self, revision: int, body: bytes) -> None:
-        self.closed = True
-        self._quota.raised()
-
-    def fail(self, status: Status) -> None:
-        self.closed = True
-        self._quota.raised()

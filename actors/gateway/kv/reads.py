@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import field
-from typing import Final
+from typing import Any, Final
 
 from trouped.actors.gateway.kv.speculative_read import (
     SpeculativeRead,
@@ -30,15 +30,15 @@ from trouped.actors.gateway.kv.speculative_read import (
 )
 from trouped.actors.runtime.batching import BatchWindow
 from trouped.api.auth.tokens import TokenAheadError
-from trouped.api.backend import Found, Serve
+from trouped.api.backend import Found, W
 from trouped.base.records import slotted
 from trouped.kv.errors import INVALID_AUTH_TOKEN, TIMEOUT, Status
 from trouped.kv.operations import Operation
 from trouped.net.containment import fail_request
-from trouped.net.grpc.connection import Call
 from trouped.storage.read.reader import Reader, View
 
-Read = tuple[Call, Serve]
+Serve = Callable[[View, W], None]
+Read = tuple[Any, Serve[Any]]  # a waiter, and a function that takes its type
 RETRY_SECONDS: Final = 0.5
 SOON_SECONDS: Final = 0.001
 NAMED_MAX: Final = 8
@@ -120,7 +120,7 @@ class Reads:
         return bool(waiting) and waiting[0].deadline - self.timeout + seconds <= now
 
     def add(
-        self, call: Call, serve: Serve, *, serializable: bool, found: Found | None = None
+        self, call: W, serve: Serve[W], *, serializable: bool, found: Found | None = None
     ) -> None:
         """Queue a read for the next `flush`. `serve(view, call)` will answer it.
 

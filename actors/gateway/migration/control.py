@@ -18,10 +18,11 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError
 from google.protobuf.wrappers_pb2 import BytesValue, UInt64Value
 
-from trouped.actors.gateway.migration.backend import MigrationBackend
+from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
 from trouped.actors.source.connection import SourceError
 from trouped.actors.source.verification import IDENTIFY
 from trouped.api.auth.admin_only import as_root
+from trouped.api.backend import Backend
 from trouped.kv.errors import MIGRATION_COPYING, MIGRATION_OLD_MEMBERS, Code, EtcdError, by_text
 from trouped.kv.migration.state import OVERTAKEN, Phase, Verb
 from trouped.net.grpc.call import Call, Method
@@ -40,8 +41,9 @@ NUMBER_END: Final = 1 << 24
 class MigrationControl:
     """The methods of trouped.Follow."""
 
-    def __init__(self, backend: MigrationBackend) -> None:
+    def __init__(self, backend: Backend, migration: MigrationDispatcher) -> None:
         self._backend = backend
+        self._migration = migration
 
     def methods(self) -> dict[bytes, Method]:
         """Return the service's handlers, keyed by gRPC method path."""
@@ -52,35 +54,37 @@ class MigrationControl:
         } | {IDENTIFY.encode(): Method.unary(self._identify)}
 
     def _identify(self, call: Call, data: bytes) -> None:
-        migration_id = self._backend.replica.refresh().migration_id
+        migration_id = self._migration.replica.refresh().migration_id
         call.reply(UInt64Value(value=migration_id).SerializeToString())
 
     def _handle(self, verb: Verb | None, call: Call, data: bytes) -> None:
-        backend, request = self._backend, _parse(data)
+        migration, request = self._migration, _parse(data)
         if request is None:
             call.finish(Code.INVALID_ARGUMENT, "trouped: malformed request of troupectl follow")
             return
         work = partial(self._serve, verb, call, *request)
-        as_root(backend, call, partial(backend.start, call, work))
+        as_root(self._backend, call, partial(migration.start, call, work))
 
     async def _serve(self, verb: Verb | None, call: Call, number: int, force: bool) -> None:
-        backend, relay = self._backend, self._backend.relay
-        if verb is not None and not backend.replica.is_promoted:
+        migration, relay = self._migration, self._migration.relay
+        if verb is not None and not migration.replica.is_promoted:
             relay.check_serving()
             if relay.has_old_member:
                 raise EtcdError(MIGRATION_OLD_MEMBERS)
             # Such a request would wait for some later leader, and then run unattended.
-            is_new = verb == Verb.PROMOTE and number > backend.replica.state.attempt
+            is_new = verb == Verb.PROMOTE and number > migration.replica.state.attempt
             if is_new and not await self._has_mirror():
                 raise EtcdError(by_text(Code.FAILED_PRECONDITION, NO_MIRROR))
             if is_new and not force and relay.breakdown():
-                raise EtcdError(by_text(Code.FAILED_PRECONDITION, backend.replica.state.problem))
-            await backend.take_step(verb, *((number, force) if verb == Verb.PROMOTE else (number,)))
+                raise EtcdError(by_text(Code.FAILED_PRECONDITION, migration.replica.state.problem))
+            await migration.take_step(
+                verb, *((number, force) if verb == Verb.PROMOTE else (number,))
+            )
         call.reply(BytesValue(value=json.dumps(await self._status()).encode()).SerializeToString())
 
     async def _has_mirror(self) -> bool:
         """Return whether the present leader has claimed the migration, or need not."""
-        replica, term = self._backend.replica, self._backend.status().term
+        replica, term = self._migration.replica, self._backend.status().term
         try:
             async with asyncio.timeout(CLAIM_SECONDS):
                 await replica.until(lambda: replica.is_promoted or replica.state.owner_term >= term)
@@ -90,23 +94,23 @@ class MigrationControl:
 
     async def _position(self) -> tuple[Position | None, str]:
         """Return the source's position, or else why this member cannot get it."""
-        seconds = KNOWN_PROBLEM_SECONDS if self._backend.replica.state.problem else LAG_SECONDS
+        seconds = KNOWN_PROBLEM_SECONDS if self._migration.replica.state.problem else LAG_SECONDS
         try:
             async with asyncio.timeout(seconds):
-                return await self._backend.relay.source.position(), ""
+                return await self._migration.relay.source.position(), ""
         except SourceError as error:
             return None, "" if error.text.startswith(OVERTAKEN) else error.text  # it may catch up
         except TimeoutError:
             return None, f"the source did not answer within {seconds:g} s"
 
     async def _status(self) -> dict[str, Any]:
-        relay, replica = self._backend.relay, self._backend.replica
+        relay, replica = self._migration.relay, self._migration.replica
         before, position, error = replica.refresh(), None, ""
         if not replica.is_promoted:
             position, error = await self._position()
         source_revision = None if position is None else position.revision
         has_mirror = await self._has_mirror()
-        state = await self._backend.current_state()
+        state = await self._migration.current_state()
         problem = state.problem if has_mirror or replica.is_promoted else NO_MIRROR
         if state.phase == Phase.FOLLOWING and not problem:  # the mirror may not know it yet
             problem = error if position is None else alarm_problem(state, position.corrupt)

@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from math import inf
-from typing import Any, Final
+from typing import Final
 
-from trouped.actors.gateway.backend import DROPPED
+from trouped.actors.gateway.dispatcher import DROPPED
 from trouped.actors.source.client import Source
 from trouped.actors.source.connection import SourceError, UnreachableError
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
+from trouped.api.backend import Waiter
 from trouped.api.v3.kv import SMALL_RESPONSE_BYTES
 from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
@@ -157,7 +158,7 @@ class Relay:
     # --- writes -----------------------------------------------------------------------------------
 
     async def forward(
-        self, method: str, data: bytes, caller: Any, *, is_write: bool
+        self, method: str, data: bytes, caller: Waiter, *, is_write: bool
     ) -> tuple[int, bytes] | None:
         """Run a request in the source as its caller. Raises EtcdError.
 
@@ -190,7 +191,7 @@ class Relay:
                     raise EtcdError(errors.by_text(error.code, error.text)) from None
             await asyncio.sleep(RETRY_SECONDS)
 
-    async def _token_of(self, caller: Any, method: str) -> str:
+    async def _token_of(self, caller: Waiter, method: str) -> str:
         """Return the token that the source has issued to the caller; "" while auth is disabled."""
         identity, replica = getattr(caller, "identity", None), self._replica
         token: str = identity.source_token if identity is not None else ""

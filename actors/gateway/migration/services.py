@@ -1,4 +1,4 @@
-"""Adapts the gRPC methods for which the migration's backend alone is not enough.
+"""Adapts the gRPC methods for which the migration's dispatcher alone is not enough.
 
 Changes to users and questions about leases are forwarded as they are. A login takes place in both
 clusters. The client's token then has two parts, of which the second is the source's token. Writes
@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final, cast
 
-from trouped.actors.gateway.migration.backend import MigrationBackend
+from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
 from trouped.actors.source.connection import SourceError, parse
 from trouped.api.auth.admin_only import ADMIN_METHODS
 from trouped.api.auth.authenticator import SOURCE_TOKEN_MARK
@@ -49,10 +49,10 @@ SOURCE_READS: Final = (
 class MigrationServices:
     """The handlers that take the place of the usual ones until the cluster is promoted."""
 
-    def __init__(self, backend: MigrationBackend) -> None:
-        self._backend = backend
-        self._replica = backend.replica
-        self._relay = backend.relay
+    def __init__(self, migration: MigrationDispatcher) -> None:
+        self._migration = migration
+        self._replica = migration.replica
+        self._relay = migration.relay
 
     def wrap(self, router: Mapping[bytes, Method]) -> None:
         """Replace handlers in `router`."""
@@ -77,23 +77,23 @@ class MigrationServices:
         watch.opened = partial(self._watch, watch.opened)
 
     def _forward(self, name: str, usual: Handler, call: Call, data: bytes) -> None:
-        backend, is_write = self._backend, name in USER_CHANGES
+        migration, is_write = self._migration, name in USER_CHANGES
 
         async def work() -> None:
-            backend.note_caller(call)
+            migration.note_caller(call)
             response = await self._relay.forward(name, data, call, is_write=is_write)
-            if response is None or (not is_write and await backend.has_taken_over()):
+            if response is None or (not is_write and await migration.has_taken_over()):
                 usual(call, data)
                 return
             if is_write:
                 await self._confirm_user_change()
                 await self._has_users()  # for the client's next serializable read or watch
-            backend.reply(call, *response)
+            migration.local.deliver(call, *response)
 
         if self._replica.is_promoted:
             usual(call, data)
         else:
-            backend.start(call, work, len(data))
+            migration.start(call, work, len(data))
 
     async def _confirm_user_change(self) -> None:
         """Raise EtcdError if a promotion may miss a change that the source has just made.
@@ -101,7 +101,7 @@ class MigrationServices:
         A fence does not stop changes to users. A promotion copies them after it has begun to hold
         writes, so a change is safe if that had not begun when the source answered.
         """
-        if (await self._backend.current_state()).phase in (Phase.FENCING, Phase.PROMOTED):
+        if (await self._migration.current_state()).phase in (Phase.FENCING, Phase.PROMOTED):
             raise EtcdError(TIMEOUT)
 
     def _authenticate(self, usual: Handler, call: Call, data: bytes) -> None:
@@ -116,7 +116,7 @@ class MigrationServices:
         if self._replica.is_promoted:
             usual(call, data)
         else:
-            self._backend.start(call, work, len(data))
+            self._migration.start(call, work, len(data))
 
     def _patience(self) -> float:
         return IMPATIENT_SECONDS if self._replica.refresh().problem else LOGIN_SECONDS
@@ -136,7 +136,7 @@ class MigrationServices:
         except TimeoutError:
             return ""
         except SourceError as error:
-            if error.code == Code.UNAVAILABLE or await self._backend.has_taken_over():
+            if error.code == Code.UNAVAILABLE or await self._migration.has_taken_over():
                 return ""
             raise EtcdError(by_text(error.code, error.text)) from None
 
@@ -162,7 +162,7 @@ class MigrationServices:
         status = self._relay.refusal() or self._relay.breakdown()
         if status is None:
             if not self._replica.is_promoted:
-                self._backend.watch_calls.add(call)
+                self._migration.watch_calls.add(call)
             return usual(call)
         call.fail(status)
         return _Refused()

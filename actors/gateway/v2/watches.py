@@ -16,8 +16,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Final
 
+from trouped.api.backend import View
 from trouped.api.v2.form import Parameters
 from trouped.api.v2.keys import JSON
 from trouped.kv.v2.errors import V2Code, V2Error
@@ -89,7 +90,7 @@ class V2Watches:
         return len(self._watches)
 
     def add(
-        self, request: Request, view: Any, path: bytes, parameters: Parameters, lines: bytes
+        self, request: Request, view: View, path: bytes, parameters: Parameters, lines: bytes
     ) -> None:
         """Start a watch, and first send it the past events that it asks for.
 

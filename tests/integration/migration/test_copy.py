@@ -19,7 +19,7 @@ from tests.support.migration.load import keep_alive
 from tests.support.space import troupectl
 from tests.support.timing import LONG_REQUEST_TIMEOUT
 from tests.support.watch.streams import Watches
-from trouped.actors.gateway.backend import DROPPED
+from trouped.actors.gateway.dispatcher import DROPPED
 from trouped.actors.gateway.migration.control import NO_MIRROR
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.lock_pb2 import LockRequest
@@ -252,7 +252,7 @@ def test_copy_neither_compacts_by_itself_nor_passes_faults_to_the_source(tmp_pat
 
 @pytest.mark.long
 def test_requests_that_wait_for_a_lost_source_block_neither_local_reads_nor_the_operator(tmp_path):
-    limit = "from trouped.actors.gateway.migration import backend\nbackend.IN_FLIGHT_MAX = 8\n"
+    limit = "from trouped.actors.gateway.migration import dispatcher as d\nd.IN_FLIGHT_MAX = 8\n"
     with etcd_cluster(tmp_path) as source:
         target = Target(tmp_path, source, flags=["--gateways=1", LONG_REQUEST_TIMEOUT])
         target.members[0].binary = patched_trouped(tmp_path / "patched", limit)

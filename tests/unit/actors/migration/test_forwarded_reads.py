@@ -6,21 +6,24 @@ import asyncio
 from types import SimpleNamespace
 
 from tests.support.api.wire import LATER, Wire
-from trouped.actors.gateway import backend
-from trouped.actors.gateway.migration.backend import MigrationBackend
+from trouped.actors.gateway import dispatcher
+from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
 from trouped.actors.gateway.migration.services import MigrationServices
 from trouped.net.grpc.connection import Limits
 
 PIECE = 50_000
 
 
-class LargeAnswers(MigrationBackend):
-    """A backend whose source answers each call at once, with PIECE bytes."""
+class LargeAnswers(MigrationDispatcher):
+    """A dispatcher whose source answers each call at once, with PIECE bytes."""
 
     def __init__(self):
         self.header = lambda revision: b""
         self.replica = SimpleNamespace(is_promoted=False, auth=0)
-        self.relay = self
+        self.relay = self.local = self
+        self.guard = None
+
+    deliver = dispatcher.LocalDispatcher.deliver
 
     async def forward(self, *_, is_write):
         return 7, bytes(PIECE)
@@ -33,7 +36,7 @@ class LargeAnswers(MigrationBackend):
 
 
 def test_forwarded_reads_count_towards_the_limit_on_unread_responses(monkeypatch):
-    monkeypatch.setattr(backend, "UNREAD_BYTES_MAX", 20 * PIECE)
+    monkeypatch.setattr(dispatcher, "UNREAD_BYTES_MAX", 20 * PIECE)
     wire = Wire(limits=Limits(connection_queue_bytes=10 * PIECE), reads=False)
     services = MigrationServices(LargeAnswers())
     for _ in range(50):
@@ -44,4 +47,4 @@ def test_forwarded_reads_count_towards_the_limit_on_unread_responses(monkeypatch
 
     assert wire.server.http2.queued_body_size() < 24 * PIECE
     refused = [one for one in wire.answers.values() if b"grpc-status" in one.headers]
-    assert {one.text for one in refused} == {backend.UNREAD}
+    assert {one.text for one in refused} == {dispatcher.UNREAD}

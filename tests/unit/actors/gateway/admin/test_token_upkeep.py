@@ -15,9 +15,9 @@ from tests.support.kv.driver import SqliteDriver, driver_over
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.admin import token_upkeep
 from trouped.actors.gateway.admin.token_upkeep import AgesFile, TokenUpkeep, deletion
-from trouped.actors.gateway.kv.proposals import Answer
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest, new_letters
+from trouped.api.backend import Answer
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.management import decode_used, encode_token
 from trouped.kv.auth.state import TOKEN_ROW

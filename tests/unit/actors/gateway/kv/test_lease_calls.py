@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.api.backend import Caller
 from trouped.actors.gateway.kv import lease_calls
 from trouped.actors.gateway.kv.lease_calls import BATCH_MAX, LeaseCalls
 from trouped.actors.messages import LeaseAsk, LeaseKind
@@ -18,7 +19,7 @@ class Asker:
     """Implements LeaseAnswer."""
 
     def __init__(self) -> None:
-        self.closed = False
+        self.call = Caller()
         self.answers: list[Any] = []
         self.settled = 0
 
@@ -190,7 +191,7 @@ def test_a_new_lessor_is_asked_at_once(harness: Harness) -> None:
 
 def test_requests_of_closed_calls_are_dropped(harness: Harness) -> None:
     first, second, third = harness.ask(5, 6, 7)
-    harness.asker.closed = True
+    harness.asker.call.closed = True
 
     harness.calls.answered([first], [AGAIN])
     harness.calls.answered([second], [UNKNOWN])

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from tests.support.api.wire import LATER, Wire
-from trouped.actors.gateway import backend
-from trouped.actors.gateway.backend import UNREAD, GatewayBackend
+from trouped.actors.gateway import dispatcher
+from trouped.actors.gateway.dispatcher import UNREAD, LocalDispatcher
 from trouped.kv.errors import Code
 from trouped.net.grpc.connection import Limits
 
@@ -23,7 +23,7 @@ def written(size: int, count: int) -> Wire:
     for _ in range(count):
         wire.call(LATER, b"")
         call, _ = wire.service.waiting.pop()
-        GatewayBackend._deliver(gateway, call, 7, b"x" * size)
+        LocalDispatcher.deliver(gateway, call, 7, b"x" * size)
         wire.exchange()
     return wire
 
@@ -32,7 +32,7 @@ def test_large_results_are_dropped_when_too_many_are_unread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The limit is above the connection's queue size, so pipelining alone loses no result."""
-    monkeypatch.setattr(backend, "UNREAD_BYTES_MAX", 40 * PIECE)
+    monkeypatch.setattr(dispatcher, "UNREAD_BYTES_MAX", 40 * PIECE)
     wire = written(PIECE, 100)
 
     dropped = [each for each in wire.answers.values() if b"grpc-status" in each.headers]

@@ -1,4 +1,4 @@
-"""The backend of a gateway whose cluster is a copy of a source.
+"""The dispatcher of a gateway whose cluster is a copy of a source.
 
 Writes and keep-alives go to the source. A linearizable read first catches up with the source, and
 then takes the usual path too, because this member may not have heard of a promotion yet. Once it
@@ -11,16 +11,20 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, cast
+from typing import Final
 
-from trouped.actors.gateway.backend import GatewayBackend
+from trouped.actors.gateway.dispatcher import LocalDispatcher
+from trouped.actors.gateway.kv import own_requests
 from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS
+from trouped.actors.gateway.kv.own_requests import Outcome
+from trouped.actors.gateway.kv.proposals import Receiver
+from trouped.actors.gateway.kv.reads import Serve
 from trouped.actors.gateway.migration.relay import Relay
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.source.client import Source, upstream_of
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
-from trouped.api.backend import Changed, Found, Serve
+from trouped.api.backend import Changed, Found, LeaseAnswer, T, W, Waiter
 from trouped.api.v3.lease import RENEW
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op
@@ -31,15 +35,15 @@ from trouped.kv.errors import (
     REQUEST_TOO_MANY_REQUESTS,
     TIMEOUT,
     EtcdError,
-    Status,
 )
 from trouped.kv.migration.state import MigrationState, Phase, Step, Verb, encode_step, has_ended
-from trouped.net.containment import fail_request
+from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
-from trouped.storage.read.reader import Reader
+from trouped.storage.read.reader import View
 
 IN_FLIGHT_MAX: Final = 10_000
 IN_FLIGHT_BYTES_MAX: Final = 64 << 20
+POLL_SECONDS: Final = 1.0
 RESERVE: Final = 0.25
 """The extra share of those limits for LOCAL_PATHS, so that an operator can always promote."""
 FORWARDED: Final[dict[int, str]] = {
@@ -59,13 +63,14 @@ LOCAL_PATHS: Final = (
 """The methods that concern this cluster itself, and so must work without the source."""
 
 
-class MigrationBackend(GatewayBackend):
-    """Implements api.backend.Backend with the help of the source."""
+class MigrationDispatcher:
+    """Implements api.backend.Dispatcher with the help of the source."""
 
-    def __init__(self, resources: Resources, reader: Reader) -> None:
-        super().__init__(resources, reader)
+    def __init__(self, resources: Resources, local: LocalDispatcher) -> None:
         config, status = resources.actor.context.config, resources.status
-        self.replica = Replica(reader, status.applier)
+        self._actor = resources.actor
+        self.local = local
+        self.replica = Replica(local.reader, status.applier)
         source = Source(config, upstream_of(config), self.replica, self.current_state)
         self.relay = Relay(
             config,
@@ -80,20 +85,24 @@ class MigrationBackend(GatewayBackend):
         self._timeout = config.request_timeout_seconds
         self._tasks: set[asyncio.Task[None]] = set()
         self._bytes = 0
+        self._cut_off_watches()
 
     def _subscribe(self) -> None:
-        self.reads.has_serializable_clients = True  # see watch/commit_subscription.py
+        self.local.reads.has_serializable_clients = True  # see watch/commit_subscription.py
         self._actor.schedule_flush()
 
-    def misses_migration(self) -> bool:
-        """Return False. This periodic call also notices a promotion or a breakdown."""
+    def _cut_off_watches(self) -> None:
+        """Notice a promotion or a breakdown, periodically."""
         if status := self.relay.breakdown():
             for call in self.watch_calls:
                 call.cut_off(status)
-        self.watch_calls = {call for call in self.watch_calls if not call.closed}
-        return False
+        if self.replica.is_promoted:
+            self.watch_calls.clear()
+        else:
+            self.watch_calls = {call for call in self.watch_calls if not call.closed}
+            self._actor.later(POLL_SECONDS, self._cut_off_watches)
 
-    def start(self, answer: Any, work: Callable[[], Awaitable[None]], size: int = 0) -> None:
+    def start(self, answer: Waiter, work: Callable[[], Awaitable[None]], size: int = 0) -> None:
         """Run `work()` for a request of `size` bytes; fail `answer` on an error or a timeout."""
         share = 1 + RESERVE if getattr(answer, "path", b"").startswith(LOCAL_PATHS) else 1
         if len(self._tasks) >= share * IN_FLIGHT_MAX or self._bytes > share * IN_FLIGHT_BYTES_MAX:
@@ -112,77 +121,74 @@ class MigrationBackend(GatewayBackend):
             self._actor.schedule_flush()
 
         self._bytes += size
-        task = self._loop.create_task(run())
+        task = self._actor.loop.create_task(run())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     # --- writes -----------------------------------------------------------------------------------
 
-    def propose(self, op: int, request: bytes, answer: Any) -> None:
+    def propose(self, op: int, request: bytes, answer: Receiver) -> None:
         """Forward a write to the source, unless it concerns only this cluster."""
-        if self.replica.is_promoted or self._catch_ups.held is not None:
-            super().propose(op, request, answer)  # a held write comes back here
+        if self.replica.is_promoted:
+            self.local.propose(op, request, answer)
+        elif (held := self.local.catch_ups.held) is not None:
+            held.append(guarded(answer, self.propose, op, request, answer))
         elif op in FORWARDED:
             self.start(answer, partial(self._forward, op, request, answer), len(request))
         elif op == Op.V2 or (op == Op.ALARM and _is_fence(request)):
             answer.fail(MIGRATING)
         else:
-            super().propose(op, request, answer)
+            self.local.propose(op, request, answer)
 
-    def change_members(self, call: Call, kind: Kind, member: Member, done: Changed) -> None:
+    def change_members(self, call: Waiter, kind: Kind, member: Member, done: Changed) -> None:
         """Refuse until the copy is complete. This covers v2 requests, which bypass the router."""
         try:
             self.relay.check_copied()
         except EtcdError as error:
             call.fail(error.status)
         else:
-            super().change_members(call, kind, member, done)
+            self.local.change_members(call, kind, member, done)
 
-    def note_caller(self, call: Any) -> None:
+    def note_caller(self, call: Waiter) -> None:
         """Look up a call's token, so that it counts as used and the audit log knows its user."""
-        if self.replica.auth & 1 and not (self.guard.on and self.guard.known(call)):
-            with self.reader.view() as view, suppress(EtcdError):  # the source decides on access
-                self.guard.refresh(view)
-                self.guard.caller(call, view)
+        guard = self.local.guard
+        if self.replica.auth & 1 and not (guard.on and guard.known(call)):
+            with self.local.reader.view() as view, suppress(EtcdError):  # the source decides
+                guard.refresh(view)
+                guard.caller(call, view)
 
-    async def _forward(self, op: int, request: bytes, answer: Any) -> None:
+    async def _forward(self, op: int, request: bytes, answer: Receiver) -> None:
         self.note_caller(answer)
         response = await self.relay.forward(FORWARDED[op], request, answer, is_write=True)
         if response is None:
-            super().propose(op, request, answer)
+            self.local.propose(op, request, answer)
             return
         if op == Op.COMPACT and not self.relay.has_old_member:
             revision = pb.CompactionRequest.FromString(request).revision
             await self.take_step(Verb.COMPACT, revision)
-        self._deliver(answer, *response)
-
-    def reply(self, call: Call, revision: int, body: bytes) -> None:
-        """Pass on the source's response, unless the client has too many unread ones."""
-        self._deliver(call, revision, body)
-
-    async def take_step(self, verb: Verb, *arguments: Any) -> None:
-        """Propose a step of the migration, and wait until it is applied. Raises EtcdError."""
-        outcome = _Outcome()
-        super().propose(Op.FOLLOW, encode_step(Step(verb, arguments)), outcome)
-        await outcome.future
+        self.local.deliver(answer, *response)
 
     def _send_step(self, step: Step) -> None:
-        super().propose(Op.FOLLOW, encode_step(step), _Ignored())
+        self.local.propose(Op.FOLLOW, encode_step(step), Outcome())  # only a hint, so it may fail
 
-    def ask_lessor(self, kind: int, lease: int, answer: Any, token: Any = None) -> None:
+    async def take_step(self, verb: Verb, *arguments: object) -> None:
+        """Propose a step of the migration, and wait until it is applied. Raises EtcdError."""
+        await own_requests.write(self.local, Op.FOLLOW, encode_step(Step(verb, arguments)))
+
+    def ask_lessor(self, kind: int, lease: int, answer: LeaseAnswer[T], token: T) -> None:
         """Forward a keep-alive to the source."""
         if self.replica.is_promoted or kind != RENEW:
-            super().ask_lessor(kind, lease, answer, token)
+            self.local.ask_lessor(kind, lease, answer, token)
         else:
             self.start(_Refusal(answer, token), partial(self._renew, lease, answer, token))
 
-    async def _renew(self, lease: int, stream: Any, token: Any) -> None:
+    async def _renew(self, lease: int, stream: LeaseAnswer[T], token: T) -> None:
         request = pb.LeaseKeepAliveRequest(ID=lease).SerializeToString()
         response = await self.relay.forward(
             "Lease/LeaseKeepAlive", request, stream.call, is_write=False
         )
         if response is None or await self.has_taken_over():
-            super().ask_lessor(RENEW, lease, stream, token)
+            self.local.ask_lessor(RENEW, lease, stream, token)
         else:
             stream.responded(token, pb.LeaseKeepAliveResponse.FromString(response[1]).TTL)
             stream.settle()
@@ -196,46 +202,41 @@ class MigrationBackend(GatewayBackend):
 
     async def current_state(self) -> MigrationState:
         """Read the migration's state linearizably. Raises EtcdError."""
-        outcome = _Outcome()
-
-        def serve(view: Any, _: Any) -> None:
-            outcome.answered(view.applied_index, b"")
-
-        super().read(cast(Call, outcome), serve, serializable=False)
-        return self.replica.refresh(at_least=await outcome.future)
+        index = await own_requests.read(self.local, lambda view: view.applied_index)
+        return self.replica.refresh(at_least=index)
 
     # --- reads ------------------------------------------------------------------------------------
 
     def read(
-        self, call: Call, serve: Serve, *, serializable: bool, found: Found | None = None
+        self, call: W, serve: Serve[W], *, serializable: bool, found: Found | None = None
     ) -> None:
         """Queue a read. A linearizable one first catches up with the source."""
         if self.replica.is_promoted or getattr(call, "path", b"").startswith(LOCAL_PATHS):
-            super().read(call, serve, serializable=serializable, found=found)
+            self.local.read(call, serve, serializable=serializable, found=found)
         elif not serializable:
-            self._read_after_source(super().read, call, serve)
+            self._read_after_source(self.local.read, call, serve)
         elif status := self.relay.refusal():
             call.fail(status)
         elif has_ended(self.replica.state):
-            super().read(call, partial(self._serve_root, serve), serializable=True)
+            self.local.read(call, partial(self._serve_root, serve), serializable=True)
         else:
-            super().read(call, serve, serializable=True)
+            self.local.read(call, serve, serializable=True)
 
-    def _serve_root(self, serve: Serve, view: Any, call: Call) -> None:
+    def _serve_root(self, serve: Serve[W], view: View, call: W) -> None:
         """Serve only the root role, because revoked permissions are no longer copied."""
-        guard = self.guard
+        guard = self.local.guard
         if guard.on and not guard.state.is_root(guard.caller(call, view)[0]):
             raise EtcdError(MIGRATION_ENDED)
         serve(view, call)
 
-    def probe_health(self, call: Any, serve: Serve, *, serializable: bool) -> None:
+    def probe(self, call: W, serve: Serve[W], *, serializable: bool) -> None:
         """Queue a health check's read. Only a linearizable one depends on the source."""
         if self.replica.is_promoted or serializable:
-            self.probe(call, serve, serializable=serializable)
+            self.local.probe(call, serve, serializable=serializable)
         else:
-            self._read_after_source(self.probe, call, serve)
+            self._read_after_source(self.local.probe, call, serve)
 
-    def _read_after_source(self, read: Callable[..., None], call: Any, serve: Serve) -> None:
+    def _read_after_source(self, read: Callable[..., None], call: W, serve: Serve[W]) -> None:
         async def work() -> None:
             await self.relay.catch_up()
             read(call, serve, serializable=False)
@@ -245,9 +246,9 @@ class MigrationBackend(GatewayBackend):
     def catch_up(self, done: Callable[[], None]) -> bool:
         """Let a watch that starts "now" begin after the client's own writes to the source."""
         if self.replica.is_promoted or self.relay.is_source_down:
-            return super().catch_up(done)
-        waiter = self._catch_ups.begin(done, 4 * CATCH_UP_SECONDS)
-        self.probe_health(waiter, lambda view, _: waiter.end(), serializable=False)
+            return self.local.catch_up(done)
+        waiter = self.local.catch_ups.begin(done, 4 * CATCH_UP_SECONDS)
+        self.probe(waiter, lambda view, _: waiter.end(), serializable=False)
         return True
 
 
@@ -257,39 +258,10 @@ def _is_fence(request: bytes) -> bool:
     return alarm.action == pb.AlarmRequest.ACTIVATE and alarm.alarm == pb.AlarmType.CORRUPT
 
 
-class _Outcome:
-    """Stands in for the call of a proposal or a read, and completes a future."""
-
-    def __init__(self) -> None:
-        self.future: asyncio.Future[int] = asyncio.Future()
-
-    @property
-    def closed(self) -> bool:
-        return self.future.done()
-
-    def answered(self, revision: int, body: bytes) -> None:
-        if not self.closed:
-            self.future.set_result(revision)
-
-    def fail(self, status: Status) -> None:
-        if not self.closed:
-            self.future.set_exception(EtcdError(status))
-
-
-class _Ignored:
-    """Stands in for the call of a proposal that is only a hint, and so may fail."""
-
-    closed = False
-
-    def answered(self, revision: int, body: bytes) -> None:
-        """Do nothing."""
-
-    def fail(self, status: Status) -> None:
-        """Do nothing."""
-
-
 class _Refusal:
     """Passes the failure of one keep-alive on to its stream."""
 
-    def __init__(self, stream: Any, token: Any) -> None:
+    closed = False
+
+    def __init__(self, stream: LeaseAnswer[T], token: T) -> None:
         self.fail = partial(stream.refused, token)

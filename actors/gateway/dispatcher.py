@@ -1,0 +1,324 @@
+"""Queues a gateway's requests for this member's own cluster.
+
+Writes are queued, and all writes of one event-loop iteration are proposed to the Raft log as one
+batch. Reads are queued until they can be served from a *view* (an SQLite read transaction) that is
+recent enough for the requested consistency. Overload and quota checks run before a request is
+queued, so a refused request costs almost nothing.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from trouped.actors.gateway.admin.leader_transfer import Transfers
+from trouped.actors.gateway.admin.member_changes import MemberChanges
+from trouped.actors.gateway.kv.catch_up import (
+    CATCH_UP_SECONDS,
+    WATCH_CATCH_UP_SECONDS,
+    CatchUp,
+    CatchUps,
+)
+from trouped.actors.gateway.kv.lazy_follower import LazyFollower
+from trouped.actors.gateway.kv.lease_calls import LeaseCalls
+from trouped.actors.gateway.kv.proposals import Proposals, Receiver
+from trouped.actors.gateway.kv.quota import SpaceQuota, in_flight_room
+from trouped.actors.gateway.kv.reads import Reads, Serve
+from trouped.actors.gateway.resources import Resources
+from trouped.actors.messages import LeaseAsk, Propose, ReadIndex
+from trouped.api.backend import Changed, Found, LeaseAnswer, T, W, Waiter
+from trouped.api.header import HeaderWriter
+from trouped.api.v3.kv import SMALL_RESPONSE_BYTES, refused
+from trouped.kv.batch import Caller, Op
+from trouped.kv.cluster import Kind, Member
+from trouped.kv.errors import (
+    AUTH_OLD_REVISION,
+    NO_SPACE,
+    REQUEST_TOO_MANY_REQUESTS,
+    Code,
+    EtcdError,
+    Status,
+)
+from trouped.kv.quota import TAKES_SPACE
+from trouped.net.containment import fail_request, guarded
+from trouped.net.grpc.connection import Call
+from trouped.storage.read.reader import Reader, View
+from trouped.transport.peers.frame import MembershipStatus
+
+UNAPPLIED_MAX: Final = 5000
+"""New writes are refused while more committed entries than this are waiting to be applied."""
+UNREAD_BYTES_MAX: Final = 256 << 20
+"""The most bytes of responses that a client may leave unread.
+
+Beyond this limit the client's writes are still applied, but a write's response that is larger than
+SMALL_RESPONSE_BYTES is replaced by an error, to bound the gateway's memory.
+"""
+NEEDS_CALLER: Final = frozenset(
+    (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.LEASE_GRANT, Op.LEASE_REVOKE, Op.AUTH)
+)
+"""The operations for which the state machine needs to know the authenticated user."""
+UNREAD: Final = (
+    "trouped: request was applied, but its response was dropped "
+    "because the client has too many unread responses"
+)
+DROPPED: Final = (
+    "trouped: request was applied, but its response was dropped "
+    "because too many responses are waiting for the copy to catch up with the source"
+)
+
+
+class LocalDispatcher:
+    """Implements api.backend.Dispatcher, and owns the queues in which requests wait."""
+
+    def __init__(self, resources: Resources, reader: Reader) -> None:
+        actor, status, timeouts = resources.actor, resources.status, resources.timeouts
+        timeout = actor.context.config.request_timeout_seconds
+        self._actor = actor
+        self._loop = actor.loop
+        self._status = status
+        self._timeouts = timeouts
+        self.catch_ups = CatchUps(actor.later)
+        self.reader = reader
+        self.guard = resources.guard
+        self.header = HeaderWriter(status.cluster_id, status.member_id)
+        self.proposals = Proposals(
+            resources.session_id,
+            self._send_propose,
+            self.deliver,
+            timeout=timeout,
+            timed_out=timeouts.of_proposal,
+            refuse=self._refuse,
+            callers=self.guard.callers,
+            again=self._propose_again,
+            is_removed=self.is_removed,
+        )
+        self.reads = self._make_reads(timeout)
+        self.lazy_follower = LazyFollower(
+            self.reads,
+            actor.later,
+            self._read_then_end,
+            lambda: not status.is_leader and self._can_catch_up(CATCH_UP_SECONDS),
+        )
+        self.quota = SpaceQuota(
+            status.quota_bytes,
+            reader,
+            self.propose,
+            member_id=status.member_id,
+            room=lambda: in_flight_room(actor.context.data_dir / "member", self.proposals),
+        )
+        self.lease_calls = LeaseCalls(
+            actor.name,
+            self._send_lessor,
+            partial(self.read, serializable=False),
+            actor.later,
+            lambda: status.leader != 0,
+            timeout=timeout,
+        )
+        self.member_changes = self._make_member_changes(timeout)
+        self.transfers = Transfers(
+            status, partial(actor.send, "raft-node"), self.header, actor.log, timeout
+        )
+        self._no_space = False
+        self._overloaded = False
+        self._log_stalled = False
+        with reader.view() as view:
+            self.guard.refresh(view)
+
+    def _make_reads(self, timeout: float) -> Reads:
+        return Reads(
+            self.reader,
+            self._send_read_index,
+            timeout,
+            self._timeouts.of_read,
+            incarnation=self._actor.context.incarnation,
+            on_view=self.guard.refresh,
+        )
+
+    def _make_member_changes(self, timeout: float) -> MemberChanges:
+        config = self._actor.context.config
+        return MemberChanges(
+            self.reader,
+            self._read_as_root,
+            partial(self._actor.send, "raft-node"),
+            self._status,
+            self._timeouts.of_proposal,
+            timeout=timeout,
+            strict=config.strict_reconfig_check,
+            learners_max=config.max_learners,
+        )
+
+    def _read_as_root(self, call: Waiter, serve: Serve[Waiter]) -> None:
+        """Queue a linearizable read for which the caller needs the root role at that moment."""
+
+        def checked(view: View, call: Waiter) -> None:
+            self.guard.check_root(call, view)
+            serve(view, call)
+
+        self.read(call, checked, serializable=False)
+
+    def check_member(self) -> None:
+        """Poll the member's leader and membership, and decide whether to refuse new writes.
+
+        Pending leadership transfers and membership changes are answered if they have finished.
+        Writes are refused while the disk is full or too many committed entries are unapplied. Both
+        conditions are computed here, once per event-loop iteration, so that each request only tests
+        two flags. A flag is old if the gateway was idle, so it is confirmed before a refusal.
+        """
+        status = self._status
+        now = time.monotonic()
+        if self._timeouts.check_leader(now) or len(self.transfers):
+            self.transfers.poll(now)
+        self.member_changes.poll(now)
+        status.verify_sole_voter(self.reader)
+        self._no_space = status.no_space
+        self._overloaded = self._is_overloaded()
+
+    def _is_overloaded(self) -> bool:
+        return self._status.committed_index - self._status.applied_index > UNAPPLIED_MAX
+
+    def check_log_stall(self) -> None:
+        """Record whether writes to the Raft log have stalled.
+
+        During a stall, `read` uses ReadIndex even if this member is the only voter.
+        """
+        self._log_stalled = self._status.is_log_stalled(time.monotonic_ns())
+
+    def is_removed(self) -> bool:
+        """Whether a peer or the database reports that this member has been removed."""
+        if self._status.transport.standing == MembershipStatus.REMOVED:
+            return True
+        with self.reader.view() as view:
+            return self._status.member_id in view.past().removed
+
+    def propose(self, op: int, request: bytes, answer: Receiver) -> None:
+        """Queue a write for the Raft log, unless the member is overloaded or out of space."""
+        if (held := self.catch_ups.held) is not None:
+            held.append(guarded(answer, self.propose, op, request, answer))
+            return
+        if op in TAKES_SPACE:
+            if self._no_space and self._status.no_space:
+                answer.fail(NO_SPACE)
+                return
+            if self.quota.refuses(op, request, answer):
+                self._actor.schedule_flush()
+                return
+        if self.proposals.refuses(op, overloaded=self._overloaded and self._is_overloaded()):
+            answer.fail(REQUEST_TOO_MANY_REQUESTS)
+            return
+        if self.guard.on and op in NEEDS_CALLER and self.guard.known(answer) is None:
+            self._authenticate_and_propose(op, request, answer, lambda caller: None)
+            return
+        self.proposals.add(op, request, answer)
+        self._actor.schedule_flush()
+
+    def _propose_again(self, op: int, request: bytes, answer: Receiver) -> None:
+        """Retry a request that was refused because users or roles changed while it was in flight.
+
+        The retry fails if the caller has a signed token (JWT) from before the change, because that
+        token is valid only for the auth revision at which it was issued.
+        """
+
+        def check(caller: Caller) -> None:
+            if caller[1] not in (0, self.guard.state.revision):
+                raise EtcdError(AUTH_OLD_REVISION)
+
+        self._authenticate_and_propose(op, request, answer, check)
+
+    def _authenticate_and_propose(
+        self, op: int, request: bytes, answer: Receiver, check: Callable[[Caller], None]
+    ) -> None:
+        """Identify the caller with a linearizable read, then queue the write."""
+
+        def serve(view: View, answer: Receiver) -> None:
+            if self.guard.on:
+                check(self.guard.caller(answer, view))
+            self._loop.call_soon(guarded(answer, self.propose, op, request, answer))
+
+        self.reads.add(answer, serve, serializable=False)
+        self._actor.schedule_flush()
+
+    def read(
+        self, call: W, serve: Serve[W], *, serializable: bool, found: Found | None = None
+    ) -> None:
+        """Queue a read for the end of this event-loop iteration.
+
+        The sole voter of a cluster skips ReadIndex, because its own database is always current. It
+        does not skip it while its Raft log is stalled: it then behaves like a member that has lost
+        its quorum.
+        """
+        reads = self.reads
+        if serializable:
+            reads.has_serializable_clients = True
+            if reads.may_lag and self.lazy_follower.end_lag(
+                partial(reads.add, call, serve, serializable=True)
+            ):
+                return
+        fresh = serializable or (self._status.is_sole_voter and not self._log_stalled)
+        reads.add(call, serve, serializable=fresh, found=found)
+        self._actor.schedule_flush()
+
+    def catch_up(self, done: Callable[[], None]) -> bool:
+        """Implement `Dispatcher.catch_up`."""
+        if not self._can_catch_up(WATCH_CATCH_UP_SECONDS):
+            return False
+        self._read_then_end(self.catch_ups.begin(done, WATCH_CATCH_UP_SECONDS))
+        return True
+
+    def _can_catch_up(self, seconds: float) -> bool:
+        """Whether the member may be behind, and a linearizable read may succeed in `seconds`."""
+        status = self._status
+        if status.is_sole_voter or not status.leader:
+            return False
+        return not self.reads.is_stalled(time.monotonic(), seconds)
+
+    def _read_then_end(self, waiter: CatchUp) -> None:
+        self.probe(waiter, lambda view, _: waiter.end(), serializable=False)
+
+    def probe(self, call: W, serve: Serve[W], *, serializable: bool) -> None:
+        """Queue a health-check read. A linearizable one uses ReadIndex even on a sole voter."""
+        self.reads.add(call, serve, serializable=serializable)
+        self._actor.schedule_flush()
+
+    def ask_lessor(self, kind: int, lease: int, answer: LeaseAnswer[T], token: T) -> None:
+        """Queue a keep-alive or TTL request for the lessor, to be sent after this iteration."""
+        self.lease_calls.ask(kind, lease, answer, token)
+        self._actor.schedule_flush()
+
+    def change_members(self, call: Waiter, kind: Kind, member: Member, done: Changed) -> None:
+        """Start a membership change. `done` is called when it has been applied."""
+        self.member_changes.begin(call, kind, member, done)
+
+    def deliver(self, answer: Receiver, revision: int, body: bytes) -> None:
+        """Pass on a write's result, unless its client has too many unread responses."""
+        try:
+            if not isinstance(answer, Call):
+                answer.answered(revision, body)
+            elif len(body) > SMALL_RESPONSE_BYTES and answer.unread_bytes > UNREAD_BYTES_MAX:
+                answer.finish(Code.RESOURCE_EXHAUSTED, UNREAD)
+            else:
+                answer.reply(self.header(revision) + body)
+        except Exception as error:  # noqa: BLE001
+            fail_request(answer, error)
+
+    def _refuse(self, answer: Receiver, status: Status) -> None:
+        try:
+            if isinstance(answer, Call):
+                refused(self, answer, status)
+            else:
+                answer.fail(status)
+        except Exception as error:  # noqa: BLE001
+            fail_request(answer, error)
+
+    def _send_propose(self, message: Propose) -> bool:
+        return self._actor.send("raft-node", message, message.count)
+
+    def _send_lessor(self, message: LeaseAsk) -> bool:
+        actor = self._actor
+        return actor.links.is_open("lessor") and actor.send("lessor", message, len(message.ids))
+
+    def _send_read_index(self, read_id: int) -> None:
+        self._actor.send(
+            "raft-node", ReadIndex(self._actor.name, read_id, self.reads.operations()), 0
+        )
