@@ -71,7 +71,8 @@ if TYPE_CHECKING:
     from trouped.raft.state import ConfState
 
 _KEY_OPS = frozenset((Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.COMPACT))
-_CHANGES_GUARDS = frozenset((Op.AUTH, Op.FOLLOW))
+_DATA_OPS = _KEY_OPS | LEASE_OPS | {Op.AUTH, Op.V2}
+_CHANGES_GUARDS = frozenset((Op.AUTH, Op.ALARM, Op.FOLLOW))
 _TOKEN_OPS = (AuthOp.TOKEN_ADD, AuthOp.TOKENS_USED)
 V2_LARGE_BYTES = 64 << 20
 """Limits the total size of the large results in one Raft entry.
@@ -102,7 +103,6 @@ class Machine:
     """The state machine. Applies committed Raft entries to a store, in order."""
 
     __slots__ = (
-        "_alarmed",
         "_auth",
         "_begins",
         "_big",
@@ -154,13 +154,8 @@ class Machine:
         self._migration = Migration(
             self._store, self._state, self._writer, self._leases, self._auth
         )
-        self._update_alarmed()
         self._v2: Tree | None = None
         self._open_v2(self._store.v2_rows())
-
-    def _update_alarmed(self) -> None:
-        """Note whether writes may have to be refused, so that a request tests only one flag."""
-        self._alarmed = bool(self._state.alarms) or self._migration.is_copy
 
     @property
     def applied_index(self) -> int:
@@ -355,7 +350,7 @@ class Machine:
 
         Requests normally go through `_execute_one`. The two most common kinds are handled inline
         for speed: a plain Put (which never reaches `apply.apply_put`), and a v2 request that only
-        replaces a small value.
+        replaces a small value. Neither is while an alarm or a migration could refuse it.
         """
         progress = self._progress
         results: list[Result] = []
@@ -367,13 +362,14 @@ class Machine:
         add_change = self._writer.changes.append
         pending = self._writer.changes
         guards = self._writable_ranges(callers, len(ops))
+        inline = not (self._state.alarms or self._migration.is_copy)
         set_value = None
         if self._v2 is not None and ops.count(Op.V2) > 1:
             changes = [data for op, data in zip(ops, requests, strict=True) if op == Op.V2]
             self._v2.prefetch(changes)
-            set_value = self._v2.set_value if guards is None and not self._alarmed else None
+            set_value = self._v2.set_value if guards is None and inline else None
         for op, data in zip(ops, requests, strict=True):
-            if op == put and not self._alarmed:
+            if op == put and inline:
                 request = parse(data)
                 if not (
                     request.lease or request.prev_kv or request.ignore_value or request.ignore_lease
@@ -400,6 +396,7 @@ class Machine:
                 add_change = pending.append
             if op in _CHANGES_GUARDS:
                 guards, set_value = self._writable_ranges(callers, len(ops)), None
+                inline = not (self._state.alarms or self._migration.is_copy)
         progress.revision = revision
         return results
 
@@ -419,16 +416,16 @@ class Machine:
         if self._report_progress is not None:
             self._report_progress()
         try:
+            if self._migration.is_copy and _changes_data(op, data):
+                raise EtcdError(MIGRATING)
             if op in _KEY_OPS:
                 return self._execute_key_op(op, data, caller)
             if op in LEASE_OPS:
-                if self._alarmed:
+                if self._state.alarms:
                     self._refuse_alarmed(op, data)
                 if self._auth.state.enabled:
                     self._check_lease_op(op, data, caller)
                 return self._leases.execute(op, data, self._progress)
-            if self._alarmed and (op == Op.V2 or (op == Op.AUTH and data[0] not in _TOKEN_OPS)):
-                self._refuse_if_copy()
             if op == Op.AUTH:
                 self._writer.sync()  # see _lease_key
                 return self._auth.execute(data, caller, self._progress)
@@ -478,7 +475,7 @@ class Machine:
 
     def _execute_key_op(self, op: int, data: bytes, caller: Caller) -> Result:
         writer, progress = self._writer, self._progress
-        if self._alarmed:
+        if self._state.alarms:
             self._refuse_alarmed(op, data)
         if op == Op.COMPACT:  # the gateway has checked permissions; the compactor has no user
             return apply_compact(progress, CompactionRequest.FromString(data))
@@ -505,13 +502,8 @@ class Machine:
         progress.revision = writer.revision
         return result
 
-    def _refuse_if_copy(self) -> None:
-        if self._migration.is_copy:
-            raise EtcdError(MIGRATING)
-
     def _refuse_alarmed(self, op: int, data: bytes) -> None:
         """Refuse all changes under the CORRUPT alarm, and those that add data under NOSPACE."""
-        self._refuse_if_copy()
         kinds = {kind for _, kind in self._state.alarms}
         if AlarmType.CORRUPT in kinds:
             raise EtcdError(CORRUPT)
@@ -526,11 +518,9 @@ class Machine:
         if op == Op.ALARM:
             result = apply_alarm(state.alarms, revision, AlarmRequest.FromString(data))
             self._store.save_alarms(sorted(state.alarms))
-            self._update_alarmed()
             return result
         if op == Op.FOLLOW:
             self._migration.execute(data)
-            self._update_alarmed()
             return self._progress.revision
         if op == Op.CLUSTER_VERSION:
             state.cluster_version = data.decode()
@@ -575,3 +565,8 @@ class Machine:
             self._state.release = release[0]
             self._store.save_release(release[0])
         return self._progress.revision
+
+
+def _changes_data(op: int, data: bytes) -> bool:
+    """Whether a request changes keys, leases or users. Tokens are each cluster's own."""
+    return op in _DATA_OPS and not (op == Op.AUTH and data[0] in _TOKEN_OPS)

@@ -16,9 +16,10 @@ from pathlib import Path
 from typing import Final
 
 from trouped.actors.runtime.base import Actor
+from trouped.storage.db.migration import load_migration
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.factory import default_files
-from trouped.storage.maintenance.rewrite import FAILURES, Rewrite, begin_rewrite, is_loading_copy
+from trouped.storage.maintenance.rewrite import FAILURES, Rewrite, begin_rewrite
 
 PAUSE_SECONDS_MAX: Final = 0.005
 """The pause after a slice is as long as the slice, up to this limit."""
@@ -52,7 +53,11 @@ class Rewriting:
     def start_if_grown(self) -> None:
         """Start a rewrite if the database has doubled and would be smaller with other pages."""
         bits = self._store.sizes()[1].bit_length()
-        if bits > self._size_bits and not self.running and not is_loading_copy(self._store):
+        if (
+            bits > self._size_bits
+            and not self.running
+            and not load_migration(self._store).is_loading
+        ):
             self._size_bits = bits
             self.start_if_useful(defragments=False)
 

@@ -13,7 +13,6 @@ from trouped.actors.archiver.snapshot_job import SnapshotJob
 from trouped.actors.archiver.takeover import Takeover
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.actors.runtime.base import Actor
-from trouped.kv.migration.state import Phase
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import View, view_of
 from trouped.storage.archive.errors import ArchiveError, NameTakenError
@@ -156,11 +155,8 @@ class Uploader:
             return "the first gateway's session"
         if standing.is_leader and view.applied_term != standing.term:
             return "the entries of earlier leaders"
-        if migration := view.migration():
-            is_copying = migration.phase == Phase.COPYING
-        else:
-            is_copying = bool(self._config.follow) and view.position.revision == 1
-        return "the copy of the source that --follow names" if is_copying else ""
+        is_loading = view.migration(bool(self._config.follow)).is_loading
+        return "the copy of the source that --follow names" if is_loading else ""
 
     def _opened(self) -> Bucket:
         self._bucket = self._bucket or self._open_bucket()

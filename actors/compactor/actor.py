@@ -45,6 +45,7 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.kv.batch import Op, encode_batch
 from trouped.policy.auto_compaction import AutoCompaction, policy
+from trouped.storage.read.reopening_reader import ReopeningReader
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.local.streams import Welcome
@@ -242,14 +243,8 @@ class Compactor(Actor):
 
     def _is_copy(self) -> bool:
         """Return whether the cluster is a live migration's copy, which only its source compacts."""
-        if not self.context.config.follow:
-            return False
-        from trouped.kv.migration.state import is_copy  # imported late: they are optional
-        from trouped.storage.read.reader import Reader
-
-        directory = self.context.data_dir / "member" / "db"
-        with closing(Reader(directory)) as reader, reader.view() as view:
-            return is_copy(view.migration())
+        with closing(ReopeningReader(self.context.data_dir / "member" / "db")) as reader:
+            return reader.migration(bool(self.context.config.follow)).is_copy
 
     def _has_unread_events(self, compact: int) -> bool:
         """Return whether a gateway has yet to read events that pruning to `compact` would delete.

@@ -23,7 +23,6 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.base.records import replaced
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.kv.batch import Op
-from trouped.kv.migration.state import is_copy
 from trouped.kv.quota import EMPTY_BYTES
 from trouped.policy.space import Facts, SpacePolicy, SteadyClock
 from trouped.storage.db.database import exists, generation
@@ -131,7 +130,7 @@ class SpaceManager:
                 revision=view.revision,
                 compact_revision=view.compact_revision,
                 is_corrupt=any(kind == AlarmType.CORRUPT for _, kind in alarms),
-                is_copy=is_copy(view.migration()),
+                is_copy=view.migration().is_copy,
                 member_id=self._raft.member_id,
                 members=frozenset(member.id for member in view.members()),
                 no_space=frozenset(member for member, kind in alarms if kind == AlarmType.NOSPACE),

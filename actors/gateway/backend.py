@@ -22,7 +22,6 @@ from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Dispatcher
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.auth.permissions import check_range, check_txn
-from trouped.kv.migration.state import is_copy
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call
 from trouped.storage.read.reader import View
@@ -55,7 +54,7 @@ class GatewayBackend:
     def misses_migration(self) -> bool:
         """Whether the cluster has become a copy of a source, which this gateway cannot serve."""
         with self.reader.view() as view:
-            return not self._serves_copy and is_copy(view.migration())
+            return not self._serves_copy and view.migration().is_copy
 
     def finish_physical_compactions(self) -> None:
         """Answer the physical Compact calls whose compacted history is now deleted from disk."""

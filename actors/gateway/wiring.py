@@ -38,7 +38,6 @@ from trouped.api.v3.lease import LeaseService, min_ttl_seconds
 from trouped.api.v3.maintenance import MaintenanceService
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
-from trouped.kv.migration.state import is_copy
 from trouped.net.grpc.connection import Method
 from trouped.net.grpc.interceptors import Interceptor
 from trouped.net.http.routes import HttpRoutes
@@ -150,7 +149,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
 
 def _migration(resources: Resources, local: LocalDispatcher) -> MigrationDispatcher | None:
     with local.reader.view() as view:
-        if not (resources.actor.context.config.follow or is_copy(view.migration())):
+        if not (resources.actor.context.config.follow or view.migration().is_copy):
             return None
     from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
 

@@ -51,7 +51,6 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.lease_ops import LeaseEvent, encode_checkpoints, encode_expiry
-from trouped.kv.migration.state import is_copy
 from trouped.kv.store import Lease
 from trouped.policy.lease_expiry import AGAIN, CHECKPOINT_NS, SECOND_NS, UNKNOWN, Clock, Lessor
 from trouped.storage.db.database import exists
@@ -144,7 +143,7 @@ class LessorActor(Actor):
         if self._applier.applied_index < grant.first_index:
             return
         reader = self._database()
-        if reader is None or self._is_copy(reader):
+        if reader is None or reader.migration(bool(self.context.config.follow)).is_copy:
             return
         index, leases = reader.leases()
         if index < grant.first_index:
@@ -158,13 +157,6 @@ class LessorActor(Actor):
         if kept:
             self._compensate_stall(now, now - worked_at)
         self.log.info("lessor is primary", term=grant.term, leases=len(leases), kept=len(kept))
-
-    def _is_copy(self, reader: LeaseReader) -> bool:
-        """Return whether the cluster is a copy of a source, or is about to."""
-        state = reader.migration()
-        if state is None:
-            return bool(self.context.config.follow) and self._applier.revision <= 1
-        return is_copy(state)
 
     def _compensate_stall(self, now: int, gap: int) -> None:
         """Compensate for a stall of `gap` nanoseconds, in which no keep-alive could be processed.

@@ -9,7 +9,7 @@ from typing import Final
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.kv.auth.state import FRESH
-from trouped.kv.migration.state import MigrationState, Phase
+from trouped.kv.migration.state import NO_MIGRATION, MigrationState, Phase
 from trouped.storage.read.reader import Reader
 
 POLL_SECONDS: Final = 0.001
@@ -45,11 +45,11 @@ class Replica:
         """
         if self._index < max(at_least, self._applier.applied_index):
             with self.reader.view() as view:
-                state = view.migration()
+                state = view.migration(has_source=True)
                 self._index, self.auth = view.applied_index, view.auth or FRESH
                 self.revision, self.compact_revision = view.revision, view.compact_revision
-            self.state = state or MigrationState()
-            self.has_own_data = state is None and (self.revision, self.auth) != (1, FRESH)
+            self.has_own_data = state is NO_MIGRATION
+            self.state = MigrationState() if self.has_own_data else state
         return self.state
 
     @property

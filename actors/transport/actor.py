@@ -54,7 +54,6 @@ from trouped.actors.shared.transport_state import PeerStatus, TransportStateWrit
 from trouped.actors.transport.debug_service import DebugService
 from trouped.actors.transport.joins import Joins
 from trouped.base.records import replaced
-from trouped.kv.migration.state import older_releases_from
 from trouped.storage.db.database import exists
 from trouped.storage.fs.failures import LostDataError
 from trouped.storage.read.reader import Reader
@@ -371,7 +370,7 @@ class Transport(Actor):
             if self._peers is not None:
                 unknown_peers = self._accepted_unknown_peers(members, past.removed, now)
                 self._peers.cluster_version = pack_version(version) if version else 0
-                self._peers.older_releases_from = older_releases_from(migration)
+                self._peers.older_releases_from = migration.older_releases_from
                 self._peers.set_members(
                     members, past.removed, index=index, unknown_peers=unknown_peers
                 )

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from trouped.base.records import replaced
-from trouped.kv.auth.state import FRESH
 from trouped.kv.migration.state import (
     FORCE_BUMP,
     MigrationState,
@@ -17,8 +16,8 @@ from trouped.kv.migration.state import (
     decode_state,
     decode_step,
     encode_state,
+    expected_state,
     is_allowed,
-    is_copy,
     is_current,
 )
 from trouped.kv.replay import EventKind, ReplayError, Revisions, decode_revisions, replay
@@ -43,21 +42,15 @@ class Migration:
         self._writer = writer
         self._leases = leases
         self._auth = auth
-        self.state = decode_state(state.migration)
-
-    @property
-    def is_copy(self) -> bool:
-        """Whether clients' writes must be refused."""
-        return is_copy(self.state)
+        self._state = decode_state(state.migration)
+        self.is_copy = self._state.is_copy
+        """Kept as an attribute, because every request tests it."""
 
     def execute(self, data: bytes) -> None:
         """Apply a step, if it is current. Its proposer reads the outcome from the stored state."""
-        step, state = decode_step(data), self.state
-        if state is None:
-            is_empty = self._progress.revision == 1 and self._auth.state.packed == FRESH
-            if step.verb != Verb.CLAIM or not is_empty:
-                return
-            state = MigrationState()
+        step, state = decode_step(data), self._state
+        if step.verb == Verb.CLAIM:
+            state = expected_state(state, self._progress.revision, self._auth.state.packed)
         if not is_current(state, step):
             return
         rejected = ""
@@ -72,7 +65,7 @@ class Migration:
             rejected = f"{Verb(step.verb).name} is not possible while {Phase(state.phase).name}"
         if step.number:
             state = replaced(state, number=step.number, rejected=rejected)
-        self.state = state
+        self._state, self.is_copy = state, state.is_copy
         self._store.save_migration(encode_state(state))
 
     def _change_data(self, state: MigrationState, step: Step) -> None:

@@ -27,6 +27,7 @@ from typing import Any, Final, TypeAlias
 import msgpack
 
 from trouped.base.records import field_names, frozen, replaced
+from trouped.kv.auth.state import FRESH
 
 MIGRATION_RELEASE: Final = 3
 """The first `kv.version.RELEASE` whose members can apply the steps."""
@@ -167,6 +168,29 @@ class MigrationState:
     note: AuthNote = ()
     """The latest answer to AuthStatus, which saves the other processes the question."""
 
+    @property
+    def is_copy(self) -> bool:
+        """Whether a source is in charge, so the cluster must not change keys, leases or users."""
+        return Phase.COPYING <= self.phase < Phase.PROMOTED
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether the cluster is a copy that lacks part of the source's snapshot, or its users."""
+        return self.phase == Phase.COPYING
+
+    @property
+    def older_releases_from(self) -> float:
+        """The index that a member older than MIGRATION_RELEASE must have applied to take part.
+
+        Such a member crashes on a step. Given a snapshot instead, it would ignore the phase, and
+        apply writes that the other members refuse.
+        """
+        return inf if self.is_copy else self.final_index
+
+
+NO_MIGRATION: Final = MigrationState(phase=0)
+"""The state of a cluster that was never a copy. It is stored as no bytes."""
+
 
 def note_step(note: AuthNote) -> Step:
     """Return a step that only stores a note: comparison 0 never has to be made."""
@@ -191,10 +215,10 @@ def encode_state(state: MigrationState) -> bytes:
     return data
 
 
-def decode_state(data: bytes) -> MigrationState | None:
-    """Decode the stored state. It is empty, and the result None, if there was no migration."""
+def decode_state(data: bytes) -> MigrationState:
+    """Decode the stored state."""
     if not data:
-        return None
+        return NO_MIGRATION
     stored = dict(
         zip(field_names(MigrationState), msgpack.unpackb(data, use_list=False), strict=False)
     )
@@ -206,9 +230,13 @@ def _values(record: Any) -> list[Any]:
     return [getattr(record, name) for name in field_names(type(record))]
 
 
-def is_copy(state: MigrationState | None) -> bool:
-    """Whether the cluster must not change keys, leases or users by itself."""
-    return state is not None and state.phase != Phase.PROMOTED
+def expected_state(stored: MigrationState, revision: int, auth: int) -> MigrationState:
+    """Return the state of a cluster that is asked to copy a source, which only an unused one can.
+
+    `auth` is its `AuthState.packed`.
+    """
+    is_unused = stored is NO_MIGRATION and (revision, auth) == (1, FRESH)
+    return MigrationState() if is_unused else stored
 
 
 def has_ended(state: MigrationState) -> bool:
@@ -223,20 +251,9 @@ def may_propose(state: MigrationState, verb: Verb) -> bool:
     return verb in (Verb.ROLL_BACK, Verb.COMPARED) or (verb == Verb.TAKE_OVER and state.is_forced)
 
 
-def older_releases_from(state: MigrationState | None) -> float:
-    """Return the index that a member older than MIGRATION_RELEASE must have applied to take part.
-
-    Such a member crashes on a step. Given a snapshot instead, it would ignore the phase, and apply
-    writes that the other members refuse.
-    """
-    if state is None:
-        return 0
-    return inf if is_copy(state) else state.final_index
-
-
 def is_current(state: MigrationState, step: Step) -> bool:
     """Whether a step is neither from a former owner nor a duplicate, and the migration goes on."""
-    if state.phase == Phase.PROMOTED:
+    if not state.is_copy:
         return False
     if step.verb == Verb.CLAIM:
         return bool(step.arguments[0] == state.owner)

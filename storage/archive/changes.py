@@ -12,13 +12,13 @@ from zlib import crc32
 
 import msgpack
 
-from trouped.kv.migration.state import MigrationState, decode_state
+from trouped.kv.migration.state import MigrationState
 from trouped.kv.replay import Event, Revisions, Row
 from trouped.kv.store import SUB_BITS, row_id
 from trouped.storage.archive.journal import has_session_positions, journal_start
 from trouped.storage.archive.segment import SEGMENT_BYTES_MAX, Batch, Header, Position
 from trouped.storage.db.database import open_current
-from trouped.storage.db.leases import load_migration
+from trouped.storage.db.migration import load_migration
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import signed, unsigned
 from trouped.storage.db.store import meta
@@ -101,9 +101,9 @@ class View:
             self._queries.execute(statement, (self.session_place(session), *position)).fetchall()
         )
 
-    def migration(self) -> MigrationState | None:
-        """Return the state of --follow; None if the cluster has never followed a source."""
-        return decode_state(load_migration(self._queries))
+    def migration(self, has_source: bool = False) -> MigrationState:
+        """Return the state of a live migration (see `load_migration`)."""
+        return load_migration(self._queries, has_source)
 
     def events(self, start: Position, end: Position) -> list[Event] | None:
         """Return the changes to leases and users between two positions; None if not recorded."""

@@ -14,7 +14,6 @@ from typing import Final
 
 import apsw
 
-from trouped.kv.migration.state import MigrationState, decode_state
 from trouped.kv.store import Lease
 from trouped.storage.db.queries import Queries
 from trouped.storage.read.reopening_reader import ReopeningReader
@@ -68,12 +67,6 @@ def load_leased_keys(queries: Queries) -> list[bytes]:
     return [key for (key,) in queries.execute(statement).fetchall()]
 
 
-def load_migration(queries: Queries) -> bytes:
-    """Return the state of a live migration, during which the source's clocks decide on leases."""
-    state: bytes = queries.execute("SELECT value FROM meta WHERE name = 'follow'").get or b""
-    return state
-
-
 class LeaseTable(Queries):
     """Implements the lease methods of kv.store.Store."""
 
@@ -115,10 +108,6 @@ class LeaseReader(ReopeningReader):
             return index, load_leases(self._queries)
         finally:
             connection.execute("COMMIT")
-
-    def migration(self) -> MigrationState | None:
-        """Return the state of a live migration; None if there never was one."""
-        return decode_state(load_migration(self._queries))
 
     def some(self, lease_ids: Sequence[int]) -> dict[int, Lease]:
         """Return the leases with these ids, omitting any that do not exist."""

@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import apsw
 import msgpack
@@ -22,7 +22,6 @@ from trouped.kv.store import HistoryRow, Latest, Progress, State
 from trouped.raft.state import ConfState
 from trouped.storage.db.bulk_insert import BulkInsert
 from trouped.storage.db.database import BUSY_MILLISECONDS, sqlite_wal_bytes
-from trouped.storage.db.leases import load_migration
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import BLANKS, V2_EXISTS, signed, unsigned
 from trouped.storage.db.sessions import SessionTable
@@ -32,6 +31,7 @@ from trouped.storage.fs.read_ahead import ReadAhead, begin_reading_at
 if TYPE_CHECKING:
     from trouped.kv.v2.rows import Rows
 
+T = TypeVar("T")
 AUTH: Final = "auth"
 """The key in the `meta` table that stores State.auth."""
 RELEASE: Final = "release"
@@ -213,7 +213,7 @@ class SqliteStore(SessionTable):
             meta(self, RELEASE, 0),
             meta(self, AUTH, FRESH),
             load_downgrade(self),
-            load_migration(self),
+            meta(self, "follow", b""),
         )
 
     def save_progress(self, progress: Progress) -> None:
@@ -341,11 +341,11 @@ class SqliteStore(SessionTable):
         return meta(self, "pruned_to", -1)
 
 
-def meta(queries: Queries, name: str, default: int) -> int:
-    """Return the integer stored under `name` in the `meta` table, or `default`."""
+def meta(queries: Queries, name: str, default: T) -> T:
+    """Return the value stored under `name` in the `meta` table, or `default`."""
     for (value,) in queries.execute("SELECT value FROM meta WHERE name = ?", (name,)).fetchall():
-        number: int = value
-        return number
+        found: T = value
+        return found
     return default
 
 

@@ -28,7 +28,6 @@ from typing import Any, Final, TypeVar
 
 import apsw
 
-from trouped.kv.migration.state import Phase, decode_state
 from trouped.storage.db.database import (
     DatabaseError,
     DiskFullError,
@@ -37,7 +36,7 @@ from trouped.storage.db.database import (
     set_current,
     snapshot_name,
 )
-from trouped.storage.db.leases import load_migration
+from trouped.storage.db.migration import load_migration
 from trouped.storage.db.page_size import choose_page_bytes, sample_history
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.failures import DISK_ERRORS
@@ -80,12 +79,6 @@ _SCHEMA: Final = (
 )
 
 
-def is_loading_copy(store: SqliteStore) -> bool:
-    """Return whether a live migration is loading its source's snapshot."""
-    migration = decode_state(load_migration(store))
-    return migration is not None and migration.phase == Phase.COPYING
-
-
 def begin_rewrite(
     directory: Path, store: SqliteStore, files: Files, *, defragments: bool
 ) -> Rewrite | None:
@@ -94,7 +87,7 @@ def begin_rewrite(
     A rewrite is worth its cost if the page size should change, or if the caller `defragments` and
     the free pages are too many to vacuum in place.
     """
-    if is_loading_copy(store):
+    if load_migration(store).is_loading:
         return None
     size, in_use = store.sizes()
     # A mere change of the page size must not take so much space that writes are refused.

@@ -22,7 +22,7 @@ import apsw
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.cluster import Member, Past
-from trouped.kv.migration.state import MigrationState, decode_state
+from trouped.kv.migration.state import MigrationState
 from trouped.kv.range import is_small, range_response
 from trouped.kv.store import SUB_BITS, Lease, Result, row_id
 from trouped.kv.txn import check_in_order, read_txn
@@ -35,8 +35,8 @@ from trouped.storage.db.leases import (
     load_lease_keys,
     load_leased_keys,
     load_leases,
-    load_migration,
 )
+from trouped.storage.db.migration import load_migration
 from trouped.storage.db.queries import NEWEST, Queries
 from trouped.storage.db.schema import signed
 from trouped.storage.db.sessions import load_results
@@ -218,9 +218,9 @@ class View:
         """Return the target version of a cluster downgrade; "" if there is none."""
         return load_downgrade(self._queries)
 
-    def migration(self) -> MigrationState | None:
-        """Return the state of a live migration; None if there never was one."""
-        return decode_state(load_migration(self._queries))
+    def migration(self, has_source: bool = False) -> MigrationState:
+        """Return the state of a live migration (see `load_migration`)."""
+        return load_migration(self._queries, has_source)
 
     def changed_key(self, revision: int) -> tuple[int, bytes] | None:
         """Return the revision and key of the last change up to `revision` that is still stored."""

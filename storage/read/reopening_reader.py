@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from trouped.kv.migration.state import MigrationState
 from trouped.storage.db.database import generation, open_current
+from trouped.storage.db.migration import load_migration
 from trouped.storage.db.queries import Queries
 
 
 class ReopeningReader:
-    """Base class for readers with one connection to the current database. Not thread-safe."""
+    """A reader with one connection to the current database. Not thread-safe."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -26,6 +28,10 @@ class ReopeningReader:
         self.close()
         self._open()
         return True
+
+    def migration(self, has_source: bool = False) -> MigrationState:
+        """Return the state of a live migration (see `load_migration`)."""
+        return load_migration(self._queries, has_source)
 
     def close(self) -> None:
         """Close the connection."""

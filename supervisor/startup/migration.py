@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 
 from trouped.actors.source.connection import credentials_problem
-from trouped.kv.auth.state import FRESH
 from trouped.kv.errors import MIGRATION_HAS_DATA
+from trouped.kv.migration.state import NO_MIGRATION
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
 from trouped.supervisor.config.config import Config
@@ -22,10 +22,10 @@ def check_migration(config: Config) -> None:
     directory = config.member_dir / "db"
     if exists(directory):
         with closing(Reader(directory)) as reader, reader.view() as view:
-            state, is_empty = view.migration(), (view.revision, view.auth or FRESH) == (1, FRESH)
-        if state is None and not is_empty:
+            state = view.migration(has_source=True)
+        if state is NO_MIGRATION:
             raise StartError(MIGRATION_HAS_DATA.text.removeprefix("trouped: "))
-        if state is not None:
+        if state.owner:  # the migration has begun
             return
     may_join = config.manage_members or not config.is_new_cluster
     if not may_join and (problem := credentials_problem(config.for_actors())):

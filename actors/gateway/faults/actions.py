@@ -20,7 +20,6 @@ from trouped.faults.clients.rules import Rules
 from trouped.kv.batch import Op
 from trouped.kv.errors import COMPACTED, LEASE_NOT_FOUND, EtcdError
 from trouped.kv.lease_ops import encode_expiry
-from trouped.kv.migration.state import is_copy
 from trouped.kv.store import Lease
 from trouped.storage.read.reader import View
 
@@ -84,7 +83,7 @@ class Actions:
 
     async def _check_not_copy(self) -> None:
         """A copy would pass the change to its source, which has not enabled faults."""
-        if await read(self._backend, lambda view: is_copy(view.migration())):
+        if await read(self._backend, lambda view: view.migration().is_copy):
             raise ActionError("this cluster follows a source, whose data a fault must not change")
 
     async def _expire(self, lease: Lease) -> None:

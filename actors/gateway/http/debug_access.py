@@ -21,7 +21,7 @@ import json
 from base64 import b64decode
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from trouped.actors.gateway.http.page_files import is_page_file
 from trouped.api.auth.authenticator import Authenticator
@@ -38,10 +38,9 @@ from trouped.kv.errors import (
     EtcdError,
     Status,
 )
-from trouped.kv.migration.state import Phase
 from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, Request, Response
 from trouped.observe.cluster.queries import Privilege
-from trouped.storage.read.reader import Reader
+from trouped.storage.read.reader import Reader, View
 
 RECHECK_SECONDS: Final = 0.1
 """How often the credentials of an open stream are checked again."""
@@ -147,7 +146,7 @@ class DebugAccess:
         # linearizable read.
         self._read(client, partial(self._check, handle), serializable=True)
 
-    def _check(self, handle: Callable[[], None], view: Source, client: _Client) -> None:
+    def _check(self, handle: Callable[[], None], view: View, client: _Client) -> None:
         refusal = self._listener_refusal(client) or self._copy_refusal(client, view)
         if refusal is not None:
             client.request.reply(refusal)
@@ -191,14 +190,13 @@ class DebugAccess:
             return NEEDS_CERTIFICATE
         return None
 
-    def _copy_refusal(self, client: _Client, view: Any) -> Response | None:
+    def _copy_refusal(self, client: _Client, view: View) -> Response | None:
         """Return an error response while it is not known whether the source has users."""
         is_exempt = client.on_metrics_url and self._metrics_are_exempt
-        if not self._has_source or self._guard.on or is_exempt or is_page_file(client.request.path):
+        if self._guard.on or is_exempt or is_page_file(client.request.path):
             return None
-        state = view.migration()
-        is_copying = state is None or state.phase == Phase.COPYING
-        return _refusal(503, MIGRATION_COPYING.text) if is_copying else None
+        is_loading = view.migration(self._has_source).is_loading
+        return _refusal(503, MIGRATION_COPYING.text) if is_loading else None
 
     def _privilege(self, client: _Client) -> Privilege:
         """Return what an admitted client has proved, by which other members judge its requests."""

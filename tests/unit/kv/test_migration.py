@@ -16,12 +16,12 @@ from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import MIGRATING
 from trouped.kv.lease_ops import encode_expiry
 from trouped.kv.migration.state import (
+    NO_MIGRATION,
     Phase,
     Step,
     Verb,
     decode_state,
     encode_step,
-    older_releases_from,
 )
 from trouped.kv.replay import EventKind, Revisions, encode_revisions
 from trouped.kv.store import row_id
@@ -85,12 +85,12 @@ def test_nothing_local_changes_keys_leases_or_users_until_the_promotion(restarts
 
 
 def test_older_release_may_take_part_only_once_it_has_applied_the_promotion():
-    assert older_releases_from(None) == 0
+    assert NO_MIGRATION.older_releases_from == 0
     driver = Copy()
     driver.send(Step(Verb.PROMOTE, (1, True)))
-    assert older_releases_from(driver.state) > 1 << 64
+    assert driver.state.older_releases_from > 1 << 64
     driver.take(Verb.TAKE_OVER)
-    assert older_releases_from(driver.state) == driver.store.load().progress.applied_index
+    assert driver.state.older_releases_from == driver.store.load().progress.applied_index
 
 
 def test_cluster_with_keys_cannot_be_claimed():

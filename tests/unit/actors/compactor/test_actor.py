@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,9 @@ from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.etcdpb.rpc_pb2 import CompactionRequest
 from trouped.kv.batch import decode_batch
+from trouped.kv.migration.state import MigrationState, Phase, encode_state
+from trouped.storage.db.database import open_or_create
+from trouped.storage.db.store import SqliteStore
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.local.streams import Welcome
 from trouped.transport.shm.table import Cell
@@ -127,8 +131,13 @@ def test_stats_report_the_mode_and_the_leaders_next_run(tmp_path: Path) -> None:
     assert 290 < after["next_run_seconds"] <= 300
 
 
-def test_revisions_are_sampled_on_followers_and_survive_a_restart(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_revisions_are_sampled_on_followers_and_survive_a_restart(tmp_path, is_copy) -> None:
+    """A copy is compacted only by its source, even if its leader was started without --follow."""
     shm = make_shm(tmp_path)
+    (tmp_path / "member").mkdir()
+    with closing(SqliteStore(open_or_create(tmp_path / "member" / "db"))) as store:
+        store.save_migration(encode_state(MigrationState(Phase.FOLLOWING)) if is_copy else b"")
     config = CONFIG | {"auto_compaction_seconds": 100.0}
     sent: list[tuple[str, Any]] = []
 
@@ -153,10 +162,9 @@ def test_revisions_are_sampled_on_followers_and_survive_a_restart(tmp_path: Path
     actor.tick(Tick(150))
 
     assert before == []
-    ((receiver, proposal),) = sent
-    assert receiver == "raft-node"
-    (request,) = decode_batch(proposal.batch).requests
-    assert CompactionRequest.FromString(request).revision == 51  # the revision at second 50
+    proposed = [(to, *decode_batch(proposal.batch).requests) for to, proposal in sent]
+    compaction = CompactionRequest(revision=51).SerializeToString()  # the revision at second 50
+    assert proposed == ([] if is_copy else [("raft-node", compaction)])
 
 
 def test_stats_report_that_auto_compaction_is_off(harness: Harness) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.actors.lessor_actor import OTHER, TERM, Bench
+from tests.support.actors.lessor_actor import CONFIG, OTHER, TERM, Bench
 from tests.support.actors.lessor_actor import bench as bench
 from trouped.actors.lessor.peer_messages import (
     LeaseRequest,
@@ -23,7 +23,8 @@ from trouped.actors.messages import (
 from trouped.actors.metrics.layout import LessorMetric
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
-from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
+from trouped.etcdpb.rpc_pb2 import AuthRoleAddRequest, LeaseGrantRequest, LeaseRevokeRequest
+from trouped.kv.auth.management import AuthOp
 from trouped.kv.batch import Op
 from trouped.kv.lease_ops import encode_checkpoints, encode_expiry
 from trouped.policy.lease_expiry import AGAIN, SECOND_NS, UNKNOWN
@@ -50,6 +51,20 @@ def test_existing_leases_are_loaded_and_extended_on_promotion(bench: Bench) -> N
     bench.lead()
 
     assert bench.ask(1, kind=LeaseKind.REMAINING) == [11]  # one election timeout more
+
+
+@pytest.mark.parametrize(("has_users", "ttl"), [(False, AGAIN), (True, 10)])
+def test_clocks_wait_for_a_migration_only_if_it_can_begin(bench, monkeypatch, has_users, ttl):
+    monkeypatch.setitem(CONFIG, "follow", ("source:2379",))
+    bench.start()
+    if has_users:
+        role = AuthRoleAddRequest(name="role").SerializeToString()
+        bench.apply(bytes((AuthOp.ROLE_ADD,)) + role, ops=bytes((Op.AUTH,)))
+    bench.grant(1, notify=False)
+
+    bench.lead()
+
+    assert bench.ask(1) == [ttl]
 
 
 def test_it_is_not_primary_until_earlier_terms_are_applied(bench: Bench) -> None:
