@@ -12,8 +12,9 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import Any, Final
 
 from trouped.base.page_address import PATH
-from trouped.cli.etcdctl.config import ClientConfig, Endpoint, tls_context
+from trouped.cli.etcdctl.config import tls_context
 from trouped.cli.etcdctl.errors import CommandError
+from trouped.net.client.config import ClientConfig, Endpoint
 
 BODY_BYTES_MAX: Final = 32 << 20
 REASON_CHARACTERS_MAX: Final = 500

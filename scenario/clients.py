@@ -13,9 +13,10 @@ from itertools import count
 from typing import Any, Final
 
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.client.client import Client
+from trouped.net.client.errors import CallError
 from trouped.scenario.checker import model
 from trouped.scenario.checker.history import Call, Event, History, WatchLog
-from trouped.scenario.connection import CallError, Connection, unary
 from trouped.scenario.plan import Load
 
 RETRY_SECONDS: Final = 0.05
@@ -29,11 +30,11 @@ def prefix_end(prefix: bytes) -> bytes:
     return prefix[:-1] + b"0"
 
 
-class Client:
+class LoadClient:
     """Sends one request at a time to one member."""
 
     def __init__(
-        self, number: int, member: str, connection: Connection, history: History, now: Clock
+        self, number: int, member: str, connection: Client, history: History, now: Clock
     ) -> None:
         self.number = number
         self.member = member
@@ -80,12 +81,12 @@ class Client:
         self._history.calls.append(call)
         try:
             async with asyncio.timeout(timeout):
-                await self.connection.open()
+                await self.connection.connect()
                 call.is_sent = True
                 call.answer = await self._send(request, serializable)
         except TimeoutError:
             call.error = "no response in time" if call.is_sent else "cannot connect"
-            self.connection.close()
+            self.connection.disconnect()
         except CallError as error:
             call.error = str(error) if call.is_sent else f"cannot connect: {error}"
         call.returned = self._now()
@@ -96,18 +97,18 @@ class Client:
         connection = self.connection
         body: model.Body
         if isinstance(request, model.Put):
-            put = await unary(connection, "KV/Put", _put(request), pb.PutResponse)
+            put = await connection.call("KV/Put", _put(request), pb.PutResponse)
             header, body = put.header, model.Putted()
         elif isinstance(request, model.Range):
             get = pb.RangeRequest(key=request.key, range_end=request.end, serializable=serializable)
-            found = await unary(connection, "KV/Range", get, pb.RangeResponse)
+            found = await connection.call("KV/Range", get, pb.RangeResponse)
             header, body = found.header, _ranged(found.kvs)
         elif isinstance(request, model.Delete):
             delete = pb.DeleteRangeRequest(key=request.key)
-            gone = await unary(connection, "KV/DeleteRange", delete, pb.DeleteRangeResponse)
+            gone = await connection.call("KV/DeleteRange", delete, pb.DeleteRangeResponse)
             header, body = gone.header, model.Deleted(gone.deleted)
         else:
-            txn = await unary(connection, "KV/Txn", _compare_and_swap(request), pb.TxnResponse)
+            txn = await connection.call("KV/Txn", _compare_and_swap(request), pb.TxnResponse)
             answers = tuple(
                 model.Putted()
                 if each.HasField("response_put")
@@ -150,21 +151,21 @@ def _ranged(kvs: Iterable[Any]) -> model.Ranged:
     return model.Ranged(tuple(map(_kv, kvs)))
 
 
-async def watch(log: WatchLog, prefix: bytes, connection: Connection, now: Clock) -> None:
+async def watch(log: WatchLog, prefix: bytes, connection: Client, now: Clock) -> None:
     """Record one member's events of a prefix until cancelled, resuming after each interruption."""
     while True:
         try:
             async with asyncio.timeout(WATCH_CONNECT_SECONDS):
-                await connection.open()
+                await connection.connect()
             await _tail(log, prefix, connection, now)
         except (CallError, TimeoutError) as error:
             log.error = f"cannot connect: {str(error) or 'no response in time'}"
         finally:
-            connection.close()
+            connection.disconnect()
         await asyncio.sleep(RETRY_SECONDS)
 
 
-async def _tail(log: WatchLog, prefix: bytes, connection: Connection, now: Clock) -> None:
+async def _tail(log: WatchLog, prefix: bytes, connection: Client, now: Clock) -> None:
     """Record events until the watch is cancelled or its stream ends."""
     create = pb.WatchCreateRequest(
         key=prefix, range_end=prefix_end(prefix), start_revision=log.reached + 1

@@ -9,8 +9,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.client.client import Client
+from trouped.net.client.errors import CallError
 from trouped.scenario.clusters import FaultError
-from trouped.scenario.connection import CallError, Connection, unary
 
 POLL_SECONDS: Final = 0.1
 ANSWER_SECONDS: Final = 1.0
@@ -34,7 +35,7 @@ class Leaders:
         self._now = now
         self.roles: dict[str, list[Role]] = {}
 
-    async def poll(self, member: str, connection: Connection) -> None:
+    async def poll(self, member: str, connection: Client) -> None:
         """Record a member's changes of role until cancelled."""
         roles = self.roles.setdefault(member, [])
         try:
@@ -44,16 +45,16 @@ class Leaders:
                     roles.append(role)
                 await asyncio.sleep(POLL_SECONDS)
         finally:
-            connection.close()
+            connection.disconnect()
 
-    async def _ask(self, connection: Connection) -> Role:
+    async def _ask(self, connection: Client) -> Role:
         asked = self._now()
         try:
             async with asyncio.timeout(ANSWER_SECONDS):
                 request = pb.StatusRequest()
-                status = await unary(connection, "Maintenance/Status", request, pb.StatusResponse)
+                status = await connection.call("Maintenance/Status", request, pb.StatusResponse)
         except (CallError, TimeoutError):
-            connection.close()
+            connection.disconnect()
             return Role(asked, "unreachable")
         name = "leader" if status.leader == status.header.member_id else "follower"
         return Role(self._now(), name if status.leader else "no leader", status.raftTerm)

@@ -13,14 +13,15 @@ from typing import Any, Final
 
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults.clients import spec
+from trouped.net.client.client import Client
+from trouped.net.client.errors import CallError
 from trouped.scenario.checker import model
 from trouped.scenario.checker.calls import check_linearizability
 from trouped.scenario.checker.durability import check_durability
 from trouped.scenario.checker.history import END_KEY, Call, Finding, History, Outcome, WatchLog
 from trouped.scenario.checker.watches import check_watches
-from trouped.scenario.clients import RETRY_SECONDS, Client, prefix_end, watch
+from trouped.scenario.clients import RETRY_SECONDS, LoadClient, prefix_end, watch
 from trouped.scenario.clusters import Cluster, FaultError
-from trouped.scenario.connection import CallError, Connect, unary
 from trouped.scenario.leaders import Leaders, Role
 from trouped.scenario.plan import Scenario, ScenarioError, Step
 
@@ -77,7 +78,7 @@ class Runner:
         self,
         scenario: Scenario,
         cluster: Cluster,
-        connect: Connect,
+        connect: Callable[[str], Client],
         prefix: bytes,
         tell: Callable[[str], None],
     ) -> None:
@@ -89,7 +90,7 @@ class Runner:
         self._leaders = Leaders(self._now)
         self._history = History(prefix, 0, is_exclusive=cluster.is_own)
         self._result = Result(scenario, self._history, self._leaders.roles)
-        self._clients: list[Client] = []
+        self._clients: list[LoadClient] = []
 
     def _now(self) -> float:
         return time.monotonic() - self._began
@@ -108,7 +109,7 @@ class Runner:
                     await self._delete_keys()
         finally:
             for client in self._clients:
-                client.connection.close()
+                client.connection.disconnect()
         checks = (check_linearizability, check_watches, check_durability)
         result.findings = [check(history) for check in checks]
         if failed := [fault.describe() for fault in result.faults if fault.error]:
@@ -124,10 +125,10 @@ class Runner:
                     f"unknown member {step.member!r}; use {', '.join(known)}", step.line
                 )
 
-    def _new_client(self, member: str) -> Client:
+    def _new_client(self, member: str) -> LoadClient:
         connection = self._connect(self._cluster.addresses[member])
         self._clients.append(
-            Client(len(self._clients), member, connection, self._history, self._now)
+            LoadClient(len(self._clients), member, connection, self._history, self._now)
         )
         return self._clients[-1]
 
@@ -221,11 +222,11 @@ class Runner:
                 break
             await asyncio.sleep(RETRY_SECONDS)
 
-    async def _write_end(self, client: Client) -> Call:
+    async def _write_end(self, client: LoadClient) -> Call:
         key = self._history.prefix + END_KEY
         return await self._persist(client, lambda: model.Put(key, client.unique_value()))
 
-    async def _persist(self, client: Client, request: Callable[[], model.Request]) -> Call:
+    async def _persist(self, client: LoadClient, request: Callable[[], model.Request]) -> Call:
         """Repeat a request until it succeeds or RECOVERY_SECONDS pass. Return the last call."""
         deadline = self._now() + RECOVERY_SECONDS
         while (call := await client.call(request(), CALL_SECONDS)).answer is None:
@@ -252,7 +253,7 @@ class Runner:
             connection = self._new_client(member).connection
             try:
                 async with asyncio.timeout(CALL_SECONDS):
-                    await unary(connection, "KV/DeleteRange", request, pb.DeleteRangeResponse)
+                    await connection.call("KV/DeleteRange", request, pb.DeleteRangeResponse)
                 return
             except (CallError, TimeoutError) as error:
                 reason = str(error) or "no response in time"

@@ -25,8 +25,8 @@ from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
 from trouped.actors.shared.transport_state import TransportState
-from trouped.actors.source.client import Source, upstream_of
-from trouped.actors.source.connection import credentials_problem
+from trouped.actors.source.client import Source
+from trouped.actors.source.connection import client_of, credentials_problem
 from trouped.actors.source.replica import Replica
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import MIGRATION_HAS_DATA, MIGRATION_OLD_MEMBERS
@@ -138,7 +138,7 @@ class Mirror(LoopActor):
 
     async def _run(self, replica: Replica) -> None:
         config = self.context.config
-        self._source = self._source or Source(config, upstream_of(config), replica)
+        self._source = self._source or Source(client_of(config), replica)
         self._jobs = Jobs(
             self._source,
             replica,

@@ -1,7 +1,7 @@
 """Brings the source's keys, leases, users and compactions into this cluster.
 
 Keys come from a snapshot and then from a watch. The rest sends no events, and is polled.
-Every method raises SourceError if the source fails, and can then be called again.
+Every method raises CallError if the source fails, and can then be called again.
 """
 
 from __future__ import annotations
@@ -16,14 +16,7 @@ from typing import Final
 from trouped.actors.mirror.snapshot import History, downloaded
 from trouped.actors.mirror.steps import Steps
 from trouped.actors.source.client import Source
-from trouped.actors.source.connection import (
-    BUFFER_BYTES,
-    CALL_SECONDS,
-    PROBE_KEY,
-    Responses,
-    SourceError,
-    parse,
-)
+from trouped.actors.source.connection import CALL_SECONDS, PROBE_KEY, SourceError
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
 from trouped.actors.source.verification import check_cluster, overtaken
@@ -32,6 +25,8 @@ from trouped.kv.auth.state import USERS_AND_ROLES
 from trouped.kv.errors import COMPACTED, Code
 from trouped.kv.migration.state import Phase, Verb
 from trouped.kv.replay import Event, EventKind, Revisions, Row, encode_revisions
+from trouped.net.client.calls import BUFFER_BYTES, Responses, parse
+from trouped.net.client.errors import CallError
 from trouped.policy.migration.changes import BATCH_BYTES, auth_events, batches, rows_of
 from trouped.storage.bolt.load import read_auth
 from trouped.storage.bolt.reader import BoltFile
@@ -157,7 +152,7 @@ class Copier:
         try:
             await self._source.read(at=oldest)
             return
-        except SourceError as error:
+        except CallError as error:
             if error.text != COMPACTED.text:
                 raise
         with closing(await self._watch(oldest, b"", BUFFER_BYTES)) as watch:

@@ -13,12 +13,13 @@ from typing import Final
 from trouped.actors.mirror.copier import Copier
 from trouped.actors.mirror.steps import Steps
 from trouped.actors.source.client import Source
-from trouped.actors.source.connection import DivergedError, SourceError
+from trouped.actors.source.connection import DivergedError
 from trouped.actors.source.replica import Replica
 from trouped.base.records import field_names, replaced
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import COMPACTED, FUTURE_REV, EtcdError
 from trouped.kv.migration.state import Comparison, Phase, Verb
+from trouped.net.client.errors import CallError
 
 HASH_SECONDS: Final = 300.0
 CATCH_UP_SECONDS: Final = 30.0
@@ -58,7 +59,7 @@ class Hashes:
                     if hashed := await self._hash_both(at_least=await self._source_revision()):
                         found = hashed
                         break
-        except SourceError as error:
+        except CallError as error:
             found = Comparison(error=error.text)
         except TimeoutError:
             found = Comparison(error=TOO_SLOW)
@@ -81,7 +82,7 @@ class Hashes:
                 await asyncio.wait_for(asyncio.shield(self._attempt), QUICK_HASH_SECONDS)
 
     async def audit(self) -> None:
-        """Compare at the copy's revision, if that is due. Raises DivergedError or SourceError."""
+        """Compare at the copy's revision, if that is due. Raises DivergedError or CallError."""
         if not self._is_audit_due():
             return
         verifications = self._source.verifications
@@ -127,7 +128,7 @@ class Hashes:
             theirs = await self._source.request(
                 "Maintenance/HashKV", request, pb.HashKVResponse, HASH_SECONDS
             )
-        except SourceError as error:
+        except CallError as error:
             if error.text not in (COMPACTED.text, FUTURE_REV.text):
                 raise
             return None

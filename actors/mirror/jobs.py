@@ -20,6 +20,7 @@ from trouped.actors.source.connection import DivergedError, SourceError
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
 from trouped.kv.migration.state import OVERTAKEN, Phase, Verb, encode_step, has_ended
+from trouped.net.client.errors import CallError
 from trouped.policy.migration.fences import SUPERSEDED, alarm_problem
 from trouped.transport.local.log import Logger
 
@@ -96,7 +97,7 @@ class Jobs:
                 self._note(name, "")
             except DivergedError as error:
                 await self._steps.end(error.text)
-            except (SourceError, TimeoutError) as error:
+            except (CallError, TimeoutError) as error:
                 self._note(name, str(error) or "the source did not answer in time")
             await asyncio.sleep(pause)
 
@@ -109,7 +110,7 @@ class Jobs:
         settled = self._loop.call_later(SETTLE_SECONDS, self._note, "tail_keys", "")
         try:
             await self._copier.tail_keys(self._hashes.await_audit)
-        except SourceError as error:
+        except CallError as error:
             if error.text.startswith(OVERTAKEN) and self._lasting != SUPERSEDED:
                 self._lasting = error.text
             raise
@@ -130,7 +131,7 @@ class Jobs:
         replica = self._replica
         while True:
             asked_at = self._loop.time()
-            with suppress(SourceError):  # the other jobs report it
+            with suppress(CallError):  # the other jobs report it
                 position, auth = await self._source.position(), self._users.newest
                 await self._copier.reach(position.revision)
                 if replica.auth >= auth and not alarm_problem(replica.state, position.corrupt):
@@ -143,7 +144,7 @@ class Jobs:
             await asyncio.sleep(POLL_SECONDS)
             self._steps.check()
             problems = (self._problems[job] for job in sorted(self._problems))
-            with suppress(SourceError):  # copying has ended in the meantime
+            with suppress(CallError):  # copying has ended in the meantime
                 await self._report(self._lasting or next(filter(None, problems), ""))
         self._log.error("cannot follow the source", error=self._replica.state.problem)
         while True:

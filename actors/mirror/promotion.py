@@ -20,6 +20,7 @@ from trouped.actors.source.replica import Replica
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import Code
 from trouped.kv.migration.state import Phase, Verb
+from trouped.net.client.errors import CallError
 from trouped.policy.migration import fences
 from trouped.policy.migration.identity import Position
 from trouped.transport.local.log import Logger
@@ -63,7 +64,7 @@ class Promotion:
         if state.phase in (Phase.CHECKING, Phase.FENCING):
             try:
                 await self._promote()
-            except (SourceError, TimeoutError) as error:
+            except (CallError, TimeoutError) as error:
                 reason = str(error) or TOO_SLOW
                 if isinstance(error, DivergedError):
                     await self._steps.end(reason)
@@ -142,7 +143,7 @@ class Promotion:
                 while True:
                     try:
                         return await self._fence_and_drain()
-                    except SourceError as error:
+                    except CallError as error:
                         if error.code != Code.UNAVAILABLE:
                             raise
                         reason = error.text

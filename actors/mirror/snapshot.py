@@ -9,10 +9,11 @@ from pathlib import Path
 from typing import Final
 
 from trouped.actors.source.client import Source
-from trouped.actors.source.connection import SourceError, parse
+from trouped.actors.source.connection import SourceError
 from trouped.etcdpb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from trouped.kv.replay import Row
 from trouped.kv.store import SUB_BITS
+from trouped.net.client.calls import parse
 from trouped.storage.bolt.load import RESTORED_REVISION_MAX, check
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
@@ -24,7 +25,7 @@ SILENCE_SECONDS: Final = 120.0
 
 @asynccontextmanager
 async def downloaded(source: Source, path: Path) -> AsyncIterator[BoltFile]:
-    """Provide a verified snapshot, stored at `path` in the meantime. Raises SourceError."""
+    """Provide a verified snapshot, stored at `path` in the meantime. Raises CallError."""
     try:
         parts = await source.open("Maintenance/Snapshot", SnapshotRequest(), needs_history=False)
         with closing(parts), path.open("wb") as out:

@@ -11,6 +11,7 @@ from typing import Any, Final
 from trouped.actors.source.connection import SourceError
 from trouped.actors.source.replica import Replica
 from trouped.kv.migration.state import ENDED, Step, Verb, encode_step, has_ended, may_propose
+from trouped.net.client.errors import CallError
 
 RETRY_SECONDS: Final = 0.5
 RETRY_BYTES_PER_SECOND: Final = 1 << 20
@@ -74,7 +75,7 @@ class Steps:
         """End the copying for good. Raises SupersededError."""
         try:
             await self.take(Verb.REPORT, f"{ENDED}{reason}; {AFTER_THE_END}")
-        except SourceError:
+        except CallError:
             if not has_ended(self._replica.state):
                 raise
 

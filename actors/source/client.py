@@ -12,26 +12,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from functools import partial
+from contextlib import closing
 from math import inf
 from typing import Any, Final
 
 from google.protobuf.message import Message
 
 from trouped.actors.source.connection import (
-    BUFFER_BYTES,
     CALL_SECONDS,
-    NEEDS_LEADER,
+    DIAL_SECONDS,
     PROXIED,
-    Connection,
     DivergedError,
-    M,
-    Responses,
     SourceError,
-    UnreachableError,
-    parse,
+    ask,
     probe,
-    tls_context,
 )
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.verification import (
@@ -40,31 +34,20 @@ from trouped.actors.source.verification import (
     check_identity,
     cluster_id_of,
 )
-from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import Code, EtcdError
 from trouped.kv.migration.state import OVERTAKEN, Phase, has_ended
-from trouped.net.grpc.client import GrpcClientConnection
-from trouped.net.grpc.failover_client import Endpoint, Upstream
+from trouped.net.client.calls import BUFFER_BYTES, NEEDS_LEADER, M, Responses, parse, unary
+from trouped.net.client.client import Client
+from trouped.net.client.config import Endpoint
+from trouped.net.client.errors import CallError, UnreachableError
+from trouped.net.client.session import Session
 from trouped.policy.migration.fences import alarmed
 from trouped.policy.migration.identity import Position, Trust
 
-DIAL_SECONDS: Final = 2.0
 REFUSAL_SECONDS: Final = 0.2
 """The pause before a server that has failed its verification is asked again."""
 SAME_MEMBER_TRIES: Final = 64
-
-
-def upstream_of(config: ActorConfig) -> Upstream:
-    """Return a connection to the --follow addresses, with failover between them."""
-    secure = bool(config.follow_cacert or config.follow_cert)
-    return Upstream(
-        [Endpoint.parse(text, secure=secure) for text in config.follow],
-        lambda *_, **__: None,  # every caller gets the reason, and retries are frequent
-        partial(tls_context, config),
-        dial_seconds=DIAL_SECONDS,
-        keepalive=(10.0, CALL_SECONDS),
-    )
 
 
 def _now() -> float:
@@ -72,72 +55,70 @@ def _now() -> float:
 
 
 class Source:
-    """One process's client of the source. Every coroutine raises SourceError."""
+    """One process's client of the source. Every coroutine raises CallError."""
 
     def __init__(
         self,
-        config: ActorConfig,
-        upstream: Upstream,
+        client: Client,
         replica: Replica,
         catch_up: Callable[[], Awaitable[Any]] | None = None,
     ) -> None:
         """`catch_up()` brings `replica` up to date with its own cluster, unless it always is."""
-        self._config = config
-        self._upstream = upstream
+        self._client = client  # only for its sessions: its own calls would skip the verification
         self._replica = replica
         self._catch_up = catch_up
-        self._connection: Connection | None = None
+        self._session: Session | None = None
         self._trust = Trust()
         self._doubt = ""  # why the history could not be verified
         self._was_copying = True
-        self._verifying: asyncio.Task[Connection | SourceError] | None = None
+        self._verifying: asyncio.Task[Session | CallError] | None = None
         self._refused_until = -inf
         self.verifications = 0
         """How often the source's history has been verified."""
 
     # --- verification -----------------------------------------------------------------------------
 
-    async def verified(self, *, needs_history: bool = True) -> Connection:
-        """Return a connection to the source. Raises UnreachableError."""
+    async def verified(self, *, needs_history: bool = True) -> Session:
+        """Return a session with the source. Raises UnreachableError."""
         if has_ended(state := self._replica.refresh()):
             raise UnreachableError(state.problem)
         if self._was_copying and state.phase != Phase.COPYING:  # any cluster has passed until now
             self._trust.revoke()
-        grpc, connection = await self._dial(), self._connection
-        if connection is None or connection.grpc is not grpc or not self._trust.holds(_now()):
-            connection = await self._verification()
+        session = await self._dial()
+        if session is not self._session or not self._trust.holds(_now()):
+            session = await self._verification()
         if needs_history and self._doubt:
             raise UnreachableError(self._doubt)
-        return connection
+        return session
 
-    async def _verification(self) -> Connection:
+    async def _verification(self) -> Session:
         """Share one verification among all callers. It outlives those that give up."""
         if self._verifying is None or (self._verifying.done() and _now() >= self._refused_until):
             self._verifying = asyncio.create_task(self._verify_any())
         outcome = await asyncio.shield(self._verifying)
-        if isinstance(outcome, SourceError):
+        if isinstance(outcome, CallError):
             kind = DivergedError if isinstance(outcome, DivergedError) else UnreachableError
             raise kind(outcome.text, outcome.code)
         return outcome
 
-    async def _verify_any(self) -> Connection | SourceError:
+    async def _verify_any(self) -> Session | CallError:
         """Verify a connection. After a failure it is closed, so that the next address is tried."""
         self._trust.revoke()
-        failure, addresses = SourceError("--follow is not set"), len(self._upstream.endpoints)
+        failure: CallError = SourceError("--follow is not set")
+        addresses = len(self._client.upstream.endpoints)
         for _ in range(addresses):
             try:
-                grpc = await self._dial()
+                session = await self._dial()
                 await self._await_own_cluster()
             except UnreachableError as error:
                 return error
-            if self._connection is None or self._connection.grpc is not grpc:
-                self._connection = Connection(grpc, self._config)
+            self._session = session
             try:
-                return await self._verify(self._connection)
-            except SourceError as error:
+                return await self._verify(session)
+            except CallError as error:
                 failure = error
             if addresses > 1 or failure.code == Code.UNAVAILABLE:
-                grpc.close()
+                session.connection.close()
             if isinstance(failure, DivergedError):
                 break
         self._refused_until = _now() + REFUSAL_SECONDS
@@ -151,32 +132,29 @@ class Source:
             except EtcdError as error:
                 raise UnreachableError(error.status.text, error.status.code) from None
 
-    async def _verify(self, connection: Connection) -> Connection:
+    async def _verify(self, session: Session) -> Session:
         state = self._replica.refresh()
         try:
             async with asyncio.timeout(CALL_SECONDS):
-                await check_identity(connection, state)
-                term, self._doubt = await check_history(connection, self._replica)
+                await check_identity(session, state)
+                term, self._doubt = await check_history(session, self._replica)
         except TimeoutError:
             text = f"the source did not answer within {CALL_SECONDS:g} s"
             raise SourceError(text, Code.UNAVAILABLE) from None
         self._trust.grant(term, _now())
         self._was_copying = state.phase == Phase.COPYING
         self.verifications += not self._doubt
-        return connection
+        return session
 
-    async def _dial(self) -> GrpcClientConnection:
-        found: asyncio.Future[GrpcClientConnection | None] = asyncio.Future()
-        self._upstream.connected(lambda one: None if found.done() else found.set_result(one))
-        grpc = await found
-        if grpc is None:
-            text = f"the source is unreachable: {self._upstream.error}"
-            raise UnreachableError(text, Code.UNAVAILABLE)
-        return grpc
+    async def _dial(self) -> Session:
+        try:
+            return await self._client.session()
+        except UnreachableError as error:
+            raise UnreachableError(f"the source is unreachable: {error}", error.code) from None
 
     async def check_addresses(self) -> None:
         """Raise SourceError if the addresses that answer belong to more than one cluster."""
-        endpoints = sorted(self._upstream.endpoints)
+        endpoints = sorted(self._client.upstream.endpoints)
         if len(endpoints) == 1:
             return
         ids = await asyncio.gather(*map(self._cluster_id_at, endpoints))
@@ -187,15 +165,13 @@ class Source:
 
     async def _cluster_id_at(self, endpoint: Endpoint) -> int:
         """Return 0 if the member does not answer."""
-        if (grpc := await self._upstream.dial(endpoint)) is None:
-            return 0
         try:
-            async with asyncio.timeout(DIAL_SECONDS):
-                return await cluster_id_of(Connection(grpc, self._config))
-        except (SourceError, TimeoutError):
+            _, connection = await self._client.upstream.dialer.dial([endpoint])
+            with closing(connection):
+                async with asyncio.timeout(DIAL_SECONDS):
+                    return await cluster_id_of(Session(connection, self._client.config))
+        except (CallError, TimeoutError):
             return 0
-        finally:
-            grpc.close()
 
     def distrust(self) -> None:
         """Verify the source again before the next call."""
@@ -211,7 +187,7 @@ class Source:
             if is_linearizable and header.revision < floor and state.phase != Phase.COPYING:
                 text = f"the source answered at revision {header.revision}, after {floor}"
                 raise SourceError(text, Code.UNAVAILABLE)
-        except SourceError as error:
+        except CallError as error:
             if error.code == Code.UNAVAILABLE:
                 self._trust.revoke()
             raise
@@ -225,7 +201,7 @@ class Source:
         A stream outlives its credentials. Once those are refused, users can no longer be copied, so
         new keys would be served with old permissions, or with none.
         """
-        if (await self.verified(needs_history=False)).grpc is not stream.connection:
+        if (await self.verified(needs_history=False)).connection is not stream.connection:
             raise SourceError("the connection to the source has changed", Code.UNAVAILABLE)
         if self._doubt and not self._doubt.startswith(OVERTAKEN):
             raise SourceError(self._doubt)
@@ -233,31 +209,33 @@ class Source:
     async def answers(self, seconds: float) -> bool:
         """Return whether a server that may be the source is running, whatever its history."""
         try:
-            grpc = await self._dial()
+            connection = (await self._dial()).connection
         except UnreachableError:
             return False
         try:
             async with asyncio.timeout(seconds):
-                await check_identity(Connection(grpc, self._config), self._replica.state)
-        except (SourceError, TimeoutError) as error:
+                await check_identity(Session(connection, self._client.config), self._replica.state)
+        except (CallError, TimeoutError) as error:
             if isinstance(error, TimeoutError) or error.code == Code.UNAVAILABLE:
-                grpc.close()
+                connection.close()
                 return False
         return True
 
     # --- with a client's credentials --------------------------------------------------------------
 
     async def forward(
-        self, connection: Connection, method: str, data: bytes, token: str = ""
+        self, session: Session, method: str, data: bytes, token: str = ""
     ) -> pb.CompactionResponse:
-        """Send a client's request on a connection that `verified` has just returned.
+        """Send a client's request on a session that `verified` has just returned.
 
-        The response's type has no field but the header, and keeps the others as unknown fields.
+        The session's own token is not sent. The response's type has no field but the header, and
+        keeps the others as unknown fields.
         """
         headers = (PROXIED, (b"token", token.encode())) if token else (PROXIED,)
 
         async def call() -> pb.CompactionResponse:
-            return parse(pb.CompactionResponse, await connection.unary(method, data, headers))
+            response = await unary(session.connection, method, data, headers)
+            return parse(pb.CompactionResponse, response)
 
         return await self._checked(call(), is_linearizable=method.startswith("KV/"))
 
@@ -273,8 +251,8 @@ class Source:
         needs_history: bool = True,
     ) -> M:
         """Make a unary call."""
-        connection = await self.verified(needs_history=needs_history)
-        call = connection.request(method, request, kind, seconds)
+        session = await self.verified(needs_history=needs_history)
+        call = ask(session, method, request, kind, seconds)
         return await self._checked(call, is_linearizable=method == "KV/Range")
 
     async def open(
@@ -287,9 +265,8 @@ class Source:
     ) -> Responses:
         """Start a streaming call, which ends if its member loses the leader."""
         await self.read(needs_history=needs_history)  # logs in if necessary
-        connection = await self.verified(needs_history=needs_history)
-        headers = (NEEDS_LEADER, *connection.credentials())
-        return connection.start(method, request.SerializeToString(), headers, limit)
+        session = await self.verified(needs_history=needs_history)
+        return session.open(method, request, (NEEDS_LEADER,), limit)
 
     async def read(self, at: int = 0, *, needs_history: bool = True) -> pb.ResponseHeader:
         """Return the header of a linearizable read at the revision `at`."""

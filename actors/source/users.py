@@ -9,11 +9,12 @@ from contextlib import suppress
 from typing import Final
 
 from trouped.actors.source.client import Source
-from trouped.actors.source.connection import DivergedError, SourceError, probe
+from trouped.actors.source.connection import DivergedError, probe
 from trouped.actors.source.replica import Replica
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
 from trouped.kv.migration.state import NOTE_RELEASE, Step, note_step
+from trouped.net.client.errors import CallError
 from trouped.policy.migration.auth_polls import AuthPolls, covers
 from trouped.policy.migration.identity import Position
 
@@ -39,10 +40,10 @@ class SourceUsers:
 
     async def anonymous_read(self, *, needs_history: bool = True) -> pb.ResponseHeader | None:
         """Return the header of a linearizable read, or None if authentication is enabled."""
-        connection = await self._source.verified(needs_history=needs_history)
+        session = await self._source.verified(needs_history=needs_history)
         try:
-            return (await self._source.forward(connection, "KV/Range", _PROBE)).header
-        except SourceError as error:
+            return (await self._source.forward(session, "KV/Range", _PROBE)).header
+        except CallError as error:
             if error.text != USER_EMPTY.text:
                 raise
             return None

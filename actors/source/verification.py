@@ -12,21 +12,17 @@ from typing import Final
 
 from google.protobuf.wrappers_pb2 import UInt64Value
 
-from trouped.actors.source.connection import (
-    PROBE_KEY,
-    Connection,
-    DivergedError,
-    SourceError,
-    parse,
-    probe,
-)
+from trouped.actors.source.connection import PROBE_KEY, DivergedError, SourceError, ask, probe
 from trouped.actors.source.replica import Replica
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import COMPACTED, FUTURE_REV, Code
 from trouped.kv.migration.state import OVERTAKEN, MigrationState, Phase
+from trouped.net.client.calls import Responses, parse, unary
+from trouped.net.client.errors import CallError
+from trouped.net.client.session import Session
 from trouped.policy.migration.identity import is_same_answer, samples
 
-IDENTIFY: Final = "/trouped.Follow/Identify"
+IDENTIFY: Final = "Follow/Identify"
 """The method with which a copy tells its `MigrationState.migration_id`."""
 LOOP: Final = "--follow leads back to this cluster; set it to the addresses of the source"
 START_AGAIN: Final = "move the clients back, and start this cluster again without its data"
@@ -49,51 +45,56 @@ def overtaken(revision: int) -> str:
     return f"{OVERTAKEN}it ends at revision {revision}; {START_AGAIN}"
 
 
-async def check_identity(connection: Connection, state: MigrationState) -> None:
+async def check_identity(session: Session, state: MigrationState) -> None:
     """Raise SourceError unless the server has the source's cluster id, and is not this cluster."""
     # The cluster id cannot reveal a loop: with equal flags, the source and its copy have the same.
     try:
-        migration_id = parse(UInt64Value, await connection.unary(IDENTIFY, b"")).value
-    except SourceError as error:
+        migration_id = parse(UInt64Value, await unary(session.connection, IDENTIFY, b"")).value
+    except CallError as error:
         if error.code == Code.UNAVAILABLE:
             raise
     else:
         if migration_id == state.migration_id:
             raise SourceError(LOOP, Code.UNAVAILABLE)
-    check_cluster(state, await cluster_id_of(connection))
+    check_cluster(state, await cluster_id_of(session))
 
 
-async def cluster_id_of(connection: Connection) -> int:
-    """Return a server's cluster id. Raises SourceError."""
+async def cluster_id_of(session: Session) -> int:
+    """Return a server's cluster id. Raises CallError."""
     try:
-        data = await connection.unary("KV/Range", probe().SerializeToString())
+        data = await unary(session.connection, "KV/Range", probe().SerializeToString())
         return parse(pb.RangeResponse, data).header.cluster_id
-    except SourceError as error:
+    except CallError as error:
         if error.code == Code.UNAVAILABLE:
             raise
     # With authentication, the refusal of a watch is the only anonymous answer that has a header.
     watch = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=PROBE_KEY))
-    with closing(connection.start("Watch/Watch", watch.SerializeToString(), ())) as responses:
+    data = watch.SerializeToString()
+    with closing(Responses(session.connection, "Watch/Watch", data)) as responses:
         header = parse(pb.WatchResponse, await responses.next()).header
-    return header.cluster_id or (await connection.read()).cluster_id
+    return header.cluster_id or (await _read(session)).cluster_id
 
 
-async def check_history(connection: Connection, replica: Replica) -> tuple[int, str]:
+async def _read(session: Session) -> pb.ResponseHeader:
+    return (await ask(session, "KV/Range", probe(), pb.RangeResponse)).header
+
+
+async def check_history(session: Session, replica: Replica) -> tuple[int, str]:
     """Return the server's Raft term, and why its history cannot be compared, or else "".
 
-    Raises DivergedError if its history is not the copy's, and SourceError if it is unavailable.
+    Raises DivergedError if its history is not the copy's, and CallError if it is unavailable.
     """
     try:
-        return await _compare_history(connection, replica)
-    except SourceError as error:
+        return await _compare_history(session, replica)
+    except CallError as error:
         if isinstance(error, DivergedError) or error.code == Code.UNAVAILABLE:
             raise
         return 0, error.text
 
 
-async def _compare_history(connection: Connection, replica: Replica) -> tuple[int, str]:
+async def _compare_history(session: Session, replica: Replica) -> tuple[int, str]:
     state, revision = replica.refresh(), replica.revision
-    header = await connection.read()
+    header = await _read(session)
     check_cluster(state, header.cluster_id)
     if state.phase == Phase.COPYING:
         return header.raft_term, ""
@@ -102,12 +103,12 @@ async def _compare_history(connection: Connection, replica: Replica) -> tuple[in
     with replica.reader.view() as view:
         revision = min(view.revision, header.revision)
         reads = samples(view.changed_key, revision, min(revision, view.compact_revision))
-    outcomes = await asyncio.gather(*(_compare(connection, replica, r, revision) for r in reads))
+    outcomes = await asyncio.gather(*(_compare(session, replica, r, revision) for r in reads))
     return header.raft_term, "" if all(outcomes) else overtaken(revision)
 
 
 async def _compare(
-    connection: Connection, replica: Replica, sample: pb.RangeRequest, newest: int
+    session: Session, replica: Replica, sample: pb.RangeRequest, newest: int
 ) -> bool:
     """Read a key on both sides; return False if even the revision `newest` has been compacted."""
     for revision in (sample.revision, newest):
@@ -119,8 +120,8 @@ async def _compare(
             read.keys_only = True
             ours.kvs[0].value = b""
         try:
-            theirs = await connection.request("KV/Range", read, pb.RangeResponse)
-        except SourceError as error:
+            theirs = await ask(session, "KV/Range", read, pb.RangeResponse)
+        except CallError as error:
             if error.text == FUTURE_REV.text:
                 raise DivergedError(f"the source has lost revision {read.revision}") from None
             if error.text != COMPACTED.text:

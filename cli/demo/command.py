@@ -19,10 +19,11 @@ from typing import Final
 from trouped.base.page_address import PATH
 from trouped.base.redaction import escaped
 from trouped.cli.demo.load import PREFIX, plaintext_config, run_load, why_not_serving
-from trouped.cli.etcdctl.config import DEFAULT_PORT, ClientConfig
+from trouped.cli.etcdctl.config import DEFAULT_PORT
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.output import warn
 from trouped.faults import injector
+from trouped.net.client.config import ClientConfig
 from trouped.supervisor.local.cluster import ClusterError, LocalClusterMember, local_cluster
 from trouped.supervisor.local.member import MemberError
 from trouped.transport.local.run_directory import RunDirectoryError, find_run_directory

@@ -11,18 +11,15 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from trouped.cli.etcdctl.client import Client
-from trouped.cli.etcdctl.config import (
-    KEEPALIVE_SECONDS_MIN,
-    REQUEST_BYTES_MAX,
-    ClientConfig,
-    parse_endpoint,
-)
-from trouped.cli.etcdctl.dialer import DialError
+from trouped.cli.etcdctl.client import explain
+from trouped.cli.etcdctl.config import parse_endpoint
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.output import warn
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.net.grpc.client import MESSAGE_BYTES_MAX
+from trouped.kv.errors import Code
+from trouped.net.client.client import Client
+from trouped.net.client.config import ClientConfig
+from trouped.net.client.errors import CallError
 
 PREFIX: Final = b"/demo/"
 PREFIX_END: Final = b"/demo0"
@@ -40,18 +37,10 @@ def plaintext_config(text: str) -> ClientConfig:
     if endpoint.is_secure or endpoint.port is None:
         raise CommandError(f"invalid endpoint {text!r}: the demo connects over TCP without TLS")
     return ClientConfig(
-        endpoints=(endpoint,),
-        tls=None,
-        server_name="",
-        user="",
-        password="",
-        token="",
+        (endpoint,),
         dial_seconds=TIMEOUT_SECONDS,
         command_seconds=TIMEOUT_SECONDS,
-        keepalive_seconds=KEEPALIVE_SECONDS_MIN,
         keepalive_timeout_seconds=TIMEOUT_SECONDS,
-        request_bytes_max=REQUEST_BYTES_MAX,
-        response_bytes_max=MESSAGE_BYTES_MAX,
     )
 
 
@@ -65,11 +54,9 @@ async def why_not_serving(config: ClientConfig) -> str:
     with Client(config) as client:
         try:
             await client.connect()
-            await client.request(
-                "KV/Range", pb.RangeRequest(key=PREFIX), pb.RangeResponse, is_read=True
-            )
-        except (CommandError, DialError) as error:
-            return str(error) or "no response"
+            await client.request("KV/Range", pb.RangeRequest(key=PREFIX), pb.RangeResponse)
+        except CallError as error:
+            return explain(error)
     return ""
 
 
@@ -83,10 +70,10 @@ async def _repeat(
             try:
                 await client.connect()
                 await work(client)
-            except (CommandError, DialError) as error:
-                if str(error) != reported:
-                    reported = str(error)
-                    warn(f"The load's {what} at {config.endpoints[0].text} failed: {error}")
+            except CallError as error:
+                if (reason := explain(error)) != reported:
+                    reported = reason
+                    warn(f"The load's {what} at {config.endpoints[0].text} failed: {reason}")
         await asyncio.sleep(RETRY_SECONDS)
 
 
@@ -95,8 +82,8 @@ async def _requests(client: Client) -> None:
         # The distribution is skewed, so that some keys are hot.
         key = PREFIX + b"items/%d" % int(random.triangular(0, KEYS, 0))
         put = pb.PutRequest(key=key, value=b"round %d" % number)
-        await client.request("KV/Put", put, pb.PutResponse, is_read=False)
-        await client.request("KV/Range", pb.RangeRequest(key=key), pb.RangeResponse, is_read=True)
+        await client.request("KV/Put", put, pb.PutResponse)
+        await client.request("KV/Range", pb.RangeRequest(key=key), pb.RangeResponse)
         if number % LEASE_EVERY_ROUNDS == 0:
             await _open_session(client)
         await asyncio.sleep(random.uniform(0, 2 * ROUND_SECONDS))
@@ -105,19 +92,19 @@ async def _requests(client: Client) -> None:
 async def _open_session(client: Client) -> None:
     """Create a key with a new lease in a transaction, and leave the lease to expire."""
     grant = pb.LeaseGrantRequest(TTL=LEASE_TTL_SECONDS)
-    lease = await client.request("Lease/LeaseGrant", grant, pb.LeaseGrantResponse, is_read=False)
+    lease = await client.request("Lease/LeaseGrant", grant, pb.LeaseGrantResponse)
     key = PREFIX + b"sessions/%x" % lease.ID
     txn = pb.TxnRequest(
         compare=[pb.Compare(key=key, target=pb.Compare.CREATE, create_revision=0)],
         success=[pb.RequestOp(request_put=pb.PutRequest(key=key, lease=lease.ID))],
     )
-    await client.request("KV/Txn", txn, pb.TxnResponse, is_read=False)
+    await client.request("KV/Txn", txn, pb.TxnResponse)
 
 
 async def _watch(client: Client) -> None:
     create = pb.WatchCreateRequest(key=PREFIX, range_end=PREFIX_END)
     request = pb.WatchRequest(create_request=create)
-    async for response in client.stream("Watch/Watch", request, pb.WatchResponse, half_close=False):
+    async for response in client.stream("Watch/Watch", request, pb.WatchResponse):
         if response.canceled:
             reason = response.cancel_reason or f"compacted at revision {response.compact_revision}"
-            raise CommandError(f"the watch was canceled: {reason}")
+            raise CallError(f"the watch was canceled: {reason}", Code.CANCELED)

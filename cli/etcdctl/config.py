@@ -7,69 +7,24 @@ import os
 import ssl
 import sys
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 from trouped.cli.etcdctl.command_line import Arguments
 from trouped.cli.etcdctl.errors import CommandError, UsageError
 from trouped.cli.output import warn
+from trouped.net.client.config import (
+    KEEPALIVE_SECONDS_MIN,
+    MESSAGE_BYTES_MAX,
+    ClientConfig,
+    Endpoint,
+)
 from trouped.net.go_syntax import SECOND, quote
-from trouped.net.grpc.client import MESSAGE_BYTES_MAX
 from trouped.net.tls.certificates import CertificateError, make_client_context
 from trouped.supervisor.config.errors import StartError
 
 DEFAULT_PORT: Final = 2379
 REQUEST_BYTES_MAX: Final = 2 * 1024 * 1024
-KEEPALIVE_SECONDS_MIN: Final = 10.0
-"""The shortest interval between the client's keepalive pings, the same minimum as in grpc-go.
-
-A shorter --keepalive-time is raised to this value, because servers disconnect clients that ping too
-often.
-"""
-
-
-@dataclass(frozen=True, slots=True)
-class Endpoint:
-    """One member's address. Without a `port`, `host` is the path of a Unix socket."""
-
-    text: str
-    host: str
-    port: int | None
-    is_secure: bool
-
-    @property
-    def authority(self) -> str:
-        """The value of HTTP/2's `:authority`."""
-        if self.port is None:
-            return "localhost"
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
-
-    @property
-    def server_name(self) -> str:
-        """The name that the member's certificate must have."""
-        if self.port is None:
-            return os.path.basename(self.host).partition(":")[0]
-        return self.host.removesuffix(".")
-
-
-@dataclass(frozen=True, slots=True)
-class ClientConfig:
-    """A client's settings. If `user` or `password` is empty, the client does not log in."""
-
-    endpoints: tuple[Endpoint, ...]
-    tls: ssl.SSLContext | None
-    server_name: str
-    """If not empty, the name that every endpoint's TLS certificate must have."""
-    user: str
-    password: str = field(repr=False)
-    token: str = field(repr=False)
-    dial_seconds: float
-    command_seconds: float
-    keepalive_seconds: float
-    keepalive_timeout_seconds: float
-    request_bytes_max: int
-    response_bytes_max: int
 
 
 def client_config(arguments: Arguments) -> ClientConfig:
@@ -114,7 +69,8 @@ def parse_endpoint(text: str, *, prefers_tls: bool) -> Endpoint:
     """
     scheme, _, path = text.partition(":")
     if scheme in ("unix", "unixs") and (path := path.removeprefix("//")):
-        return Endpoint(text, path, None, scheme == "unixs" or prefers_tls)
+        is_secure, name = scheme == "unixs" or prefers_tls, os.path.basename(path).partition(":")[0]
+        return Endpoint(path, is_secure, is_unix=True, text=text, socket_name=name)
     try:
         url = urlsplit(text if "://" in text else f"//{text}")
         host, port = url.hostname or "", url.port
@@ -124,7 +80,8 @@ def parse_endpoint(text: str, *, prefers_tls: bool) -> Endpoint:
     if not host or url.scheme not in ("", "http", "https"):
         raise CommandError(f"invalid endpoint {quote(text)}: expected HOST:PORT or a URL")
     is_secure = url.scheme == "https" or (not url.scheme and prefers_tls)
-    return Endpoint(text, host, DEFAULT_PORT if port is None else port, is_secure)
+    host = f"[{host}]" if ":" in host else host
+    return Endpoint(f"{host}:{DEFAULT_PORT if port is None else port}", is_secure, text=text)
 
 
 def _discovered(flags: dict[str, Any]) -> list[str]:

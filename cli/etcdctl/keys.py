@@ -44,10 +44,9 @@ def _send(
 ) -> None:
     """Send `request` to the cluster and print the response."""
     printer = Printer(arguments)
-    is_read = isinstance(request, pb.RangeRequest)
     response: Response = with_client(
         client_config(arguments),
-        lambda client: client.request(method, request, response_type, is_read=is_read),
+        lambda client: client.request(method, request, response_type),
     )
     printer.print(response)
 

@@ -10,10 +10,9 @@ import asyncio
 import os
 from typing import Final, NoReturn
 
-from trouped.cli.etcdctl.client import STALE_TOKEN, Client, RpcError, with_client
+from trouped.cli.etcdctl.client import explain, with_client
 from trouped.cli.etcdctl.command_line import Arguments, Command
 from trouped.cli.etcdctl.config import client_config
-from trouped.cli.etcdctl.dialer import DialError
 from trouped.cli.etcdctl.errors import BAD_FEATURE, INTERRUPTED, CommandError, UsageError
 from trouped.cli.etcdctl.key_ranges import key_range
 from trouped.cli.etcdctl.keys import PREFIX, PREV_KV
@@ -22,12 +21,13 @@ from trouped.cli.output import warn
 from trouped.cli.pflag import Option
 from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from trouped.kv import errors
+from trouped.net.client.calls import NEEDS_LEADER
+from trouped.net.client.client import Client
+from trouped.net.client.errors import CallError
+from trouped.net.client.session import STALE_TOKEN
 from trouped.net.go_syntax import quote
 
 RESUME_SECONDS: Final = 0.25
-# Without this header, a member that is cut off from the cluster would keep the watch open but send
-# no events.
-REQUIRE_LEADER: Final = ((b"hasleader", b"true"),)
 
 
 class Watcher:
@@ -48,35 +48,28 @@ class Watcher:
         """
         while True:
             try:
-                await client.connect()
                 await self._tail(client)
-            except DialError as error:
-                self._warn_once(error)
-            except RpcError as error:
+            except CallError as error:
                 if not client.may_retry(error, is_read=True):
-                    _cancel(str(error))
+                    _cancel(explain(error))
                 self._warn_once(error)
             client.disconnect()
             await asyncio.sleep(RESUME_SECONDS)
 
-    def _warn_once(self, error: Exception) -> None:
+    def _warn_once(self, error: CallError) -> None:
         if not self._has_warned:
             self._has_warned = True
-            warn(f"Warning: the watch was interrupted and will resume: {error}")
+            warn(f"Warning: the watch was interrupted and will resume: {explain(error)}")
 
     async def _tail(self, client: Client) -> None:
         """Open one watch stream and print its events.
 
-        Raises RpcError if the stream fails, or CommandError if the server cancels the watch.
+        Raises CallError if the stream fails, or CommandError if the server cancels the watch.
         """
         request = self._request
-        async for response in client.stream(
-            "Watch/Watch",
-            WatchRequest(create_request=request),
-            WatchResponse,
-            headers=REQUIRE_LEADER,
-            half_close=False,
-        ):
+        watch = WatchRequest(create_request=request)
+        stream = client.stream("Watch/Watch", watch, WatchResponse, headers=(NEEDS_LEADER,))
+        async for response in stream:
             if response.canceled or response.compact_revision:
                 self._on_canceled(response, client)
             elif response.created:
@@ -91,9 +84,9 @@ class Watcher:
                 request.start_revision = max(request.start_revision, seen + 1)
 
     def _on_canceled(self, response: WatchResponse, client: Client) -> NoReturn:
-        for text in STALE_TOKEN if client.config.user else ():
+        for text in STALE_TOKEN if client.config.logs_in else ():
             if response.cancel_reason.endswith(text):
-                raise RpcError(errors.Code.UNAUTHENTICATED, text)
+                raise CallError(text, errors.Code.UNAUTHENTICATED)
         response.canceled = True
         self._printer.print(response)
         if response.compact_revision:

@@ -15,13 +15,15 @@ from typing import Any, Final
 
 from google.protobuf.wrappers_pb2 import BytesValue
 
-from trouped.cli.etcdctl.client import Client, RpcError, with_client
+from trouped.cli.etcdctl.client import explain, with_client
 from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
 from trouped.cli.etcdctl.config import client_config
 from trouped.cli.etcdctl.errors import CommandError, UsageError
 from trouped.cli.output import warn
 from trouped.cli.pflag import Option
 from trouped.kv.errors import Code
+from trouped.net.client.client import Client
+from trouped.net.client.errors import CallError, DeadlineError
 from trouped.net.go_syntax import SECOND, quote
 
 Report = dict[str, Any]
@@ -158,10 +160,8 @@ async def _poll(client: Client, is_done: Callable[[Report], bool], seconds: floa
                 try:
                     if is_done(report := await _call(client, "Status")):
                         return report
-                except RpcError:
-                    raise
-                except CommandError as error:
-                    warn(f"Warning: {error}")
+                except (DeadlineError, CommandError) as error:
+                    warn(f"Warning: {explain(error) if isinstance(error, CallError) else error}")
                     client.disconnect()
                 await asyncio.sleep(POLL_SECONDS)
     except TimeoutError:
@@ -173,10 +173,8 @@ async def _poll(client: Client, is_done: Callable[[Report], bool], seconds: floa
 async def _call(client: Client, method: str, **fields: Any) -> Report:
     request = BytesValue(value=json.dumps(fields).encode())
     try:
-        response = await client.request(
-            f"/trouped.Follow/{method}", request, BytesValue, is_read=True
-        )
-    except RpcError as error:
+        response = await client.request(f"Follow/{method}", request, BytesValue, is_idempotent=True)
+    except CallError as error:
         if error.code != Code.UNIMPLEMENTED:
             raise
         raise CommandError("this is not a member of trouped that runs with --follow") from None

@@ -12,13 +12,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from trouped.cli.etcdctl.client import Client, RpcError, with_client
+from trouped.cli.etcdctl.client import explain, with_client
 from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
-from trouped.cli.etcdctl.config import ClientConfig, client_config, parse_endpoint
+from trouped.cli.etcdctl.config import client_config, parse_endpoint
 from trouped.cli.etcdctl.errors import CommandError, UsageError
 from trouped.cli.pflag import Option
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import MEMBER_NOT_FOUND, Code
+from trouped.net.client.client import Client
+from trouped.net.client.config import ClientConfig
+from trouped.net.client.errors import CallError, DeadlineError
 from trouped.net.go_syntax import SECOND, quote
 
 RETRY_SECONDS: Final = 0.25
@@ -49,7 +52,7 @@ def _leave(arguments: Arguments) -> None:
 
 async def _list_members(client: Client) -> pb.MemberListResponse:
     request = pb.MemberListRequest(linearizable=True)
-    return await client.request("Cluster/MemberList", request, pb.MemberListResponse, is_read=True)
+    return await client.request("Cluster/MemberList", request, pb.MemberListResponse)
 
 
 def _select(listed: pb.MemberListResponse, wanted: Sequence[str]) -> pb.Member:
@@ -90,18 +93,17 @@ async def _remove(config: ClientConfig, member: pb.Member, seconds: float) -> No
     with Client(config) as client:
         while True:
             try:
-                await client.request(
-                    "Cluster/MemberRemove", request, pb.MemberRemoveResponse, is_read=False
-                )
+                await client.request("Cluster/MemberRemove", request, pb.MemberRemoveResponse)
                 return
-            except CommandError as error:
-                if isinstance(error, RpcError):
-                    if error.text == MEMBER_NOT_FOUND.text:
-                        return
-                    if error.code != Code.UNAVAILABLE:  # which includes "unhealthy cluster"
-                        raise
+            except CallError as error:
+                if error.text == MEMBER_NOT_FOUND.text:
+                    return
+                reason = explain(error)
+                # UNAVAILABLE includes "unhealthy cluster".
+                if error.code != Code.UNAVAILABLE and not isinstance(error, DeadlineError):
+                    raise CommandError(reason) from None
                 if clock() >= deadline:
-                    text = f"member {_label(member)} may still be in the cluster: {error}"
+                    text = f"member {_label(member)} may still be in the cluster: {reason}"
                     raise CommandError(text) from None
             client.disconnect()  # the next attempt prefers another member
             await asyncio.sleep(RETRY_SECONDS)

@@ -19,11 +19,12 @@ from typing import Final
 
 from trouped.base.redaction import escaped
 from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
-from trouped.cli.etcdctl.config import ClientConfig, client_config
+from trouped.cli.etcdctl.config import client_config
 from trouped.cli.etcdctl.errors import BAD_ARGUMENTS, FAILED, CommandError
 from trouped.cli.output import warn
 from trouped.cli.pflag import Option
-from trouped.cli.tools.scenario_access import MemberConnection, given_cluster
+from trouped.cli.tools.scenario_access import given_cluster, member_client
+from trouped.net.client.config import ClientConfig
 from trouped.scenario import report
 from trouped.scenario.checker.history import Outcome
 from trouped.scenario.clusters import Cluster, OwnCluster
@@ -160,7 +161,7 @@ async def _drive(scenario: Scenario, cluster: Cluster, config: ClientConfig, par
     prefix = f"{parent}{os.urandom(6).hex()}/"
     members = ", ".join(f"{name} ({address})" for name, address in cluster.addresses.items())
     _say(f"Running for {scenario.load.seconds:g} s on {members}, with the keys {prefix}*")
-    connect = partial(MemberConnection, config)
+    connect = partial(member_client, config)
     return await Runner(scenario, cluster, connect, prefix.encode(), _say).run()
 
 

@@ -5,58 +5,31 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import Counter
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import urlencode
 
-from google.protobuf.message import Message
-
 from trouped.cli.debug_client import BODY_BYTES_MAX, DebugClient, DebugError
-from trouped.cli.etcdctl.client import STALE_TOKEN, Client, RpcError
-from trouped.cli.etcdctl.config import ClientConfig, Endpoint, parse_endpoint
-from trouped.cli.etcdctl.dialer import DialError
+from trouped.cli.etcdctl.config import parse_endpoint
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.client.client import Client
+from trouped.net.client.config import ClientConfig, Endpoint
+from trouped.net.client.errors import CallError
 from trouped.scenario.clusters import FaultError, GivenCluster
-from trouped.scenario.connection import CallError, unary
 
-M = TypeVar("M", bound=Message)
 FAULT_SECONDS: Final = 40.0
 
 
-class MemberConnection:
-    """Implements scenario.connection.Connection for one of the endpoints in `config`.
+def member_client(config: ClientConfig, address: str) -> Client:
+    """Return a client of one of the endpoints in `config`.
 
     Any other `address` is a member that the scenario has started, and is reached in plaintext.
     """
-
-    def __init__(self, config: ClientConfig, address: str) -> None:
-        known = [endpoint for endpoint in config.endpoints if endpoint.text == address]
-        endpoint = known[0] if known else parse_endpoint(address, prefers_tls=False)
-        self._client = Client(replace(config, endpoints=(endpoint,)))
-
-    async def open(self) -> None:
-        """Connect and log in, unless the connection is open. Raises CallError."""
-        try:
-            await self._client.connect()
-        except (DialError, RpcError) as error:
-            raise CallError(str(error)) from None
-
-    async def stream(self, method: str, request: Message, response: type[M]) -> AsyncIterator[M]:
-        """Send one request, and yield the responses. Raises CallError."""
-        half_close = not isinstance(request, pb.WatchRequest)
-        try:
-            async for each in self._client.stream(method, request, response, half_close=half_close):
-                yield each
-        except RpcError as error:
-            if error.text in STALE_TOKEN:
-                self.close()  # the next call logs in again
-            raise CallError(error.text) from None
-
-    def close(self) -> None:
-        """Disconnect."""
-        self._client.disconnect()
+    known = [endpoint for endpoint in config.endpoints if endpoint.text == address]
+    endpoint = known[0] if known else parse_endpoint(address, prefers_tls=False)
+    return Client(replace(config, endpoints=(endpoint,)))
 
 
 async def given_cluster(
@@ -101,16 +74,16 @@ async def _members(config: ClientConfig) -> dict[str, Endpoint]:
 
 async def _list_members(config: ClientConfig, endpoint: Endpoint) -> pb.MemberListResponse:
     """Return the answer of the member at an endpoint. Raises CommandError."""
-    connection = MemberConnection(config, endpoint.text)
+    client = member_client(config, endpoint.text)
     try:
         async with asyncio.timeout(config.dial_seconds + config.command_seconds):
             request = pb.MemberListRequest()
-            return await unary(connection, "Cluster/MemberList", request, pb.MemberListResponse)
+            return await client.call("Cluster/MemberList", request, pb.MemberListResponse)
     except (CallError, TimeoutError) as error:
         reason = str(error).removeprefix(f"{endpoint.text}: ") or "no response in time"
         raise CommandError(f"cannot use {endpoint.text}: {reason}") from None
     finally:
-        connection.close()
+        client.disconnect()
 
 
 class _FaultRoutes:

@@ -13,11 +13,12 @@ import os
 from pathlib import Path
 from typing import IO, Final
 
-from trouped.cli.etcdctl.client import DEADLINE_EXCEEDED, Client
-from trouped.cli.etcdctl.config import ClientConfig
-from trouped.cli.etcdctl.dialer import DialError
+from trouped.cli.etcdctl.client import explain
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.etcdpb.rpc_pb2 import SnapshotRequest, SnapshotResponse
+from trouped.net.client.client import Client
+from trouped.net.client.config import ClientConfig
+from trouped.net.client.errors import DEADLINE_EXCEEDED, CallError
 
 # The longest wait for data. It is long because a member copies its database before it sends the
 # first byte.
@@ -86,7 +87,7 @@ async def _fetch(config: ClientConfig, copy: _Copy, seconds: float | None) -> No
                 async for chunk in client.stream("Maintenance/Snapshot", request, SnapshotResponse):
                     copy.add(chunk)
                     silence.reschedule(asyncio.get_running_loop().time() + ANSWER_SECONDS)
-        except DialError as error:
-            raise CommandError(str(error)) from None
+        except CallError as error:
+            raise CommandError(explain(error)) from None
         except TimeoutError:
             raise CommandError(DEADLINE_EXCEEDED) from None

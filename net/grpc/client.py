@@ -46,7 +46,6 @@ STREAM_ID_MAX: Final = 2**31 * 3 // 4
 """A connection starts no calls beyond this stream id, well before HTTP/2's limit of 2**31 - 1."""
 QUEUED_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limit on request bytes that the server has not read; above it, new calls are refused."""
-MESSAGE_BYTES_MAX: Final = 2**31 - 1
 _LOST: Final = "error reading from server: EOF"  # grpc-go's text
 
 
@@ -147,13 +146,7 @@ class ClientCall:
 class GrpcClientConnection(asyncio.Protocol):
     """An HTTP/2 connection to a gRPC server. Once it is `lost`, no new call can be started."""
 
-    def __init__(
-        self,
-        authority: str,
-        *,
-        scheme: str = "http",
-        message_bytes_max: int = MESSAGE_BYTES_MAX,
-    ) -> None:
+    def __init__(self, authority: str, *, scheme: str, message_bytes_max: int) -> None:
         engine = Connection(Role.CLIENT, Configuration(auto_window_update=False))
         engine.initiate_connection(
             {Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW, Setting.ENABLE_PUSH: 0}

@@ -14,10 +14,10 @@ from google.protobuf.message import DecodeError
 
 from trouped.etcdpb import election_pb2, lock_pb2, rpc_pb2
 from trouped.kv.errors import Code
+from trouped.net.client.upstream import Upstream
 from trouped.net.containment import fail_request
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
 from trouped.net.grpc.connection import Call, Method
-from trouped.net.grpc.failover_client import Upstream
 from trouped.net.grpc.frames import MALFORMED_REQUEST
 from trouped.proxy.grpc.flow_control import READS, Readers
 

@@ -10,9 +10,9 @@ import asyncio
 import json
 import ssl
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from http.client import HTTPException
-from typing import Final
+from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, Counter, ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -21,8 +21,9 @@ from prometheus_client.registry import Collector
 
 from trouped.etcdpb.rpc_pb2 import RangeRequest
 from trouped.kv.errors import PERMISSION_DENIED
-from trouped.net.grpc.client import ClientCall, GrpcClientConnection
-from trouped.net.grpc.failover_client import Upstream
+from trouped.net.client.calls import unary_within
+from trouped.net.client.errors import CallError
+from trouped.net.client.upstream import Upstream
 from trouped.net.http.messages import Request, Response
 from trouped.net.http.routes import HttpRoutes
 from trouped.proxy.grpc.watch_upstream import coalesced_watchers
@@ -65,7 +66,13 @@ class HttpEndpoints:
         return Response(body=generate_latest(self._registry), content_type=_METRICS)
 
     def _metrics(self, request: Request) -> None:
-        task = asyncio.get_running_loop().create_task(self._fetch(request))
+        self._start(self._fetch(request))
+
+    def _health(self, request: Request) -> None:
+        self._start(self._check(request))
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -88,50 +95,22 @@ class HttpEndpoints:
             data: bytes = response.read()
             return data
 
-    def _health(self, request: Request) -> None:
-        """Report healthy if a member serves a linearizable read."""
-        read = HealthRead(self._upstream, lambda reason: request.reply(_health_of(reason)))
-        self._upstream.connected(read.begin)
+    async def _check(self, request: Request) -> None:
+        """Report healthy if a member serves a linearizable read of the key that etcd reads."""
+        reason = ""
+        try:
+            connection = await self._upstream.connection()
+            await unary_within(connection, "KV/Range", RangeRequest(key=b"a"), HEALTH_SECONDS)
+        except CallError as error:
+            if error.text != PERMISSION_DENIED.text:  # which still shows that the member is serving
+                reason = f"GET ERROR:{error}"
+        request.reply(_health_of(reason))
 
 
 def _health_of(reason: str) -> Response:
     body = {"health": "false" if reason else "true", "reason": reason}
     status = 503 if reason else 200
     return Response(status, json.dumps(body, separators=(",", ":")).encode())
-
-
-class HealthRead:
-    """A health check that sends one linearizable Range request to a member.
-
-    `answer` is called with the reason for the failure, or with "" if the member is healthy.
-    """
-
-    def __init__(self, upstream: Upstream, answer: Callable[[str], None]) -> None:
-        self._upstream = upstream
-        self._answer = answer
-        self._call: ClientCall | None = None
-
-    def begin(self, connection: GrpcClientConnection | None) -> None:
-        """Send a Range request for the key that etcd's health check reads."""
-        if connection is None:
-            self._answer(f"GET ERROR:{self._upstream.error}")
-            return
-        timeout = b"%dm" % round(HEALTH_SECONDS * 1000)
-        self._call = connection.call(b"/etcdserverpb.KV/Range", self, ((b"grpc-timeout", timeout),))
-        self._call.send(RangeRequest(key=b"a").SerializeToString(), last=True)
-        asyncio.get_running_loop().call_later(HEALTH_SECONDS, self._give_up)
-
-    def _give_up(self) -> None:
-        if self._call is not None and not self._call.ended:
-            self._call.cancel()
-            self._answer("GET ERROR:context deadline exceeded")
-
-    def on_message(self, message: bytes) -> None:
-        """Ignore the response; only the call's status matters."""
-
-    def on_end(self, code: int, text: str) -> None:
-        """Report the result. A permission error still shows that the member is serving."""
-        self._answer(f"GET ERROR:{text}" if code and text != PERMISSION_DENIED.text else "")
 
 
 class ProxyCollector(Collector):

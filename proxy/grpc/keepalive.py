@@ -18,9 +18,9 @@ from google.protobuf.message import DecodeError
 
 from trouped.etcdpb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code
+from trouped.net.client.upstream import Upstream
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
 from trouped.net.grpc.connection import Call, Method
-from trouped.net.grpc.failover_client import Upstream
 from trouped.net.grpc.frames import MALFORMED_MESSAGE
 
 PATH: Final = b"/etcdserverpb.Lease/LeaseKeepAlive"

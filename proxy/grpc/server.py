@@ -20,9 +20,10 @@ from typing import Any, Final
 import uvloop
 
 from trouped.etcdpb.rpc_pb2 import Member, MemberListResponse
+from trouped.net.client.config import ClientConfig, Endpoint
+from trouped.net.client.upstream import Upstream
 from trouped.net.go_syntax import SECOND, quote
 from trouped.net.grpc.connection import Call, Method
-from trouped.net.grpc.failover_client import Endpoint, Upstream
 from trouped.net.http.http2 import NEVER, Limits
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.net.tls.certificates import (
@@ -144,18 +145,17 @@ class GrpcProxy:
         uses_tls = any(
             values[name] for name in ("cacert", "cert", "key", "insecure-skip-tls-verify")
         )
-        members = [Endpoint.parse(endpoint, secure=uses_tls) for endpoint in endpoints]
-        secure = any(member.secure for member in members)
-        self._upstream = Upstream(
+        members = tuple(Endpoint.parse(endpoint, is_secure=uses_tls) for endpoint in endpoints)
+        secure = any(member.is_secure for member in members)
+        config = ClientConfig(
             members,
-            self._log,
-            self._reloading_tls("h2") if secure else lambda: None,
-            message_bytes_max=values["max-recv-bytes"],
-            keepalive=(
-                values["dial-keepalive-time"] / SECOND,
-                values["dial-keepalive-timeout"] / SECOND,
-            ),
+            in_server=True,
+            tls=self._reloading_tls("h2") if secure else None,
+            keepalive_seconds=values["dial-keepalive-time"] / SECOND,
+            keepalive_timeout_seconds=values["dial-keepalive-timeout"] / SECOND,
+            response_bytes_max=values["max-recv-bytes"],
         )
+        self._upstream = Upstream(config, self._log)
         namespace = Namespace(values["namespace"].encode()) if values["namespace"] else None
         self._watches = Watches(self._upstream, namespace)
         forwarder = Forwarder(self._upstream, values["max-send-bytes"])

@@ -33,9 +33,9 @@ from trouped.etcdpb.rpc_pb2 import (
     WatchResponse,
 )
 from trouped.kv.errors import NO_LEADER, Code
+from trouped.net.client.upstream import Upstream
 from trouped.net.grpc.call import Call
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
-from trouped.net.grpc.failover_client import Upstream
 from trouped.raft.varint import varint
 
 PATH: Final = b"/etcdserverpb.Watch/Watch"

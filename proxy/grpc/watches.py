@@ -10,9 +10,9 @@ from google.protobuf.message import DecodeError
 from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from trouped.kv.errors import Code
 from trouped.kv.watch import DUPLICATE_ID
+from trouped.net.client.upstream import Upstream
 from trouped.net.grpc.client import Header
 from trouped.net.grpc.connection import Call, Method
-from trouped.net.grpc.failover_client import Upstream
 from trouped.net.grpc.frames import MALFORMED_MESSAGE
 from trouped.net.grpc.interceptors import HAS_LEADER
 from trouped.proxy.grpc.namespace import Namespace

@@ -18,10 +18,11 @@ from google.protobuf.message import Message
 from trouped.base.records import replaced
 from trouped.base.redaction import HIDDEN
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv.errors import AUTH_NOT_ENABLED, Code
 from trouped.kv.identity import member_id
-from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
-from trouped.net.grpc.failover_client import Endpoint, Upstream
+from trouped.net.client.calls import M
+from trouped.net.client.client import Client
+from trouped.net.client.config import ClientConfig, Endpoint
+from trouped.net.client.errors import CallError
 from trouped.net.tls.certificates import CertificateError, make_client_context
 from trouped.net.urls import format_initial_cluster, parse_initial_cluster
 from trouped.supervisor.config.config import Config
@@ -38,7 +39,6 @@ SIZE_NOT_FOUND: Final = "discovery: size key not found"
 BAD_SIZE: Final = "discovery: size key is bad"
 FULL: Final = "discovery: cluster is full"
 INVALID_URL: Final = "discovery: invalid peer URL"
-R = TypeVar("R", bound=Message)
 T = TypeVar("T")
 
 
@@ -47,10 +47,6 @@ class DiscoveryError(Exception):
 
     The error message is the one that etcd gives.
     """
-
-
-class CallFailedError(Exception):
-    """A gRPC call to the discovery service ended with an error status."""
 
 
 def join(config: Config, sink: LogSink) -> Config:
@@ -107,22 +103,9 @@ class Registration:
         self._members_prefix = f"{registry}/members".encode()
         self._own_key = f"{registry}/members/{identity:x}".encode()
         self._own = format_initial_cluster({config.name: urls}).encode()
-        self._config = config
         self._log = log
         self._tries = 0
-        self._token: tuple[Header, ...] = ()
-        self._user = config.discovery_user
-        tls = _tls(config)
-        self._service = Upstream(
-            [Endpoint.parse(text, secure=tls is not None) for text in config.discovery_endpoints],
-            log,
-            tls or make_client_context("h2"),
-            dial_seconds=config.discovery_dial_timeout_seconds,
-            keepalive=(
-                config.discovery_keepalive_time_seconds,
-                config.discovery_keepalive_timeout_seconds,
-            ),
-        )
+        self._client = Client(_client_config(config), log)
 
     async def join(self) -> str:
         """Register, wait for the other members, and return them in --initial-cluster format."""
@@ -170,7 +153,7 @@ class Registration:
 
     async def _register(self) -> None:
         request = pb.PutRequest(key=self._own_key, value=self._own)
-        await self._authenticated_call(b"/etcdserverpb.KV/Put", request, pb.PutResponse)
+        await self._call("KV/Put", request, pb.PutResponse)
         member = posixpath.basename(self._own_key.decode())
         key = f"{REGISTRY}/{HIDDEN}/members/{member}"  # the real key holds the token
         context = {"memberKey": key, "memberInfo": self._own.decode()}
@@ -181,12 +164,11 @@ class Registration:
         while True:
             try:
                 done = await work()
-            except (CallFailedError, TimeoutError) as error:
+            except (CallError, TimeoutError) as error:
                 self._tries += 1
                 pause = 1 << min(self._tries, BACKOFF_MAX)
                 why = {"reason": step, "backoff": f"{pause}s", "error": str(error) or "timeout"}
                 self._log("warn", "retry connecting to discovery service", **why)
-                self._token = ()  # the auth token may have caused the failure
                 await asyncio.sleep(pause)
             else:
                 self._tries = 0
@@ -195,33 +177,12 @@ class Registration:
     # --- calls --------------------------------------------------------------------------------
 
     async def _get(self, request: pb.RangeRequest) -> pb.RangeResponse:
-        return await self._authenticated_call(b"/etcdserverpb.KV/Range", request, pb.RangeResponse)
+        return await self._call("KV/Range", request, pb.RangeResponse)
 
-    async def _authenticated_call(self, path: bytes, request: Message, kind: type[R]) -> R:
-        """Make a unary call, authenticating first if --discovery-user is set."""
-        if self._user and not self._token:
-            await self._log_in()
-        return await self._call(path, request, kind)
-
-    async def _log_in(self) -> None:
-        name, password = self._user, self._config.discovery_password
-        if not password:
-            name, _, password = name.partition(":")
-        login = pb.AuthenticateRequest(name=name, password=password)
-        path = b"/etcdserverpb.Auth/Authenticate"
-        try:
-            answer = await self._call(path, login, pb.AuthenticateResponse)
-        except CallFailedError as error:
-            if not str(error).endswith(AUTH_NOT_ENABLED.text):
-                raise
-            self._user = ""  # the service has authentication disabled
-        else:
-            self._token = ((b"token", answer.token.encode()),)
-
-    async def _call(self, path: bytes, request: Message, kind: type[R]) -> R:
-        waiter = Waiter(self._service, path, request, self._token)
-        async with asyncio.timeout(self._config.discovery_request_timeout_seconds):
-            return kind.FromString(await waiter.next_response())
+    async def _call(self, method: str, request: Message, kind: type[M]) -> M:
+        session = await self._client.connect()
+        async with asyncio.timeout(self._client.config.command_seconds):
+            return await session.call(method, request, kind)
 
     async def _wait_for_registration(self, revision: int) -> None:
         """Watch the discovery service until a member registers after `revision`.
@@ -235,60 +196,30 @@ class Registration:
             start_revision=revision + 1,
         )
         request = pb.WatchRequest(create_request=create)
-        waiter = Waiter(self._service, b"/etcdserverpb.Watch/Watch", request, self._token)
         try:
-            while not pb.WatchResponse.FromString(await waiter.next_response()).events:
-                continue
-        except CallFailedError:
+            async for response in self._client.stream("Watch/Watch", request, pb.WatchResponse):
+                if response.events:
+                    return
+        except CallError:
             return  # the next status check retries until the service is back
-        finally:
-            waiter.cancel()
 
 
-class Waiter:
-    """A gRPC call to the discovery service, whose responses can be awaited one by one.
-
-    It implements the net.grpc.client.Receiver callbacks by queueing what they deliver.
-    """
-
-    def __init__(
-        self, service: Upstream, path: bytes, request: Message, headers: tuple[Header, ...]
-    ) -> None:
-        self._service = service
-        self._path = path
-        self._request = request
-        self._headers = headers
-        self._call: ClientCall | None = None
-        self._responses: asyncio.Queue[bytes | CallFailedError] = asyncio.Queue()
-        service.connected(self._begin)
-
-    def _begin(self, connection: GrpcClientConnection | None) -> None:
-        if connection is None:
-            self._responses.put_nowait(CallFailedError(self._service.error))
-            return
-        self._call = connection.call(self._path, self, self._headers)
-        is_watch = isinstance(self._request, pb.WatchRequest)
-        self._call.send(self._request.SerializeToString(), last=not is_watch)
-
-    async def next_response(self) -> bytes:
-        """Return the next response. Raises CallFailedError once the call has ended."""
-        response_or_error = await self._responses.get()
-        if isinstance(response_or_error, CallFailedError):
-            raise response_or_error
-        return response_or_error
-
-    def cancel(self) -> None:
-        """Cancel the call."""
-        if self._call is not None:
-            self._call.cancel()
-
-    def on_message(self, message: bytes) -> None:
-        """Queue a response message."""
-        self._responses.put_nowait(message)
-
-    def on_end(self, code: int, text: str) -> None:
-        """Queue the call's final status."""
-        self._responses.put_nowait(CallFailedError(f"{Code(code).name}: {text}"))
+def _client_config(config: Config) -> ClientConfig:
+    """Return the settings of the service's client. Raises CertificateError."""
+    tls, user, password = _tls(config), config.discovery_user, config.discovery_password
+    if not password:
+        user, _, password = user.partition(":")
+    return ClientConfig(
+        tuple(Endpoint.parse(text, is_secure=bool(tls)) for text in config.discovery_endpoints),
+        in_server=True,
+        tls=tls or make_client_context("h2"),
+        user=user,
+        password=password,
+        dial_seconds=config.discovery_dial_timeout_seconds,
+        command_seconds=config.discovery_request_timeout_seconds,
+        keepalive_seconds=config.discovery_keepalive_time_seconds,
+        keepalive_timeout_seconds=config.discovery_keepalive_timeout_seconds,
+    )
 
 
 def _tls(config: Config) -> ssl.SSLContext | None:

@@ -19,12 +19,12 @@ from google.protobuf.message import DecodeError
 from google.protobuf.wrappers_pb2 import BytesValue, UInt64Value
 
 from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
-from trouped.actors.source.connection import SourceError
 from trouped.actors.source.verification import IDENTIFY
 from trouped.api.auth.admin_only import as_root
 from trouped.api.backend import Backend
 from trouped.kv.errors import MIGRATION_COPYING, MIGRATION_OLD_MEMBERS, Code, EtcdError, by_text
 from trouped.kv.migration.state import OVERTAKEN, Phase, Verb
+from trouped.net.client.errors import CallError
 from trouped.net.grpc.call import Call, Method
 from trouped.policy.migration.fences import alarm_problem, own_fences
 from trouped.policy.migration.identity import Position
@@ -98,7 +98,7 @@ class MigrationControl:
         try:
             async with asyncio.timeout(seconds):
                 return await self._migration.relay.source.position(), ""
-        except SourceError as error:
+        except CallError as error:
             return None, "" if error.text.startswith(OVERTAKEN) else error.text  # it may catch up
         except TimeoutError:
             return None, f"the source did not answer within {seconds:g} s"

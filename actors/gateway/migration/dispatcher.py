@@ -21,7 +21,8 @@ from trouped.actors.gateway.kv.proposals import Receiver
 from trouped.actors.gateway.kv.reads import Serve
 from trouped.actors.gateway.migration.relay import Relay
 from trouped.actors.gateway.resources import Resources
-from trouped.actors.source.client import Source, upstream_of
+from trouped.actors.source.client import Source
+from trouped.actors.source.connection import client_of
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
 from trouped.api.backend import Changed, Found, LeaseAnswer, T, W, Waiter
@@ -71,7 +72,7 @@ class MigrationDispatcher:
         self._actor = resources.actor
         self.local = local
         self.replica = Replica(local.reader, status.applier)
-        source = Source(config, upstream_of(config), self.replica, self.current_state)
+        source = Source(client_of(config), self.replica, self.current_state)
         self.relay = Relay(
             config,
             source,

@@ -13,7 +13,7 @@ from typing import Final
 
 from trouped.actors.gateway.dispatcher import DROPPED
 from trouped.actors.source.client import Source
-from trouped.actors.source.connection import SourceError, UnreachableError
+from trouped.actors.source.connection import SourceError
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
 from trouped.api.backend import Waiter
@@ -23,6 +23,7 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv import errors
 from trouped.kv.errors import Code, EtcdError
 from trouped.kv.migration.state import ENDED, MIGRATION_RELEASE, OVERTAKEN, Phase
+from trouped.net.client.errors import CallError
 from trouped.policy.migration import fences
 from trouped.policy.migration.identity import first_put, shows_put
 
@@ -107,7 +108,7 @@ class Relay:
         )
 
     async def catch_up_with_users(self) -> None:
-        """Wait for the source's users only. Raises SourceError."""
+        """Wait for the source's users only. Raises CallError."""
         replica = self._replica
         auth = await self._users.at(await self.source.position(needs_history=False))
         self._subscribe()
@@ -130,7 +131,7 @@ class Relay:
             try:
                 async with asyncio.timeout(PROBE_SECONDS):
                     needed = await self._probe()
-            except (SourceError, TimeoutError):  # the mirror reports why, and the reads time out
+            except (CallError, TimeoutError):  # the mirror reports why, and the reads time out
                 self._probe_failed_at = asyncio.get_running_loop().time()
                 await asyncio.sleep(RETRY_SECONDS)
                 self._waiting += [waiter for waiter in due if not waiter.done()]
@@ -177,17 +178,16 @@ class Relay:
             if replica.refresh().phase == Phase.PROMOTED:
                 return None
             try:
-                connection = await self.source.verified()
+                session = await self.source.verified()
                 if caller.closed:  # its client may have gone on to write something newer
                     raise EtcdError(errors.TIMEOUT)
-                response = await self.source.forward(connection, method, data, token)
+                response = await self.source.forward(session, method, data, token)
                 return await self._accept(method, data, response, is_write=is_write)
-            except SourceError as error:
+            except CallError as error:
                 is_fenced = (
                     error.text == errors.CORRUPT.text and replica.state.problem != fences.CORRUPT
                 )
-                may_repeat = not is_write and error.code == Code.UNAVAILABLE
-                if not (is_fenced or may_repeat or isinstance(error, UnreachableError)):
+                if not (is_fenced or error.may_resend(is_read=not is_write)):
                     raise EtcdError(errors.by_text(error.code, error.text)) from None
             await asyncio.sleep(RETRY_SECONDS)
 

@@ -13,7 +13,6 @@ from functools import partial
 from typing import Any, Final, cast
 
 from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
-from trouped.actors.source.connection import SourceError, parse
 from trouped.api.auth.admin_only import ADMIN_METHODS
 from trouped.api.auth.authenticator import SOURCE_TOKEN_MARK
 from trouped.api.v3.auth import CHANGES
@@ -28,6 +27,8 @@ from trouped.kv.errors import (
     by_text,
 )
 from trouped.kv.migration.state import Phase
+from trouped.net.client.calls import parse
+from trouped.net.client.errors import CallError
 from trouped.net.grpc.call import Call, Method, StreamHandler
 
 Handler = Callable[[Call, bytes], None]
@@ -126,16 +127,16 @@ class MigrationServices:
         source = self._relay.source
         try:
             async with asyncio.timeout(self._patience()):
-                connection = await source.verified(needs_history=False)
-        except (SourceError, TimeoutError):
+                session = await source.verified(needs_history=False)
+        except (CallError, TimeoutError):
             return ""
         try:
             async with asyncio.timeout(LOGIN_SECONDS):
-                response = await source.forward(connection, "Auth/Authenticate", login)
+                response = await source.forward(session, "Auth/Authenticate", login)
             return parse(AuthenticateResponse, response.SerializeToString()).token
         except TimeoutError:
             return ""
-        except SourceError as error:
+        except CallError as error:
             if error.code == Code.UNAVAILABLE or await self._migration.has_taken_over():
                 return ""
             raise EtcdError(by_text(error.code, error.text)) from None
@@ -145,7 +146,7 @@ class MigrationServices:
         try:
             async with asyncio.timeout(self._patience()):
                 await self._relay.catch_up_with_users()
-        except (SourceError, TimeoutError):
+        except (CallError, TimeoutError):
             return False
         return True
 

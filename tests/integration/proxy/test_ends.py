@@ -11,11 +11,18 @@ from types import SimpleNamespace
 import pytest
 import uvloop
 
-from tests.support.proxy.ends import SETTINGS, be_silent, connected, speak, with_members
+from tests.support.proxy.ends import (
+    SETTINGS,
+    be_silent,
+    connected,
+    speak,
+    upstream_of,
+    with_members,
+)
 from trouped.etcdpb.rpc_pb2 import LeaseKeepAliveRequest
 from trouped.kv.errors import Code
+from trouped.net.client.config import Endpoint
 from trouped.net.grpc import client as grpc_client
-from trouped.net.grpc.failover_client import Endpoint, Upstream
 from trouped.proxy.grpc import keepalive
 from trouped.proxy.grpc.http import HttpEndpoints
 from trouped.proxy.grpc.keepalive import SharedStream
@@ -122,7 +129,7 @@ def test_metrics_from_a_member_that_does_not_speak_http_are_an_error():
 
         server = await asyncio.start_server(send_garbage, "127.0.0.1", 0)
         host, port = server.sockets[0].getsockname()
-        upstream = Upstream([Endpoint(f"{host}:{port}", secure=False)], print)
+        upstream = upstream_of(f"{host}:{port}")
         answered = asyncio.get_running_loop().create_future()
 
         HttpEndpoints(upstream, None, lambda: None)._metrics(
@@ -290,7 +297,7 @@ async def test_http1_endpoint_counts_as_unreachable(upstream):
 
 @with_members(speak_http_1)
 async def test_calls_end_that_are_answered_in_http_1(upstream):
-    connection = await upstream._open(upstream.endpoints[0])
+    connection = await upstream.dialer.open(upstream.endpoints[0])
     early, late = Ended(), Ended()
 
     connection.call(b"/a", early)
@@ -332,7 +339,7 @@ async def test_member_connections_use_tcp_keepalive(upstream):
 
 def test_invalid_port_counts_as_unreachable():
     async def scenario():
-        upstream = Upstream([Endpoint("127.0.0.1:99999", secure=False)], lambda *_, **__: None)
+        upstream = upstream_of("127.0.0.1:99999")
 
         assert await asyncio.wait_for(connected(upstream), 60) is None
 
@@ -376,17 +383,17 @@ def test_connection_is_replaced_when_its_stream_ids_run_out(monkeypatch):
 @pytest.mark.parametrize(
     ("text", "endpoint"),
     [
-        ("h:1", Endpoint("h:1", secure=True)),
-        (" h:1 ", Endpoint("h:1", secure=True)),
-        ("http://h:1", Endpoint("h:1", secure=False)),
-        ("HTTP://h:1/", Endpoint("h:1", secure=False)),
-        ("HTTPS://h:1/x", Endpoint("h:1", secure=True)),
-        ("https://m1.a.test.:1", Endpoint("m1.a.test:1", secure=True)),
-        ("[::1]:1", Endpoint("[::1]:1", secure=True)),
-        ("unix:///a/b", Endpoint("/a/b", secure=False, is_unix=True)),
-        ("unix:b:1", Endpoint("b:1", secure=False, is_unix=True)),
-        ("unixs://b:1", Endpoint("b:1", secure=True, is_unix=True)),
+        ("h:1", Endpoint("h:1", is_secure=True)),
+        (" h:1 ", Endpoint("h:1", is_secure=True)),
+        ("http://h:1", Endpoint("h:1", is_secure=False)),
+        ("HTTP://h:1/", Endpoint("h:1", is_secure=False)),
+        ("HTTPS://h:1/x", Endpoint("h:1", is_secure=True)),
+        ("https://m1.a.test.:1", Endpoint("m1.a.test:1", is_secure=True)),
+        ("[::1]:1", Endpoint("[::1]:1", is_secure=True)),
+        ("unix:///a/b", Endpoint("/a/b", is_secure=False, is_unix=True)),
+        ("unix:b:1", Endpoint("b:1", is_secure=False, is_unix=True)),
+        ("unixs://b:1", Endpoint("b:1", is_secure=True, is_unix=True)),
     ],
 )
 def test_endpoints_in_any_spelling(text, endpoint):
-    assert Endpoint.parse(text, secure=True) == endpoint
+    assert Endpoint.parse(text, is_secure=True) == endpoint

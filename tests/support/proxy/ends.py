@@ -6,10 +6,20 @@ import asyncio
 
 import uvloop
 
-from trouped.net.grpc.failover_client import Endpoint, Upstream
+from trouped.net.client.config import ClientConfig, Endpoint
+from trouped.net.client.upstream import Upstream
 
 SETTINGS = b"\0\0\0\4\0\0\0\0\0"
 """The first bytes that an HTTP/2 server sends."""
+
+
+def upstream_of(*addresses, dial_seconds=30):
+    """Return a server's Upstream that dials the addresses in this order."""
+    endpoints = tuple(Endpoint(each, is_secure=False) for each in addresses)
+    config = ClientConfig(endpoints, in_server=True, dial_seconds=dial_seconds)
+    upstream = Upstream(config, lambda *_, **__: None)
+    upstream.endpoints = list(endpoints)
+    return upstream
 
 
 def with_members(*behaviours, dial_seconds=30):
@@ -19,12 +29,7 @@ def with_members(*behaviours, dial_seconds=30):
         async def whole():
             servers = [await asyncio.start_server(each, "127.0.0.1", 0) for each in behaviours]
             addresses = ["{}:{}".format(*each.sockets[0].getsockname()) for each in servers]
-            upstream = Upstream(
-                [Endpoint(each, secure=False) for each in addresses],
-                lambda *args, **fields: None,
-                dial_seconds=dial_seconds,
-            )
-            upstream.endpoints = [Endpoint(each, secure=False) for each in addresses]
+            upstream = upstream_of(*addresses, dial_seconds=dial_seconds)
             await asyncio.wait_for(scenario(upstream), 60)
             for server in servers:
                 server.close()

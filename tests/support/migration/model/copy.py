@@ -12,7 +12,7 @@ from google.protobuf.wrappers_pb2 import UInt64Value
 from tests.support.actors.config import actor_config
 from tests.support.kv.driver import SqliteDriver
 from tests.support.migration.model.etcd import checked
-from tests.support.migration.model.network import Dialer
+from tests.support.migration.model.network import client_of
 from trouped.actors.gateway.migration.relay import Relay
 from trouped.actors.mirror.jobs import Jobs
 from trouped.actors.source.client import Source
@@ -88,7 +88,7 @@ class Copy:
 
     def start_gateway(self):
         replica = self._new_replica()
-        source = Source(CONFIG, Dialer(self.addresses), replica)
+        source = Source(client_of(self.addresses), replica)
         users = SourceUsers(source, replica, lambda step: self._propose(encode_step(step)))
         self.relay = Relay(
             CONFIG, source, users, replica, lowest_release=lambda: 0, subscribe=lambda: None
@@ -104,7 +104,7 @@ class Copy:
         self.kill_mirror()
         replica, self._mirror_tasks = self._new_replica(), set()
         jobs = Jobs(
-            Source(CONFIG, Dialer(self.addresses), replica),
+            Source(client_of(self.addresses), replica),
             replica,
             self._propose,
             lambda _: None,

@@ -7,7 +7,8 @@ import random
 import selectors
 
 from trouped.kv.errors import Code, EtcdError
-from trouped.net.grpc.failover_client import Endpoint, Upstream
+from trouped.net.client.client import Client
+from trouped.net.client.config import ClientConfig, Endpoint
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
@@ -55,22 +56,22 @@ class Address:
             self.cut()
 
 
-class Dialer(Upstream):
-    """The real client with failover, on the modelled network."""
+def client_of(addresses):
+    """Return the real client with failover, on the modelled network."""
 
-    def __init__(self, addresses):
-        self._addresses = {str(number): one for number, one in enumerate(addresses)}
-        endpoints = [Endpoint(name, secure=False) for name in self._addresses]
-        super().__init__(endpoints, lambda *_, **__: None)
-
-    async def _open(self, endpoint):
-        address = self._addresses[endpoint.address]
+    async def open_connection(endpoint):
+        address = addresses[int(endpoint.address)]
         await asyncio.sleep(0.001)
         server = address.server
         is_unhealthy = address.kind == "balancer" and server is not None and server.alarms
         if (server is None and address.kind != "proxy") or is_unhealthy:
             raise OSError("connection refused")
         return Connection(address)
+
+    endpoints = tuple(Endpoint(str(number), is_secure=False) for number in range(len(addresses)))
+    client = Client(ClientConfig(endpoints, in_server=True, keepalive_seconds=0))
+    client.upstream.dialer.open = open_connection
+    return client
 
 
 class Connection:

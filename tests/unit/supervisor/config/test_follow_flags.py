@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trouped.base.redaction import redact_arguments
-from trouped.net.grpc.failover_client import Endpoint
+from trouped.net.client.config import Endpoint
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.load import parse
 
@@ -40,5 +40,5 @@ def test_bad_flags_are_refused(flags: list[str], error: str) -> None:
 )
 def test_unusual_endpoints_are_accepted(text: str) -> None:
     for endpoint in parse([f"--follow={text}"], {}).follow:
-        parsed = Endpoint.parse(endpoint, secure=False)
+        parsed = Endpoint.parse(endpoint, is_secure=False)
         assert parsed.is_unix or parsed.address.rpartition(":")[2].isdecimal()
