@@ -114,3 +114,13 @@ def test_nothing_is_compiled_for_a_class() -> None:
     watching[0] = False
 
     assert len(compiled) <= 1  # once for each number of fields
+
+
+def test_a_subclass_has_the_fields_of_its_base_and_no_dict() -> None:
+    @frozen(kw_only=True)
+    class Aged(Named):
+        age: int
+
+    assert field_names(Aged) == ("name", "found", "age")
+    assert replaced(Aged(name="a", found=[], age=1), age=2) == Aged(name="a", found=[], age=2)
+    assert not hasattr(Aged(name="a", found=[], age=1), "__dict__")
