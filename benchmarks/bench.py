@@ -1,19 +1,23 @@
-"""What the benchmarks share: their options, the two servers, and a way to fill a member."""
+"""What the benchmarks share: their options, the two servers, and the order of their runs."""
 
 from __future__ import annotations
 
 import argparse
 import math
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
-from benchmarks.generator import Options, load
-from benchmarks.members import Member, MemberError, Server
+from benchmarks.load.generator import Options, load
+from benchmarks.report import tables
+from benchmarks.servers.members import Member, MemberError, Server
 
 FILL_IN_FLIGHT: Final = 200
+FEATURE_KEYS: Final = 10_000
+
+T = TypeVar("T")
 
 
 def parser(description: str | None) -> argparse.ArgumentParser:
@@ -65,6 +69,52 @@ def servers(options: argparse.Namespace) -> list[Server]:
     if subject.label == reference.label:
         reference = replace(reference, label=f"{reference.label} again")
     return [subject, reference]
+
+
+def alternate(pairs: int, run: Callable[[int], T]) -> list[list[T]]:
+    """Call `run(0)` and `run(1)` `pairs` times each, and return the two lists of results.
+
+    The order is 0 1, 1 0, 0 1, and so on, so that a drift in the machine's speed affects both
+    servers equally.
+    """
+    found: list[list[T]] = [[], []]
+    for number in range(pairs):
+        for which in (1, 0) if number % 2 else (0, 1):
+            found[which].append(run(which))
+    return found
+
+
+def feature_parser(description: str | None, pairs: int, seconds: float) -> argparse.ArgumentParser:
+    """Return the parser of a benchmark that compares trouped with and without a feature."""
+    options = argparse.ArgumentParser(description=description)
+    options.add_argument("--pairs", type=int, default=pairs)
+    options.add_argument("--seconds", type=float, default=seconds)
+    return options
+
+
+def feature_row(
+    pair: Sequence[Member],
+    given: argparse.Namespace,
+    op: str,
+    in_flight: int,
+    *,
+    token: str | None = None,
+    after_run: Callable[[], None] = lambda: None,
+) -> list[str]:
+    """Load a member that has a feature, and one that does not; return a table row of their speeds.
+
+    Only the first member gets the `token`.
+    """
+    options = Options(op=op, in_flight=in_flight, seconds=given.seconds, keys=FEATURE_KEYS)
+
+    def run(which: int) -> float:
+        result = load(pair[which].endpoint, replace(options, token=None if which else token))
+        after_run()
+        return result.ops_per_second
+
+    found = alternate(given.pairs, run)
+    speeds = [f"{tables.spread(runs).median:,.0f}" for runs in found]
+    return [f"{op} {in_flight}", *speeds, tables.spread_text(tables.spread(tables.ratios(*found)))]
 
 
 def fill(member: Member, keys: int, op: str = "fill") -> float:

@@ -1,9 +1,9 @@
 """`make bench-kubernetes`: finds the largest Kubernetes-shaped load that three members sustain.
 
 K(N) is the load of a Kubernetes cluster of N nodes; docs/benchmarks.md defines it, and
-goload/kube.go generates it. Each trial starts a new cluster with mTLS. The search doubles or halves
-N until one trial has passed and one has failed, and then bisects. The servers take turns. The exit
-code is 1 unless trouped reaches etcd's N in half of etcd's memory.
+load/goload/kube.go generates it. Each trial starts a new cluster with mTLS. The search doubles or
+halves N until one trial has passed and one has failed, and then bisects. The servers take turns.
+The exit code is 1 unless trouped reaches etcd's N in half of etcd's memory.
 """
 
 from __future__ import annotations
@@ -18,11 +18,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any, Final
 
-from benchmarks import bench, go_load, procfs, report, results
-from benchmarks.children import tied_to_parent
-from benchmarks.cluster_members import Cluster, clusters
-from benchmarks.generator import GeneratorError
-from benchmarks.members import Server
+from benchmarks import bench
+from benchmarks.load import go_load
+from benchmarks.load.generator import GeneratorError
+from benchmarks.report import page, results, tables
+from benchmarks.servers import procfs
+from benchmarks.servers.children import tied_to_parent
+from benchmarks.servers.clusters import Cluster, clusters
+from benchmarks.servers.members import Server
 
 FULL_SECONDS: Final = 1800
 SAMPLE_SECONDS: Final = 2.0
@@ -106,7 +109,7 @@ def _observe(cluster: Cluster, generator: subprocess.Popen[bytes]) -> dict[str, 
             own = procfs.cpu_seconds(generator.pid)
             clocks.append((time.monotonic(), cluster.cpu_seconds(), own))
         if phase == "steady ended":
-            found["disk_mb"] = cluster.disk_bytes() / 1e6
+            found["disk_mb"] = sum(node.disk_bytes() for node in cluster.nodes) / 1e6
         if phase == "kill":
             cluster.find_leader().kill()
             generator.stdin.write(b"\n")
@@ -165,7 +168,7 @@ def render(result: Mapping[str, Any]) -> str:
             if each is largest(own) or each["nodes"] == common:
                 columns[f"{label}, N = {each['nodes']:,}"] = each
     rows = [
-        [title, *(report.figure(each[name]) for each in columns.values())]
+        [title, *(tables.figure(each[name]) for each in columns.values())]
         for name, title in ROWS.items()
     ]
     verdicts = []
@@ -178,7 +181,7 @@ def render(result: Mapping[str, Any]) -> str:
         verdicts.append(f"{text}.")
     seconds = result["time_scale"] * FULL_SECONDS
     verdicts.append(f"The steady period of each trial was {seconds:g} s.")
-    return "\n".join(verdicts) + "\n\n" + report.table(["", *columns], rows)
+    return "\n".join(verdicts) + "\n\n" + tables.table(["", *columns], rows)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -200,11 +203,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 trial = run_trial(server, nodes, given.time_scale, given.directory)
                 trials[server.label].append(trial)
                 verdict = "; ".join(failures(trial)) or "passed"
-                figures = ", ".join(f"{name} {report.figure(trial[name])}" for name in ROWS)
+                figures = ", ".join(f"{name} {tables.figure(trial[name])}" for name in ROWS)
                 print(f"{server.label} K({nodes}): {verdict}\n  {figures}", file=sys.stderr)
     print(render(result))
     if not (given.quick or given.no_docs):
-        report.publish("kubernetes", result, render(result))
+        page.publish("kubernetes", result, render(result))
     ours, theirs = map(largest, trials.values())
     if ours is None or theirs is None or given.quick:
         return int(ours is None)

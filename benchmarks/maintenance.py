@@ -20,14 +20,15 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks import bench, report, results
-from benchmarks.children import tied_to_parent
-from benchmarks.cluster_members import Cluster, Node, status_of
-from benchmarks.generator import GeneratorError, Options, load, running
-from benchmarks.latency import percentile, read_samples
-from benchmarks.members import MemberError, Server, answers_reads, folder_for_servers
-from benchmarks.payloads import frame, key
-from benchmarks.unary import call, compact, put
+from benchmarks import bench
+from benchmarks.clients.payloads import key
+from benchmarks.clients.unary import call, compact, put, status
+from benchmarks.load.generator import GeneratorError, Options, load, running
+from benchmarks.load.latency import percentile, read_samples
+from benchmarks.report import page, results, tables
+from benchmarks.servers.children import tied_to_parent
+from benchmarks.servers.clusters import Cluster, folder_for_servers, status_of
+from benchmarks.servers.members import Member, MemberError, Server, answers_reads
 from trouped.etcdpb import rpc_pb2
 from trouped.pytest_trouped.member import distro_binary
 
@@ -83,53 +84,53 @@ def run(*command: str | Path) -> None:
         raise GeneratorError(f"{command[0]}: {done.stderr}")
 
 
-def request(member: Node, method: str, message: Any) -> bytes:
+def request(member: Member, method: str, message: Any) -> bytes:
     """Make one call, such as "KV/DeleteRange", and return the encoded response."""
-    body = frame(message.SerializeToString())
-    return call(member.endpoint, f"/etcdserverpb.{method}", body, WORK_SECONDS)
+    return call(member.endpoint, method, message, WORK_SECONDS)
 
 
-def database_mb(member: Node) -> float:
+def database_mb(member: Member) -> float:
     """Return the size of the member's database."""
-    answer = request(member, "Maintenance/Status", rpc_pb2.StatusRequest())
-    return rpc_pb2.StatusResponse.FromString(answer).dbSize / 1e6
+    return status(member.endpoint, WORK_SECONDS).dbSize / 1e6
 
 
-def restart(member: Node) -> tuple[float, float]:
+def restart(member: Member) -> tuple[float, float]:
     """Restart a member; return the seconds until it answers a read, and its memory in MB."""
     member.stop()
     seconds = member.start(answers_reads)
     return seconds, member.pss_bytes() / 1e6
 
 
-def add_learner(leader: Node, folder: Path) -> tuple[Node, int]:
+def add_learner(leader: Member, folder: Path) -> tuple[Member, int]:
     """Add a learner to the cluster, without starting it; return it and its id."""
     folder.mkdir()
     joining = replace(leader.server, extra=(*FLAGS, "--initial-cluster-state", "existing"))
-    learner = Node(joining, folder, name="new")
+    learner = Member(joining, folder, name="new")
     learner.peers = f"{leader.peers},new={learner.peer_url}"
     adding = rpc_pb2.MemberAddRequest(peerURLs=[learner.peer_url], isLearner=True)
     answer = request(leader, "Cluster/MemberAdd", adding)
     return learner, rpc_pb2.MemberAddResponse.FromString(answer).member.ID
 
 
-def catch_up(learner: Node, revision: int) -> None:
+def catch_up(learner: Member, revision: int) -> None:
     """Start a learner, and wait until its store has reached `revision`."""
     learner.spawn()
-    while (status := status_of(learner.endpoint)) is None or status.header.revision < revision:
+    while (found := status_of(learner.endpoint)) is None or found.header.revision < revision:
         if learner.process is None or learner.process.poll() is not None:
             raise MemberError(f"the new member has exited:\n{learner.log.read_text()}")
         time.sleep(POLL_SECONDS)
 
 
-def delete_half(member: Node, keys: int) -> None:
+def delete_half(member: Member, keys: int) -> None:
     """Delete every other run of DELETED_AT_ONCE keys."""
     for first in range(DELETED_AT_ONCE, keys, 2 * DELETED_AT_ONCE):
         run_of_keys = {"key": key(first), "range_end": key(first + DELETED_AT_ONCE)}
         request(member, "KV/DeleteRange", rpc_pb2.DeleteRangeRequest(**run_of_keys))
 
 
-def maintain(member: Node, keys: int, backup: Path, quiet: float) -> dict[str, tuple[float, float]]:
+def maintain(
+    member: Member, keys: int, backup: Path, quiet: float
+) -> dict[str, tuple[float, float]]:
     """Go through the steps; return when each began and ended."""
     spans: dict[str, tuple[float, float]] = {}
 
@@ -153,7 +154,7 @@ def maintain(member: Node, keys: int, backup: Path, quiet: float) -> dict[str, t
     return spans
 
 
-def maintain_under_puts(member: Node, keys: int, backup: Path, quiet: float) -> dict[str, float]:
+def maintain_under_puts(member: Member, keys: int, backup: Path, quiet: float) -> dict[str, float]:
     """Return the duration of each step, and the p99 of the puts that were due during it."""
     options = Options(
         op="put",
@@ -206,7 +207,7 @@ def measure(server: Server, folder: Path, keys: int, quiet: float) -> dict[str, 
 
 
 def _cell(number: float) -> str:
-    return str(number) if isinstance(number, int) else report.figure(number)
+    return str(number) if isinstance(number, int) else tables.figure(number)
 
 
 def render(result: dict[str, Any]) -> str:
@@ -216,7 +217,7 @@ def render(result: dict[str, Any]) -> str:
         [title, *(_cell(column[name]) for column in columns.values())]
         for name, title in ROWS.items()
     ]
-    return report.table([f"{result['megabytes']:,} MB of 10 KB values", *columns], rows)
+    return tables.table([f"{result['megabytes']:,} MB of 10 KB values", *columns], rows)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -241,7 +242,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         os.sync()
     print(render(result))
     if megabytes in (1000, 10_000) and not (given.quick or given.no_docs):
-        report.publish(f"maintenance-{megabytes}", result, render(result))
+        page.publish(f"maintenance-{megabytes}", result, render(result))
     return 0
 
 

@@ -13,40 +13,40 @@ bench-kubernetes:  ## the largest Kubernetes-shaped load that three members sust
 	$(PYTHON) -m benchmarks.kubernetes
 
 bench-idle:        ## CPU, wake-ups and memory of an idle member: half a minute
-	$(PYTHON) -m benchmarks.idle
+	$(PYTHON) -m benchmarks.costs.idle
 
 bench-rounds:      ## the bytecodes and messages that one request costs three members
-	$(PYTHON) -m benchmarks.rounds
+	$(PYTHON) -m benchmarks.costs.rounds
 
 bench-size:        ## the size of the database as a multiple of etcd's, by key and value length
-	$(PYTHON) -m benchmarks.size
+	$(PYTHON) -m benchmarks.costs.size
 
 bench-scale:       ## starts and memory with a million keys
-	$(PYTHON) -m benchmarks.scale
+	$(PYTHON) -m benchmarks.costs.scale
 
 bench-compaction:  ## the slowest put before and while half a million revisions are compacted
-	$(PYTHON) -m benchmarks.compaction
+	$(PYTHON) -m benchmarks.features.compaction
 
 bench-maintenance: ## start, backup, restore, catch-up, compaction and defragmentation of 1 GB
 	$(PYTHON) -m benchmarks.maintenance
 
 bench-watch:       ## watchers: latency, events a second, ten thousand idle, catching up: 15 minutes
-	$(PYTHON) -m benchmarks.watch
+	$(PYTHON) -m benchmarks.features.watch
 
 bench-leases:      ## 100,000 leases kept alive, and expiry under load: about 20 minutes
-	$(PYTHON) -m benchmarks.leases
+	$(PYTHON) -m benchmarks.features.leases
 
 bench-users:       ## what users and permissions cost: five minutes
-	$(PYTHON) -m benchmarks.users
+	$(PYTHON) -m benchmarks.features.users
 
 bench-audit:       ## what the audit log costs: a minute and a half
-	$(PYTHON) -m benchmarks.audit
+	$(PYTHON) -m benchmarks.features.audit
 
 bench-backup:      ## what continuous backup costs, and the speed of its replay: a minute and a half
-	$(PYTHON) -m benchmarks.backup
+	$(PYTHON) -m benchmarks.features.backup
 
 bench-v2:          ## puts and gets by the v2 API: about 12 minutes
-	$(PYTHON) -m benchmarks.v2
+	$(PYTHON) -m benchmarks.features.v2
 
 bench-docs:        ## fill the tables of docs/benchmarks.md from the results in build/benchmarks/
 	$(PYTHON) -m benchmarks.report

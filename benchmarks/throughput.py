@@ -11,15 +11,16 @@ import os
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks import bench, go_load, report, results, scenes
-from benchmarks.cluster_members import Cluster, clusters
-from benchmarks.members import Server
-from benchmarks.pairs import turns
-from benchmarks.payloads import frame
-from benchmarks.unary import call
+from benchmarks import bench
+from benchmarks.clients.unary import call
+from benchmarks.load import go_load, scenes
+from benchmarks.report import page, results, tables
+from benchmarks.servers.clusters import Cluster, clusters
+from benchmarks.servers.members import Server
 from trouped.etcdpb import rpc_pb2
 
 SETTLE_SECONDS: Final = 0.15
@@ -42,16 +43,18 @@ class KeySets:
         prefix = b"/registry/pods/" if scene.set == "pods" else b"/%s/" % scene.set.encode()
         delete = rpc_pb2.DeleteRangeRequest(key=prefix, range_end=prefix[:-1] + b"0")
         for cluster in self._pair:
-            request = frame(delete.SerializeToString())
-            call(cluster.nodes[0].endpoint, "/etcdserverpb.KV/DeleteRange", request, 60.0)
+            call(cluster.nodes[0].endpoint, "KV/DeleteRange", delete, 60.0)
             go_load.run("fill", scene.data() | go_load.target(cluster))
         self._filled[scene.set] = scene.data()
         time.sleep(1.0)  # the servers' checkpoints of the fill must not slow the first run
         os.sync()
 
 
-def measure(cluster: Cluster, scene: scenes.Scene, seconds: float) -> dict[str, Any]:
-    """Run a scene once; return its throughput, latency and the servers' CPU per operation."""
+def measure(
+    pair: Sequence[Cluster], scene: scenes.Scene, seconds: float, which: int
+) -> dict[str, Any]:
+    """Run a scene on one cluster; return its throughput, latency and CPU per operation."""
+    cluster = pair[which]
     cpu = cluster.cpu_seconds()
     run = go_load.run("scene", scene.flags() | go_load.target(cluster) | {"seconds": seconds})
     time.sleep(SETTLE_SECONDS)
@@ -75,11 +78,8 @@ def compare(
         for name in names:
             scene = scenes.parse(name)
             key_sets.prepare(scene)
-            runs: list[list[dict[str, Any]]] = [[], []]
-            for order in turns(pairs):
-                for which in order:
-                    runs[which].append(measure(pair[which], scene, seconds))
-            print(f"{name}: {report.spread_text(report.ratio(runs))}", file=sys.stderr, flush=True)
+            runs = bench.alternate(pairs, partial(measure, pair, scene, seconds))
+            print(f"{name}: {tables.spread_text(tables.ratio(runs))}", file=sys.stderr, flush=True)
             target = scenes.TARGETS.get(size, {}).get(name)
             measured.append({"name": name, "target": target, "runs": runs})
     return measured
@@ -87,7 +87,7 @@ def compare(
 
 def missed(measured: Mapping[str, Any]) -> bool:
     """Return whether a scene's median ratio is below its target."""
-    return bool(report.ratio(measured["runs"]).median < (measured["target"] or 0))
+    return bool(tables.ratio(measured["runs"]).median < (measured["target"] or 0))
 
 
 def render(result: Mapping[str, Any]) -> str:
@@ -100,13 +100,13 @@ def render(result: Mapping[str, Any]) -> str:
             [
                 f"`{each['name']}`: {scene.describe()}",
                 str(scene.workers),
-                report.spread_text(report.ratio(runs)),
+                tables.spread_text(tables.ratio(runs)),
                 f"{target}, **missed**" if missed(each) else target,
-                *(report.medians(runs, name) for name in ("ops_per_second", "p99_ms", "cpu_ms")),
+                *(tables.medians(runs, name) for name in ("ops_per_second", "p99_ms", "cpu_ms")),
             ]
         )
     head = ["scene", "in flight", "ratio", "target", "op/s", "p99, ms", "CPU per op, ms"]
-    return report.table(head, rows)
+    return tables.table(head, rows)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -135,7 +135,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         )
         print(f"Members: {size}\n\n{render(result)}", flush=True)
         if size in TABLES and not (given.scenes or given.tls or given.quick or given.no_docs):
-            report.publish(TABLES[size], result, render(result))
+            page.publish(TABLES[size], result, render(result))
         passed &= not any(map(missed, result["scenes"]))
     return 0 if passed or given.quick else 1
 

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from benchmarks.load.latency import percentile
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
@@ -20,7 +21,7 @@ BATCH_BYTES = 32 << 10
 def quantiles(seconds: list[float]) -> str:
     """Format p50 and p99 in microseconds."""
     ordered = sorted(seconds)
-    p50, p99 = ordered[len(ordered) // 2], ordered[len(ordered) * 99 // 100]
+    p50, p99 = percentile(ordered, 50), percentile(ordered, 99)
     return f"p50 {p50 * 1e6:7.1f} us   p99 {p99 * 1e6:7.1f} us"
 
 

@@ -20,9 +20,10 @@ from typing import Final, TypeVar
 import pytest
 import yaml
 
-from benchmarks import procfs, results
-from benchmarks.children import tied_to_parent
-from benchmarks.members import Server
+from benchmarks.report import results
+from benchmarks.servers import procfs
+from benchmarks.servers.children import tied_to_parent
+from benchmarks.servers.members import Server
 from tests.support.netns import Network, unavailable
 
 PROGRAMS: Final = ("kubeadm", "kubectl", "kube-apiserver", "kube-controller-manager")

@@ -10,8 +10,9 @@ import os
 import time
 from pathlib import Path
 
-from benchmarks import procfs, report, results
-from benchmarks.members import Server
+from benchmarks.report import page, results, tables
+from benchmarks.servers import procfs
+from benchmarks.servers.members import Server
 from tests.compat.kubernetes import workload
 from tests.compat.kubernetes.control_plane import MARKS, control_plane, retry
 
@@ -39,11 +40,11 @@ def test_cost_beside_etcd(tmp_path: Path) -> None:
     ours, theirs = (measure(server, tmp_path / server.label) for server in servers)
 
     rows = [
-        [title, *map(report.figure, (own, other, own / other))]
+        [title, *map(tables.figure, (own, other, own / other))]
         for title, own, other in zip(TITLES, ours, theirs, strict=True)
     ]
-    table = report.table(["three members", "trouped", "etcd", "trouped / etcd"], rows)
-    report.save("control-plane", {"facts": results.facts(*servers)}, table)
+    table = tables.table(["three members", "trouped", "etcd", "trouped / etcd"], rows)
+    page.save("control-plane", {"facts": results.facts(*servers)}, table)
     print(f"\n{table}")  # noqa: T201
 
 

@@ -9,7 +9,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from benchmarks.members import Server
+from benchmarks.servers.members import Server
 from tests.compat.kubernetes import workload
 from tests.compat.kubernetes.control_plane import MARKS, ControlPlane, control_plane, retry
 

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from benchmarks import calls, leases, report
-from benchmarks.leases import Size
-from benchmarks.members import Server
+from benchmarks.clients import calls
+from benchmarks.features import leases, watch
+from benchmarks.features.leases import Size
+from benchmarks.servers.members import Server
 from tests.support.benchmarks.report import FACTS
 from tests.support.retry import retry_if_starved
 from tests.support.timing import timing_checks
@@ -34,7 +35,7 @@ def watch_result(**figures: float) -> dict[str, Any]:
 
 
 def test_the_report_has_the_scenarios_that_were_run() -> None:
-    text = report.watch_section(watch_result())
+    text = watch.render(watch_result())
 
     assert (
         "| 1,000 watchers, 1,000 puts/s: put to event, p50, ms | 1.00 | 2.00 | at most 2 x etcd's |"
@@ -45,18 +46,18 @@ def test_the_report_has_the_scenarios_that_were_run() -> None:
 
 
 def test_a_watcher_that_missed_events_is_reported() -> None:
-    assert "failed this check: 1." in report.watch_section(watch_result(complete=False))
+    assert "failed this check: 1." in watch.render(watch_result(complete=False))
 
 
 def test_a_floor_that_is_missed_is_named() -> None:
-    well = report.watch_floors(watch_result()["scenes"])
+    well = watch.floors(watch_result()["scenes"])
     badly = watch_result(p50_ms=4.1)
 
     assert [met for _, _, met, _ in well] == [True]
-    assert report.watch_floors(badly["scenes"]) == [
+    assert watch.floors(badly["scenes"]) == [
         ("p50_ms", "at most 2 x etcd's", False, "latency: p50 4.10 ms against 2.00")
     ]
-    assert "| at most 2 x etcd's: NOT MET |" in report.watch_section(badly)
+    assert "| at most 2 x etcd's: NOT MET |" in watch.render(badly)
 
 
 @pytest.mark.parametrize(
@@ -73,7 +74,7 @@ def test_a_floor_that_is_missed_is_named() -> None:
 def test_every_scene_has_a_floor(scene: str, ours: dict[str, float], met: bool) -> None:
     theirs = {"events_per_second": 100.0, "ratio": 1.0, "before_p99_ms": 9, "meanwhile_p99_ms": 9}
 
-    assert [each[2] for each in report.watch_floors({scene: [[ours], [theirs]]})] == [met]
+    assert [each[2] for each in watch.floors({scene: [[ours], [theirs]]})] == [met]
 
 
 @pytest.mark.parametrize("name", ["lost", "early", "over_a_second", "never"])
@@ -102,7 +103,7 @@ def test_several_runs_are_a_median_with_least_and_greatest() -> None:
         "scenes": {"kept": [scene, scene]},
     }
 
-    text = report.leases_section(result)
+    text = leases.render(result)
 
     assert "| grants/s | 1,000 (900 to 1,300) | 1,000 (900 to 1,300) |" in text
     assert "expired early" not in text

@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from array import array
 
 import pytest
 
-from benchmarks.latency import LoadResult, percentile, timeline, worst
-from benchmarks.members import parse_metrics
-from benchmarks.pairs import Spread, ratios, spread, turns
+from benchmarks.bench import alternate
+from benchmarks.load.latency import LoadResult, percentile, timeline, worst
+from benchmarks.report.tables import Spread, ratios, spread
 
 
 def test_the_servers_swap_places_from_pair_to_pair() -> None:
-    assert turns(4) == [(0, 1), (1, 0), (0, 1), (1, 0)]
+    turns = itertools.count()
+
+    assert alternate(4, lambda _: next(turns)) == [[0, 3, 4, 7], [1, 2, 5, 6]]
 
 
 def test_a_steady_drift_leaves_the_ratio_of_equal_servers_at_one() -> None:
     drift = iter([1.0 - 0.01 * step for step in range(20)])
-    runs: list[list[float]] = [[], []]
-    for order in turns(10):
-        for which in order:
-            runs[which].append(next(drift))
+    runs = alternate(10, lambda _: next(drift))
 
     found = spread(ratios(runs[0], runs[1]))
 
@@ -82,9 +82,3 @@ def test_a_result_survives_json() -> None:
 
     assert LoadResult.from_dict(found) == result
     assert result.failed == 3
-
-
-def test_metrics_without_labels_are_read_and_the_others_left_out() -> None:
-    text = '# HELP a b\n# TYPE a counter\na_total 5\nb{x="1"} 7\nc 1.5e+03\n\n'
-
-    assert parse_metrics(text) == {"a_total": 5.0, "c": 1500.0}

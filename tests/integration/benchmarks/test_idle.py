@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import idle
-from benchmarks.cluster_members import clusters
-from benchmarks.members import Server
+from benchmarks.costs import idle
+from benchmarks.servers.clusters import clusters
+from benchmarks.servers.members import Server
 
 WAKE_UPS_MAX = {"member": 180, "transport": 80, "lessor": 12}
 """Per second and member: about a third more than was measured."""

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from benchmarks import kubernetes
-from benchmarks.members import Server
+from benchmarks.servers.members import Server
 
 
 def trial(nodes: int, **changes: object) -> dict[str, Any]:

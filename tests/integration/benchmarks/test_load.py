@@ -10,17 +10,17 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.generator import GeneratorError, Options, load
-from benchmarks.latency import LoadResult
-from benchmarks.load import connections_for, parser, run
-from benchmarks.payloads import (
+from benchmarks.clients.payloads import (
     PUT_PATH,
     RANGE_PATH,
     put_body,
     range_body,
     requests,
 )
-from benchmarks.unary import CallError, linearizable_range, put
+from benchmarks.clients.unary import CallError, linearizable_range, put
+from benchmarks.load.__main__ import connections_for, parser, run
+from benchmarks.load.generator import GeneratorError, Options, load
+from benchmarks.load.latency import LoadResult
 from tests.support.benchmarks.tiny_server import TinyServer
 from tests.support.certificates import Authority
 from tests.support.retry import retry_if_starved

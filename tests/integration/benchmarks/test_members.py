@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import procfs
-from benchmarks.members import Member, MemberError, Server, answers_reads, members
-from benchmarks.unary import compact, count_keys, linearizable_range, put
+from benchmarks.clients.unary import compact, count_keys, linearizable_range, put
+from benchmarks.servers import procfs
+from benchmarks.servers.clusters import members
+from benchmarks.servers.members import Member, MemberError, Server, answers_reads
 from trouped.pytest_trouped.member import freeze_all
 
 SPINNING_CHILD = """
@@ -76,7 +77,6 @@ def test_a_member_keeps_its_keys_over_a_restart_and_a_kill(etcd: Server) -> None
         assert linearizable_range(member.endpoint, 3) == 1
         assert linearizable_range(member.endpoint, 4) == 0
         compact(member.endpoint, revision)
-        metrics = member.metrics()
         member.stop()
         member.start(answers_reads)
         member.kill()
@@ -84,8 +84,6 @@ def test_a_member_keeps_its_keys_over_a_restart_and_a_kill(etcd: Server) -> None
 
         assert 0 < seconds < 60
         assert count_keys(member.endpoint, 10) == 2  # the probe of the first start, and ours
-        assert metrics["etcd_server_proposals_committed_total"] > 0
-        assert metrics["etcd_disk_wal_fsync_duration_seconds_count"] > 0
         assert member.pid != pid
         assert member.cpu_seconds() > 0
         assert member.pss_bytes() > 1_000_000

@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
-from benchmarks import report, throughput
+from benchmarks import throughput
+from benchmarks.costs import scale
+from benchmarks.report import page
 from tests.support.benchmarks.report import FACTS
 
 PAGE = "# Page\n\n<!-- one -->\nold\n<!-- end -->\n\nWords.\n\n<!-- two -->\n<!-- end -->\n"
@@ -39,31 +41,31 @@ def test_a_missed_target_is_reported() -> None:
 
 
 def test_a_table_replaces_only_its_own_place() -> None:
-    assert report.put(PAGE, "one", "new\n") == PAGE.replace("old\n", "\nnew\n\n")
+    assert page.put(PAGE, "one", "new\n") == PAGE.replace("old\n", "\nnew\n\n")
     with pytest.raises(LookupError, match="<!-- three -->"):
-        report.put(PAGE, "three", "new")
+        page.put(PAGE, "three", "new")
 
 
 def test_the_page_can_be_filled_again_from_the_saved_results(tmp_path: Path) -> None:
-    page = tmp_path / "page.md"
-    page.write_text(PAGE)
-    report.publish("two", {"facts": FACTS}, "| table |\n", tmp_path, page)
-    published = page.read_text()
+    target = tmp_path / "page.md"
+    target.write_text(PAGE)
+    page.publish("two", {"facts": FACTS}, "| table |\n", tmp_path, target)
+    published = target.read_text()
 
-    page.write_text(PAGE)
-    report.write(tmp_path, page)
+    target.write_text(PAGE)
+    page.write(tmp_path, target)
 
-    assert page.read_text() == published
+    assert target.read_text() == published
     assert "| table |\n\nMeasured on A Processor (2 cores, 8 GiB) under Linux" in published
     assert "using Python 3.11.9 and etcd 3.5.1." in published
 
 
 def test_the_page_has_a_place_for_every_table() -> None:
-    page = report.PAGE.read_text()
+    text = page.PAGE.read_text()
     names = ["kubernetes", "control-plane", "idle", "rounds", "size", *throughput.TABLES.values()]
 
     for name in (*names, "maintenance-1000", "maintenance-10000"):
-        assert "a new table" in report.put(page, name, "a new table")
+        assert "a new table" in page.put(text, name, "a new table")
 
 
 def test_starts_and_memory_stand_side_by_side() -> None:
@@ -81,7 +83,7 @@ def test_starts_and_memory_stand_side_by_side() -> None:
         "servers": [server | {"label": "trouped"}, server | {"label": "etcd"}],
     }
 
-    text = report.scale_section(result)
+    text = scale.render(result)
 
     assert "|  | trouped | etcd |" in text
     assert "| Start of the full store, ms | 100, 300 | 100, 300 |" in text

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.rounds import measure
+from benchmarks.costs.rounds import measure
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.alone]
 

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import scenes, throughput
-from benchmarks.cluster_members import Cluster
-from benchmarks.members import MemberError, Server
+from benchmarks import throughput
+from benchmarks.load import scenes
+from benchmarks.servers.clusters import Cluster
+from benchmarks.servers.members import MemberError, Server
 
 BROKEN = Server("some", Path("/bin/false"))
 

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from benchmarks import v2_load
-from benchmarks.latency import LoadResult
-from benchmarks.load import parser
+from benchmarks.load import v2_load
+from benchmarks.load.__main__ import parser
+from benchmarks.load.latency import LoadResult
 from tests.support.retry import retry_if_starved
 from tests.support.timing import timing_checks
 

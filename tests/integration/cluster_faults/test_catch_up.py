@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from google.protobuf.message import Message
 
-from benchmarks.generator import Options, running
-from benchmarks.latency import percentile, read_samples
+from benchmarks.load.generator import Options, running
+from benchmarks.load.latency import percentile, read_samples
 from tests.compat.differential.auth.calls import Player, Step
 from tests.support.cluster_faults.snapshots import VALUE_BYTES, fill, installed
 from tests.support.cluster_faults.timing import FAST

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.generator import Options, running
-from benchmarks.latency import percentile, read_samples
+from benchmarks.load.generator import Options, running
+from benchmarks.load.latency import percentile, read_samples
 from tests.support.certificates import Authority
 from tests.support.cluster_faults.direct_links import are_joined, table, view, wait_joined
 from tests.support.cluster_faults.history import History

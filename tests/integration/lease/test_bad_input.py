@@ -9,7 +9,7 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
-from benchmarks import procfs
+from benchmarks.servers import procfs
 from tests.support.lease.leases import attach, grant, keep_alives, leases
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client

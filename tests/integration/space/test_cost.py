@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 import uvloop
 
-from benchmarks import procfs
-from benchmarks.generator import Options, load, running
+from benchmarks.load.generator import Options, load, running
+from benchmarks.servers import procfs
 from tests.support.member.backup import TROUPECTL
 from tests.support.space import expected_figures, figures, troupectl
 from tests.support.timing import timing_checks

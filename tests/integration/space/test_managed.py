@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.generator import Options, load
-from benchmarks.latency import LoadResult
+from benchmarks.load.generator import Options, load
+from benchmarks.load.latency import LoadResult
 from tests.support.space import ODD, ODD_TEXT, actions, alarms, logged
 from tests.support.supervisor.toys import eventually
 from tests.support.timing import LONG_REQUEST_TIMEOUT, check_no_errors, timing_checks

@@ -9,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from benchmarks import procfs
+from benchmarks.servers import procfs
 from tests.support.watch.streams import WAIT_SECONDS, Stream, StreamEndedError, Watches
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client

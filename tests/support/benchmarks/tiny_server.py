@@ -12,7 +12,7 @@ from types import TracebackType
 from ngh2 import Connection, Role
 from ngh2.events import DataReceived, RequestReceived
 
-from benchmarks.payloads import frame
+from benchmarks.clients.payloads import frame
 
 _HEADERS = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _OK = ((b"grpc-status", b"0"), (b"grpc-message", b""))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from benchmarks.generator import Options, load
+from benchmarks.load.generator import Options, load
 from trouped.pytest_trouped.cluster import ClusterMember
 
 VALUE_BYTES: Final = 1024

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from benchmarks import latency
+from benchmarks.load import latency
 
 ELECTION_SECONDS: Final = 0.5
 # A fifth of etcd's defaults would be less than a busy machine's hiccups.

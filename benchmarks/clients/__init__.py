@@ -1,0 +1,1 @@
+"""Small gRPC clients, with which the benchmarks prepare and observe a server."""

@@ -1,0 +1,1 @@
+"""Benchmarks of what a member uses: CPU at rest, work per request, disk space and memory."""

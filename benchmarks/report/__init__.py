@@ -1,0 +1,1 @@
+"""Formats and saves results, and fills the tables of docs/benchmarks.md."""

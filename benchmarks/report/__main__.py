@@ -1,0 +1,5 @@
+"""`make bench-docs`: fills docs/benchmarks.md again from all saved results."""
+
+from benchmarks.report import page
+
+page.write()

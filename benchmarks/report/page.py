@@ -1,0 +1,57 @@
+"""Fills the tables of docs/benchmarks.md with benchmark results.
+
+The page marks the place of each table with the comments `<!-- NAME -->` and `<!-- end -->`. A
+benchmark calls `publish`, which saves its result in build/benchmarks/NAME.json and fills that
+place.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from benchmarks.report import results, tables
+
+PAGE: Final = results.ROOT / "docs" / "benchmarks.md"
+
+
+def put(page: str, name: str, text: str) -> str:
+    """Return the page with `text` in the place marked `name`. Raises LookupError without one."""
+    place = re.search(rf"^<!-- {re.escape(name)} -->\n(.*?)^<!-- end -->$", page, re.M | re.S)
+    if place is None:
+        raise LookupError(f"add the lines <!-- {name} --> and <!-- end --> to {PAGE.name}")
+    return f"{page[: place.start(1)]}\n{text.strip()}\n\n{page[place.end(1) :]}"
+
+
+def save(name: str, result: Mapping[str, Any], text: str, folder: Path = results.FOLDER) -> str:
+    """Save a result with its table `text`, and return the text as the page will show it.
+
+    If the result has "facts" (see `results.facts`), a line about the machine follows the table.
+    """
+    if "facts" in result:
+        text = f"{text.strip()}\n\n{tables.facts_line(result['facts'])}"
+    results.save(name, {**result, "table": text}, folder)
+    return text
+
+
+def publish(
+    name: str,
+    result: Mapping[str, Any],
+    text: str,
+    folder: Path = results.FOLDER,
+    target: Path = PAGE,
+) -> None:
+    """Save a result with its table `text`, and put the table in the place marked `name`."""
+    text = save(name, result, text, folder)
+    target.write_text(put(target.read_text(), name, text))
+
+
+def write(folder: Path = results.FOLDER, target: Path = PAGE) -> None:
+    """Fill the page from all saved results. A table without a result is left unchanged."""
+    page = target.read_text()
+    for name, result in results.load(folder).items():
+        if "table" in result:
+            page = put(page, name, result["table"])
+    target.write_text(page)

@@ -1,0 +1,84 @@
+"""Saves benchmark results as JSON in build/, one file per benchmark."""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import subprocess
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+
+from benchmarks.load.generator import ROOT
+from benchmarks.servers.children import tied_to_parent
+from benchmarks.servers.members import Server
+
+FOLDER: Final = ROOT / "build" / "benchmarks"
+
+
+def facts(*servers: Server) -> dict[str, Any]:
+    """Return the environment: CPU, cores, memory, kernel, Python, date, commit and versions."""
+    return {
+        "cpu": _processor(),
+        "cores": len(os.sched_getaffinity(0)),
+        "memory_bytes": os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
+        "kernel": f"{platform.system()} {platform.release()}",
+        "python": platform.python_version(),
+        "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),
+        "commit": commit(),
+        "load_average": round(os.getloadavg()[0], 2),
+        "versions": {server.label: version(server) for server in servers},
+    }
+
+
+def commit() -> str:
+    """Return the short id of the git commit, or "unknown" if git fails.
+
+    A "+" is appended if there are uncommitted changes.
+    """
+    try:
+        head = _output(["git", "rev-parse", "--short", "HEAD"])
+        changed = _output(["git", "status", "--porcelain", "--untracked-files=no"])
+    except (OSError, subprocess.CalledProcessError):
+        return "unknown"
+    return head + ("+" if changed else "")
+
+
+def version(server: Server) -> str:
+    """Return the first line of `--version`, or "unknown"."""
+    try:
+        return _output([str(server.program), "--version"]).splitlines()[0]
+    except (OSError, subprocess.CalledProcessError, IndexError):
+        return "unknown"
+
+
+def save(name: str, result: Mapping[str, Any], folder: Path = FOLDER) -> None:
+    """Write one benchmark's result to `<name>.json` in `folder`."""
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / f"{name}.json").write_text(json.dumps(result, indent=1) + "\n")
+
+
+def load(folder: Path = FOLDER) -> dict[str, dict[str, Any]]:
+    """Load all saved results, by name."""
+    return {path.stem: json.loads(path.read_text()) for path in sorted(folder.glob("*.json"))}
+
+
+def _processor() -> str:
+    for line in Path("/proc/cpuinfo").read_text().splitlines():
+        if line.startswith("model name"):
+            return line.partition(":")[2].strip()
+    return platform.machine()
+
+
+def _output(command: list[str]) -> str:
+    done = subprocess.run(
+        tied_to_parent(command),
+        cwd=ROOT,
+        check=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        text=True,
+    )
+    return done.stdout.strip()

@@ -1,0 +1,1 @@
+"""Starts the servers under test, and measures their processes."""

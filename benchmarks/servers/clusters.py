@@ -1,0 +1,195 @@
+"""Starts clusters of trouped or etcd on loopback, in fresh directories on one file system."""
+
+from __future__ import annotations
+
+import signal
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from benchmarks.clients.unary import CallError, status
+from benchmarks.servers import procfs
+from benchmarks.servers.members import (
+    Member,
+    MemberError,
+    Server,
+)
+from trouped.etcdpb import rpc_pb2
+
+LEADER_TIMEOUT: Final = 30.0
+_PROBE_PAUSE: Final = 0.05
+
+
+@dataclass(slots=True)
+class Cluster:
+    """A cluster of trouped or of etcd, as the target of a benchmark."""
+
+    server: Server
+    nodes: list[Member]
+
+    @classmethod
+    def of(
+        cls,
+        server: Server,
+        folder: Path,
+        size: int,
+        certificate: Path | None = None,
+    ) -> Cluster:
+        """Prepare a cluster with its data under a directory, without starting it."""
+        nodes = []
+        for number in range(1, size + 1):
+            home = folder / f"m{number}"
+            home.mkdir(parents=True)
+            nodes.append(Member(server, home, certificate=certificate, name=f"m{number}"))
+        listed = ",".join(f"{node.name}={node.peer_url}" for node in nodes)
+        for node in nodes:
+            node.peers = listed
+        return cls(server, nodes)
+
+    def start(self) -> None:
+        """Start all members and wait for a leader. Raises MemberError."""
+        for node in self.nodes:
+            node.spawn()
+        for node in self.nodes:
+            node.wait()
+        self.find_leader()
+
+    def stop(self) -> None:
+        """Stop all members."""
+        for node in self.nodes:
+            node.stop()
+
+    def find_leader(self) -> Member:
+        """Poll the members until one reports that it is the leader. Raises MemberError."""
+        deadline = time.monotonic() + LEADER_TIMEOUT
+        while time.monotonic() < deadline:
+            for node in self.nodes:
+                found = status_of(node.endpoint)
+                if found is not None and found.leader == found.header.member_id:
+                    return node
+            time.sleep(_PROBE_PAUSE)
+        raise MemberError(f"the members of {self.server.label} have no leader")
+
+    @property
+    def endpoint(self) -> str:
+        """The comma-separated endpoints of all members."""
+        return ",".join(node.endpoint for node in self.nodes)
+
+    @property
+    def tls_endpoint(self) -> str:
+        """The comma-separated TLS endpoints of all members."""
+        return ",".join(node.tls_endpoint for node in self.nodes)
+
+    @property
+    def certificate(self) -> Path | None:
+        """The certificate that all members share, if they use TLS."""
+        return self.nodes[0].certificate
+
+    def cpu_seconds(self) -> float:
+        """Return user and system time of all members since they started."""
+        return sum(node.cpu_seconds() for node in self.nodes)
+
+    def pss_bytes(self, field: str = "Pss") -> int:
+        """Return the proportional set size of all members; see `procfs.pss_bytes`."""
+        return sum(procfs.pss_bytes(node.pid, field) for node in self.nodes)
+
+
+def status_of(endpoint: str) -> rpc_pb2.StatusResponse | None:
+    """Return a member's Status response, or None if the call fails."""
+    try:
+        return status(endpoint)
+    except (CallError, OSError):
+        return None
+
+
+def make_certificate(folder: Path) -> Path:
+    """Create a self-signed certificate for 127.0.0.1, with its key in the same directory.
+
+    It serves as the CA, and as the identity of servers and clients.
+    """
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name.from_rfc4514_string("CN=benchmark")
+    since = datetime.now(UTC) - timedelta(minutes=1)
+    host = x509.SubjectAlternativeName([x509.IPAddress(IPv4Address("127.0.0.1"))])
+    certificate = (
+        x509.CertificateBuilder(name, name, key.public_key(), 1, since, since + timedelta(days=1))
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .add_extension(host, critical=False)
+        .sign(key, SHA256())
+    )
+    path = folder / "server.crt"
+    path.write_bytes(certificate.public_bytes(Encoding.PEM))
+    secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    path.with_suffix(".key").write_bytes(secret)
+    return path
+
+
+@contextmanager
+def folder_for_servers(parent: Path | None) -> Iterator[Path]:
+    """Yield a temporary directory for the servers' data.
+
+    While the directory exists, SIGTERM and SIGHUP raise SystemExit, so that the directory is still
+    cleaned up.
+    """
+    exiting = False
+
+    def end(number: int, _: object) -> None:
+        nonlocal exiting
+        if not exiting:  # a second signal must not interrupt the cleanup
+            exiting = True
+            sys.exit(128 + number)
+
+    with ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread():
+            for number in (signal.SIGTERM, signal.SIGHUP):
+                if signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
+                    stack.callback(signal.signal, number, signal.signal(number, end))
+        with tempfile.TemporaryDirectory(prefix="trouped-bench-", dir=parent) as folder:
+            yield Path(folder)
+
+
+@contextmanager
+def clusters(
+    servers: Sequence[Server],
+    size: int,
+    parent: Path | None = None,
+    *,
+    tls: bool = False,
+) -> Iterator[list[Cluster]]:
+    """Start one cluster for each of `servers`, and yield the list of clusters.
+
+    On exit, the clusters are stopped and their data is deleted. Raises MemberError.
+    """
+    with folder_for_servers(parent) as folder:
+        certificate = make_certificate(folder) if tls else None
+        made: list[Cluster] = []
+        try:
+            for number, server in enumerate(servers):
+                home = folder / f"{number}-{server.label.replace(' ', '-')}"
+                cluster = Cluster.of(server, home, size, certificate)
+                made.append(cluster)
+                cluster.start()
+            yield made
+        finally:
+            for cluster in made:
+                cluster.stop()
+
+
+@contextmanager
+def members(servers: Sequence[Server], parent: Path | None = None) -> Iterator[list[Member]]:
+    """Like `clusters`, but each cluster has one member, and the members are yielded."""
+    with clusters(servers, 1, parent) as started:
+        yield [cluster.nodes[0] for cluster in started]
