@@ -50,5 +50,6 @@ VOLUME ["/var/lib/trouped"]
 EXPOSE 2379 2380
 # The supervisor is PID 1: it reaps children, handles signals and stops the actors in order.
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 CMD ["troupectl", "health"]
+# --local checks this container's member, even if ETCDCTL_ENDPOINTS names others.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 CMD ["troupectl", "health", "--local"]
 ENTRYPOINT ["trouped-entrypoint"]

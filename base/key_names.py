@@ -7,6 +7,7 @@ key up to and including a separator: `/registry/pods/web` has the prefixes `/reg
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -36,6 +37,14 @@ def key_text(key: bytes) -> str:
     """
     text = escaped(key[:NAME_BYTES_MAX].replace(b"\\", b"\\\\").decode(errors="surrogateescape"))
     return text + "…" if len(key) >= NAME_BYTES_MAX else text
+
+
+def key_hex(text: str) -> str:
+    r"""Return the key behind a result of `key_text` as etcdctl's --hex prints it: `\x61\x0a`."""
+    plain = re.sub(r"(\\\\)|\\(u.{4}|U.{8})", lambda one: one[1] or chr(int(one[2][1:], 16)), text)
+    key = plain.encode().decode("unicode_escape").encode("latin-1")  # maps each byte to itself
+    shown = "".join(f"\\x{byte:02x}" for byte in key[:NAME_BYTES_MAX])
+    return shown + "…" if len(key) > NAME_BYTES_MAX else shown
 
 
 def most_specific(amounts: Mapping[str, float]) -> list[str]:

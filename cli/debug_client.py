@@ -81,7 +81,7 @@ class DebugClient:
         fields = {"Host": endpoint.authority, **self._credentials, **(headers or {})}
         with closing(HTTPConnection("localhost")) as link:
             try:
-                link.sock = self._connect(endpoint)
+                link.sock = self.connect(endpoint)
             except OSError as error:
                 raise UnreachableError(endpoint, str(error.strerror or error)) from None
             try:
@@ -96,7 +96,8 @@ class DebugClient:
             except (OSError, HTTPException, ValueError, RecursionError) as error:
                 raise DebugError(endpoint, f"no valid HTTP response: {error!r}") from None
 
-    def _connect(self, endpoint: Endpoint) -> socket.socket:
+    def connect(self, endpoint: Endpoint) -> socket.socket:
+        """Open a connection, with TLS if the endpoint uses it. Raises OSError."""
         seconds = _timeout(self._config.dial_seconds)
         if endpoint.port is None:
             link = socket.socket(socket.AF_UNIX)

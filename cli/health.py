@@ -1,4 +1,4 @@
-"""`troupectl health`: requests /health from the local member, for containers and scripts.
+"""`troupectl health`: requests /health from the local member or from --endpoints.
 
 Health checks run every few seconds, so the command must start quickly. This module therefore
 imports no HTTP library, and imports TLS only when needed.
@@ -6,17 +6,21 @@ imports no HTTP library, and imports TLS only when needed.
 
 from __future__ import annotations
 
-import argparse
 import json
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
 from trouped.base.redaction import printable
-from trouped.cli.arguments import HEALTH_SECONDS
+from trouped.cli.command import Arguments
+from trouped.cli.etcdctl.errors import CommandError
+from trouped.cli.output import warn
 from trouped.cli.privileges import enter_run_directory
+from trouped.cli.shared_flags import LOGIN
+from trouped.net.go_syntax import SECOND
 from trouped.transport.local.run_directory import INFO_FILE, RunDirectoryError
 
 if TYPE_CHECKING:
@@ -28,24 +32,46 @@ ANSWER_BYTES_MAX: Final = 1 << 20
 _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "127.0.0.1"}
 
 
-def run(arguments: argparse.Namespace) -> int:
-    """Run the command; return the exit code. Raises RunDirectoryError."""
+def run(arguments: Arguments) -> int:
+    """Run the command; return the exit code. Raises CommandError, RunDirectoryError."""
+    flags = arguments.flags
+    if "timeout" in arguments.given:
+        flags["command-timeout"] = flags["timeout"] * SECOND
+    timeout = flags["command-timeout"] / SECOND if flags["command-timeout"] > 0 else None
+    results = (_of_endpoints if arguments.is_remote else _of_local_member)(arguments, timeout)
+    for name, found in results.items():
+        status = "is healthy" if found["healthy"] else f"is unhealthy: {found['reason']}"
+        print(json.dumps(found) if arguments.wants_json else printable(f"{name} {status}"))
+    return 0 if all(found["healthy"] for found in results.values()) else 1
+
+
+def _of_endpoints(arguments: Arguments, timeout: float | None) -> dict[str, dict[str, Any]]:
+    """Check every endpoint, as `etcdctl endpoint health` does."""
+    from trouped.cli.debug_client import DebugClient
+    from trouped.cli.etcdctl.config import client_config
+
+    for name in sorted(arguments.typed & LOGIN):
+        warn(f"Warning: --{name} has no effect on health: /health needs no login")
+    flags = arguments.flags | dict.fromkeys(LOGIN, "")
+    client = DebugClient(client_config(arguments._replace(flags=flags)), flags)
+    check = partial(_check, timeout=timeout, serializable=arguments.flags["serializable"])
+    return {
+        one.text: check(one.text, one.authority, partial(client.connect, one))
+        for one in client.endpoints
+    }
+
+
+def _of_local_member(arguments: Arguments, timeout: float | None) -> dict[str, dict[str, Any]]:
+    flags = arguments.flags
     try:  # before root's privileges are dropped: the files may be readable by root alone
-        given = _unverified_context(arguments.cert, arguments.key) if arguments.cert else None
+        given = _unverified_context(flags["cert"], flags["key"]) if flags["cert"] else None
     except OSError as error:
-        raise RunDirectoryError(f"cannot load the certificate {arguments.cert}: {error}") from None
-    name, urls, (cert, key) = member(enter_run_directory(arguments))
+        raise CommandError(f"cannot load the certificate {flags['cert']}: {error}") from None
+    name, urls, (cert, key) = member(enter_run_directory(flags["data-dir"], flags["run-dir"]))
     found = health(
-        urls,
-        timeout=arguments.timeout,
-        serializable=arguments.serializable,
-        cert=cert,
-        key=key,
-        context=given,
+        urls, timeout=timeout, serializable=flags["serializable"], cert=cert, key=key, context=given
     )
-    status = "is healthy" if found["healthy"] else f"is unhealthy: {found['reason']}"
-    print(json.dumps(found) if arguments.json else printable(f"{found['url'] or name} {status}"))
-    return 0 if found["healthy"] else 1
+    return {found["url"] or name: found}
 
 
 def member(run_dir: Path) -> tuple[str, list[str], tuple[str | None, str | None]]:
@@ -67,7 +93,7 @@ def member(run_dir: Path) -> tuple[str, list[str], tuple[str | None, str | None]
 def health(
     urls: Sequence[str],
     *,
-    timeout: float = HEALTH_SECONDS,
+    timeout: float | None = None,
     serializable: bool = False,
     cert: str | None = None,
     key: str | None = None,
@@ -80,17 +106,37 @@ def health(
     this machine. `cert` and `key` are the files to present if the member requires a client
     certificate. If a TLS `context` is given, it is used instead of these files.
     """
-    reason = "the member serves no client URL"
+
+    def connect(url: str) -> socket.socket:
+        is_secure = url.startswith(("https:", "unixs:"))
+        tls = (context or _unverified_context(cert, key)) if is_secure else None
+        return _connect(url, timeout, tls)
+
+    found = _unreachable("the member serves no client URL")
     for url in urls:
-        try:
-            is_secure = url.startswith(("https:", "unixs:"))
-            tls = (context or _unverified_context(cert, key)) if is_secure else None
-            body = _get(url, timeout, serializable, tls)
-        except OSError as error:
-            reason = f"{url}: {error}"
-            continue
-        answer = _parse_health(body)
-        return {**answer, "healthy": answer["health"] == "true", "url": url}
+        host = "localhost" if url.startswith("unix") else urlsplit(url).netloc
+        if (found := _check(url, host, partial(connect, url), timeout, serializable))["url"]:
+            break
+    return found
+
+
+def _check(
+    url: str,
+    host: str,
+    connect: Callable[[], socket.socket],
+    timeout: float | None,
+    serializable: bool,
+) -> dict[str, Any]:
+    try:
+        with connect() as stream:
+            stream.settimeout(timeout)
+            answer = _parse_health(_get(stream, host, serializable))
+    except OSError as error:
+        return _unreachable(f"{url}: {error}")
+    return {**answer, "healthy": answer["health"] == "true", "url": url}
+
+
+def _unreachable(reason: str) -> dict[str, Any]:
     return {"health": "false", "reason": reason, "healthy": False, "url": ""}
 
 
@@ -102,20 +148,17 @@ def _parse_health(body: bytes) -> dict[str, str]:
         return {"health": "false", "reason": f"not an answer: {body[:100]!r}"}
 
 
-def _get(url: str, timeout: float, serializable: bool, tls: ssl.SSLContext | None) -> bytes:
+def _get(stream: socket.socket, host: str, serializable: bool) -> bytes:
     """Request /health and return as much of the body as arrived. Raises OSError."""
     path = "/health?serializable=true" if serializable else "/health"
-    host = "localhost" if url.startswith("unix") else urlsplit(url).netloc
-    with _connect(url, timeout, tls) as stream:
-        request = f"GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
-        stream.sendall(request.encode())
-        answer = body = b""
-        while len(answer) < ANSWER_BYTES_MAX and (more := stream.recv(1 << 16)):
-            answer += more
-            head, end, body = answer.partition(b"\r\n\r\n")
-            if end and len(body) >= _length(head):
-                break
-        return body
+    stream.sendall(f"GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
+    answer = body = b""
+    while len(answer) < ANSWER_BYTES_MAX and (more := stream.recv(1 << 16)):
+        answer += more
+        head, end, body = answer.partition(b"\r\n\r\n")
+        if end and len(body) >= _length(head):
+            break
+    return body
 
 
 def _length(head: bytes) -> int:
@@ -127,7 +170,7 @@ def _length(head: bytes) -> int:
     return ANSWER_BYTES_MAX
 
 
-def _connect(url: str, timeout: float, tls: ssl.SSLContext | None) -> socket.socket:
+def _connect(url: str, timeout: float | None, tls: ssl.SSLContext | None) -> socket.socket:
     """Connect to a URL, with TLS if a context is given. Raises OSError."""
     parts = urlsplit(url)
     if parts.scheme in ("unix", "unixs"):

@@ -12,29 +12,34 @@ Users other than root get no extra access from this module: a member's directori
 
 from __future__ import annotations
 
-import argparse
 import os
 import pwd
 import stat
 from pathlib import Path
 
-from trouped.cli.arguments import run_directory
-from trouped.transport.local.run_directory import POINTER, ROOT_FILE, RunDirectoryError
+from trouped.transport.local.run_directory import (
+    POINTER,
+    ROOT_FILE,
+    RunDirectoryError,
+    find_run_directory,
+)
 
 
-def enter_run_directory(arguments: argparse.Namespace) -> Path:
+def enter_run_directory(data_dir: str, run_dir: str) -> Path:
     """Return the run directory of the member that --data-dir or --run-dir selects.
 
     The run directory holds a running member's sockets and shared memory. If this process runs as
     root, the process also switches to the user who owns that directory. Raises RunDirectoryError.
     """
     try:
-        data_dir = arguments.data_dir or os.environ.get("ETCD_DATA_DIR")
-        if data_dir and not (arguments.run_dir and Path(arguments.run_dir, ROOT_FILE).exists()):
-            arguments.data_dir = become_data_owner(Path(data_dir))
-        elif os.path.lexists(arguments.run_dir):
-            arguments.run_dir = become_owner(Path(arguments.run_dir))
-        return become_owner(run_directory(arguments))
+        data_dir = data_dir or os.environ.get("ETCD_DATA_DIR", "")
+        if data_dir and not (run_dir and Path(run_dir, ROOT_FILE).exists()):
+            data_dir = str(become_data_owner(Path(data_dir)))
+        elif os.path.lexists(run_dir):
+            run_dir = str(become_owner(Path(run_dir)))
+        if run_dir and Path(run_dir, ROOT_FILE).is_file():
+            return become_owner(Path(run_dir))
+        return become_owner(find_run_directory(data_dir, os.environ, run_dir))
     except OSError as error:
         hint = "run troupectl as the member's user, or as root"
         raise RunDirectoryError(f"cannot use {error.filename}: {error.strerror}; {hint}") from None

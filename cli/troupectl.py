@@ -1,17 +1,26 @@
-"""The entry point of `troupectl`, the tool for keys, backups and inspecting a local member.
+"""The entry point of `troupectl`: runs a command of command_table.py, and reports its errors.
 
-A command that needs a local member exits with 1 if it finds none. `troupectl health` also exits
-with 1 if the member is unhealthy.
+A handler's module is imported on demand, so that no command is slowed by the imports of another.
 """
 
 from __future__ import annotations
 
+import os
+import signal
 import sys
 from collections.abc import Sequence
+from importlib import import_module
 from io import TextIOWrapper
 
-from trouped.cli.arguments import parser as parser
-from trouped.cli.tools.dispatch import command_first, other_program, run_tool
+from trouped import __version__
+from trouped.cli.command import MEMBER, UNIX_CODES, Arguments
+from trouped.cli.command_line import Parser
+from trouped.cli.etcdctl.errors import BAD_ARGUMENTS, FAILED, CommandError
+from trouped.cli.output import warn
+from trouped.cli.pflag import OptionError
+from trouped.cli.shared_flags import CONNECTING
+from trouped.supervisor.config.errors import HelpRequested
+from trouped.supervisor.spawn.process_title import hide_secret_arguments
 from trouped.transport.local.run_directory import RunDirectoryError
 
 
@@ -25,23 +34,70 @@ def main() -> None:
 
 def run(argv: Sequence[str]) -> int:
     """Run one command; return the exit code."""
-    if (tool := other_program(argv)) is not None:
-        return run_tool(*tool)
-    if not argv:
-        parser().print_help(sys.stderr)
-        return 2
-    arguments = parser().parse_args(command_first(argv))
+    hide_secret_arguments()
+    parser = Parser()
     try:
-        if arguments.command == "health":
-            from trouped.cli import health
+        code = _execute(parser, argv)
+        sys.stdout.flush()  # here, so that a failure is handled below
+    except KeyboardInterrupt:
+        return 128 + signal.SIGINT
+    except (OptionError, CommandError, OSError) as error:
+        return _report(parser, error)
+    return code
 
-            return health.run(arguments)
-        from trouped.cli import commands
 
-        return commands.run(arguments)
+def _execute(parser: Parser, argv: Sequence[str]) -> int:
+    if argv and argv[0] == "--version":
+        print(f"troupectl version: {__version__}")
+        return 0
+    try:
+        arguments = parser.parse(argv or ["--help"], os.environ)
+    except HelpRequested:
+        from trouped.cli.help import command_help, overview
+
+        text = command_help(parser.command) if parser.command else overview(parser.candidates)
+        print(text, file=sys.stdout if argv else sys.stderr)
+        return 0 if argv else UNIX_CODES.bad_arguments
+    try:
+        return _call_handler(arguments)
+    except CommandError as error:
+        if arguments.command.target is MEMBER and not arguments.typed & CONNECTING:
+            if arguments.is_remote:
+                error.add_note("ETCDCTL_* variables chose the member; --local overrides them.")
+            elif isinstance(error.__cause__, RunDirectoryError):
+                error.add_note("For a member on another machine, use --endpoints.")
+        raise
+
+
+def _call_handler(arguments: Arguments) -> int:
+    module, _, function = arguments.command.handler.partition(":")
+    try:
+        return getattr(import_module(f"trouped.cli.{module}"), function)(arguments) or 0
     except RunDirectoryError as error:
-        print(f"troupectl: {error}", file=sys.stderr)
-        return 1
+        first, *members = str(error).split("\n")
+        failure = CommandError(first)
+        failure.__notes__ = members
+        raise failure from error
+
+
+def _report(parser: Parser, error: OptionError | CommandError | OSError) -> int:
+    """Print an error with its notes, and return the exit code for it."""
+    codes = parser.candidates[0].exit_codes if parser.path else UNIX_CODES
+    if isinstance(error, OSError):
+        try:
+            sys.stdout.flush()
+        except OSError:  # drop the rest, or Python would try again at exit, and complain
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        if isinstance(error, BrokenPipeError):  # as in `get --prefix | head`
+            return codes.closed_pipe
+        path = f"{error.filename}: " if error.filename else ""
+        error = CommandError(f"{path}{(error.strerror or str(error)).lower()}")  # in Go's words
+    for line in (f"Error: {error}", *getattr(error, "__notes__", ())):
+        warn(line)
+    if isinstance(error, OptionError):
+        return codes.bad_flag
+    own = {FAILED: codes.failure, BAD_ARGUMENTS: codes.bad_arguments}
+    return own.get(error.exit_code, error.exit_code)
 
 
 if __name__ == "__main__":

@@ -1,8 +1,7 @@
-"""The verbs of `troupectl fault`, grouped by target, with their help and a duration parser."""
+"""The verbs of `troupectl fault`, grouped by target, with their help."""
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 SUPERVISOR: Final = ("kill", "freeze", "fsync-slow", "fsync-fail", "disk-full")
@@ -18,8 +17,6 @@ CLIENTS: Final = (
 CLIENT_OPTIONS: Final = ("method", "prefix", "error")
 """The options that only client faults take."""
 VERBS: Final = (*CLIENTS, *SUPERVISOR, *ACTORS, *EDGES, *PEERS, "heal")
-_DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)(us|µs|ms|s|)")
-_MILLISECONDS: Final = {"us": 0.001, "µs": 0.001, "ms": 1.0, "": 1.0, "s": 1000.0}
 
 VERBS_HELP: Final = """\
 faults aimed at clients:
@@ -58,11 +55,3 @@ heal                  clear all faults on the member
 
 The member must have been started with --enable-faults. Every fault expires
 automatically."""
-
-
-def milliseconds(text: str) -> float:
-    """Parse `200ms`, `0.5s` or a bare number of milliseconds. Raises ValueError."""
-    found = _DURATION.fullmatch(text)
-    if found is None:
-        raise ValueError(f"invalid duration {text!r}; use a form such as 200ms or 0.5s")
-    return float(found[1]) * _MILLISECONDS[found[2]]

@@ -110,6 +110,8 @@ class MemberView:
 
     def __init__(self, run_dir: Path, shm: SharedTable | None = None) -> None:
         self.run_dir = run_dir
+        self.answer_seconds = 0.0
+        """If not 0, how long to wait for an actor's answer, instead of each request's default."""
         try:
             self.info: dict[str, Any] = json.loads((run_dir / INFO_FILE).read_text())
             self.shm = SharedTable(run_dir / SHM_FILE) if shm is None else shm

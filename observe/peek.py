@@ -57,7 +57,8 @@ def ask_actor(
         return None
     client = ControlClient(view.run_dir / f"{name}.ctl")
     try:
-        return client.ask(cmd, within or TIMEOUT_SECONDS, may_answer=may_answer, **arguments)
+        seconds = view.answer_seconds or within or TIMEOUT_SECONDS
+        return client.ask(cmd, seconds, may_answer=may_answer, **arguments)
     except ControlTimeoutError:
         return None
     finally:

@@ -10,16 +10,14 @@ from trouped.observe.member_view import MemberView
 from trouped.transport.shm.recorder import Kind, Record
 
 
-def recorder(view: MemberView, name: str, last: int = 0) -> list[dict[str, Any]]:
+def recorder(view: MemberView, name: str) -> list[dict[str, Any]]:
     """Return the entries of an actor's flight recorder as dicts, oldest first.
 
-    If `last` is positive, only that many of the newest entries are returned. `ts` is in seconds
-    since the epoch. `work_ns` is None for sent messages, and for a message whose handler has not
-    returned, such as the message that the actor was handling when it died.
+    `ts` is in seconds since the epoch. `work_ns` is None for sent messages, and for a message whose
+    handler has not returned, such as the message that the actor was handling when it died.
     """
     epoch = time.time() - time.monotonic_ns() / 1e9
-    found = [row(view, record, epoch) for record in view.records(name)]
-    return found[-last:] if last > 0 else found
+    return [row(view, record, epoch) for record in view.records(name)]
 
 
 def row(view: MemberView, record: Record, epoch: float) -> dict[str, Any]:

@@ -42,10 +42,11 @@ class TapReader:
         self.dropped = 0
         """The number of messages that the actor dropped because the tap's buffer was full."""
         self._epoch = time.time() - time.monotonic()
+        self._seconds = view.answer_seconds or TIMEOUT_SECONDS
         self._client = ControlClient(view.run_dir / f"{name}.ctl")
         arguments = {"types": list(types), "from": list(peers), "values": values, "remote": remote}
         try:
-            self._number = _request(self._client, "tap", **arguments)["tap"]
+            self._number = self._request("tap", **arguments)["tap"]
         except (ControlTimeoutError, ObserveError):
             self._client.close()
             raise
@@ -60,13 +61,19 @@ class TapReader:
 
     def read(self) -> tuple[list[dict[str, Any]], bool]:
         """Return the oldest unread messages, and whether more are already waiting."""
-        answer = _request(self._client, "tap-read", tap=self._number)
+        answer = self._request("tap-read", tap=self._number)
         self.dropped = answer["dropped"]
         found = [
             message | {"ts": round(self._epoch + message.pop("monotonic_ns") / 1e9, 6)}
             for message in answer["messages"]
         ]
         return found, answer["more"]
+
+    def _request(self, cmd: str, **arguments: Any) -> dict[str, Any]:
+        answer = self._client.ask(cmd, self._seconds, **arguments)
+        if "error" in answer:
+            raise ObserveError(answer["error"])
+        return answer
 
 
 def tap(
@@ -102,13 +109,6 @@ def tap(
                 return {"shown": shown, "dropped": reader.dropped}
             if not more:
                 time.sleep(POLL_SECONDS)
-
-
-def _request(client: ControlClient, cmd: str, **arguments: Any) -> dict[str, Any]:
-    answer = client.ask(cmd, TIMEOUT_SECONDS, **arguments)
-    if "error" in answer:
-        raise ObserveError(answer["error"])
-    return answer
 
 
 def _check(view: MemberView, types: Sequence[str], peers: Sequence[str]) -> None:

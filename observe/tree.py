@@ -17,10 +17,10 @@ TIMEOUT_SECONDS = 1.0
 
 
 def ask_supervisor(view: MemberView, cmd: str) -> dict[str, Any] | None:
-    """Send a command to the supervisor; return None if it does not respond in TIMEOUT_SECONDS."""
+    """Send a command to the supervisor; return None if it does not respond in time."""
     client = ControlClient(view.run_dir / "root.ctl")
     try:
-        return client.ask(cmd, TIMEOUT_SECONDS)
+        return client.ask(cmd, view.answer_seconds or TIMEOUT_SECONDS)
     except ControlTimeoutError:
         return None
     finally:

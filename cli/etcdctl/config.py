@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from trouped.cli.etcdctl.command_line import Arguments
+from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.errors import CommandError, UsageError
 from trouped.cli.output import warn
 from trouped.net.client.config import (

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 FAILED: Final = 1
@@ -12,7 +14,7 @@ BAD_ARGUMENTS: Final = 128
 
 
 class CommandError(Exception):
-    """Ends the command with `Error: <text>` on standard error and an exit code."""
+    """Ends the command with `Error: <text>` and its notes on standard error, and an exit code."""
 
     def __init__(self, text: str, exit_code: int = FAILED) -> None:
         super().__init__(text)
@@ -24,3 +26,12 @@ class UsageError(CommandError):
 
     def __init__(self, text: str) -> None:
         super().__init__(text, BAD_ARGUMENTS)
+
+
+@contextmanager
+def failing_on(*expected: type[Exception]) -> Iterator[None]:
+    """Turn these exceptions into a CommandError with the same text. It is also a decorator."""
+    try:
+        yield
+    except expected as error:
+        raise CommandError(str(error)) from error

@@ -10,14 +10,13 @@ from typing import Final
 
 from google.protobuf.message import Message
 
+from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.client import with_client
-from trouped.cli.etcdctl.command_line import Arguments, Command
 from trouped.cli.etcdctl.config import client_config
 from trouped.cli.etcdctl.errors import BAD_FEATURE, CommandError, UsageError
 from trouped.cli.etcdctl.key_ranges import key_range
 from trouped.cli.etcdctl.printers import Printer, Response
 from trouped.cli.output import warn
-from trouped.cli.pflag import Option
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.go_syntax import quote
 
@@ -51,7 +50,8 @@ def _send(
     printer.print(response)
 
 
-def _put(arguments: Arguments) -> None:
+def put(arguments: Arguments) -> None:
+    """Run `troupectl put`."""
     words, flags = arguments.positional, arguments.flags
     if not words:
         raise UsageError(_NEEDS_VALUE)
@@ -85,7 +85,8 @@ def _lease_id(text: str) -> int:
     )
 
 
-def _get(arguments: Arguments) -> None:
+def get(arguments: Arguments) -> None:
+    """Run `troupectl get`."""
     words, flags = arguments.positional, arguments.flags
     if not words:
         raise UsageError(f"get {_NEEDS_KEY}")
@@ -131,7 +132,8 @@ def _check_get(arguments: Arguments) -> None:
         raise UsageError("print-value-only is only for `--write-out=simple`")
 
 
-def _delete(arguments: Arguments) -> None:
+def delete(arguments: Arguments) -> None:
+    """Run `troupectl del`."""
     words, flags = arguments.positional, arguments.flags
     if not 1 <= len(words) <= 2:
         raise UsageError(f"del {_NEEDS_KEY}")
@@ -145,58 +147,3 @@ def _delete(arguments: Arguments) -> None:
         time.sleep(RANGE_DELETE_DELAY_SECONDS)
     request = pb.DeleteRangeRequest(key=key, range_end=range_end, prev_kv=flags["prev-kv"])
     _send(arguments, "KV/DeleteRange", request, pb.DeleteRangeResponse)
-
-
-PREFIX: Final = Option("prefix", "bool", False, "all keys that begin with KEY")
-FROM_KEY: Final = Option("from-key", "bool", False, "all keys from KEY on, in byte order")
-PREV_KV: Final = Option("prev-kv", "bool", False, "also print the previous key and value")
-
-PUT: Final = Command(
-    "put",
-    "[--] KEY [VALUE]",
-    "store a key; without VALUE, read it from standard input",
-    _put,
-    (
-        Option("lease", "string", "0", "attach the key to this lease, in hexadecimal"),
-        PREV_KV,
-        Option("ignore-value", "bool", False, "keep the key's current value"),
-        Option("ignore-lease", "bool", False, "keep the key's current lease"),
-    ),
-    connects=True,
-)
-GET: Final = Command(
-    "get",
-    "KEY [RANGE_END]",
-    "print a key or a range of keys",
-    _get,
-    (
-        PREFIX,
-        FROM_KEY,
-        Option("rev", "int", 0, "read at this revision"),
-        Option("limit", "int", 0, "print at most this many keys"),
-        Option("keys-only", "bool", False, "leave the values out"),
-        Option("print-value-only", "bool", False, "leave the keys out"),
-        Option("count-only", "bool", False, "only count the keys; needs -w fields"),
-        Option("order", "string", "", "ASCEND or DESCEND"),
-        Option("sort-by", "string", "", "CREATE, KEY, MODIFY, VALUE or VERSION"),
-        Option("consistency", "string", "l", "l for linearizable, s for serializable"),
-        Option("min-create-rev", "int", 0, "only keys created at or after this revision"),
-        Option("max-create-rev", "int", 0, "only keys created at or before this revision"),
-        Option("min-mod-rev", "int", 0, "only keys last changed at or after this revision"),
-        Option("max-mod-rev", "int", 0, "only keys last changed at or before this revision"),
-    ),
-    connects=True,
-)
-DELETE: Final = Command(
-    "del",
-    "KEY [RANGE_END]",
-    "delete a key or a range of keys",
-    _delete,
-    (
-        PREFIX,
-        FROM_KEY,
-        PREV_KV,
-        Option("range", "bool", False, "delete up to RANGE_END without a warning and a delay"),
-    ),
-    connects=True,
-)

@@ -15,8 +15,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from trouped.base.redaction import escaped
-from trouped.cli.etcdctl.command_line import Arguments
-from trouped.cli.etcdctl.errors import BAD_FEATURE, CommandError
+from trouped.cli.command import Arguments
 from trouped.etcdpb.kv_pb2 import Event, KeyValue
 from trouped.etcdpb.rpc_pb2 import DeleteRangeResponse, PutResponse, RangeResponse, WatchResponse
 from trouped.net.go_syntax import quote
@@ -29,8 +28,6 @@ class Printer:
 
     def __init__(self, arguments: Arguments) -> None:
         formats = {"simple": self._simple, "json": self._json, "fields": self._fields}
-        if arguments.flags["write-out"] not in formats:
-            raise CommandError("unsupported output format", BAD_FEATURE)
         self._lines = formats[arguments.flags["write-out"]]
         self._is_hex: bool = arguments.flags["hex"]
         self._values_only: bool = arguments.flags.get("print-value-only", False)

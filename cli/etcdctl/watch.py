@@ -10,15 +10,13 @@ import asyncio
 import os
 from typing import Final, NoReturn
 
+from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.client import explain, with_client
-from trouped.cli.etcdctl.command_line import Arguments, Command
 from trouped.cli.etcdctl.config import client_config
 from trouped.cli.etcdctl.errors import BAD_FEATURE, INTERRUPTED, CommandError, UsageError
 from trouped.cli.etcdctl.key_ranges import key_range
-from trouped.cli.etcdctl.keys import PREFIX, PREV_KV
 from trouped.cli.etcdctl.printers import Printer
 from trouped.cli.output import warn
-from trouped.cli.pflag import Option
 from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from trouped.kv import errors
 from trouped.net.client.calls import NEEDS_LEADER
@@ -99,7 +97,8 @@ def _cancel(reason: str) -> NoReturn:
     raise CommandError("watch is canceled by the server", INTERRUPTED)
 
 
-def _watch(arguments: Arguments) -> None:
+def run(arguments: Arguments) -> None:
+    """Run `troupectl watch`."""
     flags, words = arguments.flags, _key_and_range_end(arguments)
     if len(words) == 2 and flags["prefix"]:
         raise UsageError("`range_end` and `--prefix` are mutually exclusive")
@@ -129,18 +128,3 @@ def _key_and_range_end(arguments: Arguments) -> list[str]:
     if not 1 <= len(words) <= 2:
         raise UsageError("bad number of arguments")
     return words
-
-
-WATCH: Final = Command(
-    "watch",
-    "KEY [RANGE_END]",
-    "print changes of a key or a range of keys as they happen",
-    _watch,
-    (
-        PREFIX,
-        Option("rev", "int", 0, "start at this revision instead of the next one"),
-        PREV_KV,
-        Option("progress-notify", "bool", False, "print the revision while nothing changes"),
-    ),
-    connects=True,
-)

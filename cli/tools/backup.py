@@ -9,21 +9,19 @@ import json
 import os
 import signal
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from pathlib import Path
 from tempfile import gettempdir
 from typing import Final
 
-from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
-from trouped.cli.etcdctl.errors import CommandError, UsageError
+from trouped.cli.command import Arguments
+from trouped.cli.etcdctl.errors import CommandError, UsageError, failing_on
 from trouped.cli.etcdctl.key_ranges import NO_END, key_range
 from trouped.cli.etcdctl.printers import Printer
 from trouped.cli.output import warn
-from trouped.cli.pflag import Option
-from trouped.cli.tools.snapshot import FAILURES, RESTORE_FLAGS, bump_of, finish_restore, new_member
+from trouped.cli.tools.snapshot import FAILURES, bump_of, finish_restore, new_member
 from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.etcdpb.rpc_pb2 import RangeResponse, ResponseHeader
 from trouped.kv.store import KV, REVISION_MAX
@@ -44,56 +42,25 @@ from trouped.storage.fs.files import OsFiles
 PROGRESS_SECONDS: Final = 1.0
 EXPORT_PAGE_KEYS: Final = 100
 REPEATS_MAX: Final = 3
-TARGET_FLAGS: Final = (
-    Option("to-revision", "uint", 0, "the revision (default: the newest)"),
-    Option("to-time", "string", "", "the last state at this time, as in 2026-01-31T12:00:00Z"),
-)
-OUTPUT: Final = Option("output", "string", "", "write this snapshot file, not a data directory")
-EXPORT_FLAGS: Final = (
-    Option("prefix", "string", "", "print the keys with this prefix (default: all)"),
-    Option("print-value-only", "bool", False, "print only the values"),
-    Option("write-out", "string", "simple", "one of simple, json, fields"),
-    Option("hex", "bool", False, "print keys and values in hexadecimal"),
-)
-LIST_FORMAT: Final = Option("write-out", "string", "simple", "simple or json")
 
 
-def run(argv: Sequence[str]) -> int:
-    """Run the `troupectl backup` subcommand that `argv` names; return the exit code."""
-    restore_flags = (*TARGET_FLAGS, OUTPUT, *RESTORE_FLAGS)
-    restoring, exporting = partial(_despite_expiry, _restore), partial(_despite_expiry, _export)
-    commands = (
-        _command("list", "show the revisions and times that can be restored", _list, LIST_FORMAT),
-        _command("verify", "check every object, and replay every chain", _verify),
-        _command(
-            "restore", "create a data directory or a snapshot file", restoring, *restore_flags
-        ),
-        _command("export", "print keys as they were", exporting, *TARGET_FLAGS, *EXPORT_FLAGS),
-    )
-    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes partial output
-    try:
-        return run_command("troupectl backup", commands, argv)
-    finally:
-        signal.signal(signal.SIGTERM, previous)
+def _on_bucket(command: Callable[[Bucket, Arguments], None]) -> Callable[[Arguments], None]:
+    """Make a handler that opens the backup at the URL in its arguments."""
 
-
-def _command(
-    name: str, summary: str, function: Callable[[Bucket, Arguments], None], *flags: Option
-) -> Command:
-    def run_it(arguments: Arguments) -> None:
-        if len(arguments.positional) != 1:
-            raise UsageError(f"backup {name} requires exactly one argument, the backup's URL")
+    @failing_on(ArchiveError, *FAILURES)
+    def handler(arguments: Arguments) -> None:
         (url,) = arguments.positional
+        if ":" not in url:
+            url = Path(url).absolute().as_uri()
+        if isinstance(place := parse_url(url), Path) and not place.is_dir():
+            raise CommandError(f'there is no backup, because "{place}" is not a directory')
+        previous = signal.signal(signal.SIGTERM, signal.default_int_handler)  # to clean up
         try:
-            if ":" not in url:
-                url = Path(url).absolute().as_uri()
-            if isinstance(place := parse_url(url), Path) and not place.is_dir():
-                raise CommandError(f'there is no backup, because "{place}" is not a directory')
-            function(open_bucket(url), arguments)
-        except (ArchiveError, *FAILURES) as error:
-            raise CommandError(str(error)) from error
+            command(open_bucket(url), arguments)
+        finally:
+            signal.signal(signal.SIGTERM, previous)
 
-    return Command(name, "URL", summary, run_it, flags)
+    return handler
 
 
 class _ProgressLines:
@@ -111,12 +78,11 @@ class _ProgressLines:
 # --- list and verify ------------------------------------------------------------------------------
 
 
-def _list(bucket: Bucket, arguments: Arguments) -> None:
-    form = arguments.flags["write-out"]
-    if form not in ("simple", "json"):
-        raise CommandError("unsupported output format; choose from simple, json")
+@_on_bucket
+def show_chains(bucket: Bucket, arguments: Arguments) -> None:
+    """Run `troupectl backup list`."""
     chains = list_chains(bucket)
-    if form == "json":
+    if arguments.wants_json:
         print(json.dumps([_summary(chain) for chain in chains if chain.snapshots]))
         return
     for chain in chains:
@@ -149,7 +115,9 @@ def _described(chain: Chain) -> str:
     ).format_map(_summary(chain))
 
 
-def _verify(bucket: Bucket, _: Arguments) -> None:
+@_on_bucket
+def verify(bucket: Bucket, _: Arguments) -> None:
+    """Run `troupectl backup verify`."""
     chains = list_chains(bucket)
     failed = 0
     for chain in chains:
@@ -163,6 +131,18 @@ def _verify(bucket: Bucket, _: Arguments) -> None:
 
 
 # --- restore and export ---------------------------------------------------------------------------
+
+
+@_on_bucket
+def restore_target(bucket: Bucket, arguments: Arguments) -> None:
+    """Run `troupectl backup restore`."""
+    _despite_expiry(_restore, bucket, arguments)
+
+
+@_on_bucket
+def export(bucket: Bucket, arguments: Arguments) -> None:
+    """Run `troupectl backup export`."""
+    _despite_expiry(_export, bucket, arguments)
 
 
 def _despite_expiry(

@@ -9,18 +9,17 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
 from google.protobuf.wrappers_pb2 import BytesValue
 
+from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.client import explain, with_client
-from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
 from trouped.cli.etcdctl.config import client_config
-from trouped.cli.etcdctl.errors import CommandError, UsageError
+from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.output import warn
-from trouped.cli.pflag import Option
 from trouped.kv.errors import Code
 from trouped.net.client.client import Client
 from trouped.net.client.errors import CallError, DeadlineError
@@ -35,22 +34,11 @@ MAY_BE_FENCED: Final = (
     "the source may still be fenced. This cluster removes its fence once it reaches the source. "
     "If it cannot, run etcdctl alarm list and etcdctl alarm disarm against a member of the source"
 )
-WAIT: Final = Option("wait", "duration", 600 * SECOND, "how long to wait for the outcome")
-FORCE: Final = Option("force", "bool", False, "promote although the source is gone")
-COMPARE: Final = Option("compare", "bool", True, "compare HashKV, which reads all keys")
 
 
-def run(argv: Sequence[str]) -> int:
-    """Run the command; return the exit code."""
-    commands = (
-        Command("status", "", "show the lag and compare HashKV", _status, (COMPARE, WAIT), True),
-        Command("promote", "", "fence the source and take over", _promote, (FORCE, WAIT), True),
-    )
-    return run_command("troupectl follow", commands, argv)
-
-
-def _status(arguments: Arguments) -> None:
-    flags = _flags(arguments)
+def status(arguments: Arguments) -> None:
+    """Run `troupectl follow status`."""
+    flags = arguments.flags
 
     async def work(client: Client) -> tuple[Report, bool]:
         report = await _call(client, "Status")
@@ -66,7 +54,7 @@ def _status(arguments: Arguments) -> None:
         return await _poll(client, is_done, flags["wait"] / SECOND), True
 
     report, has_compared = with_client(client_config(arguments), work)
-    print(json.dumps(report) if flags["write-out"] == "json" else "\n".join(_lines(report)))
+    print(json.dumps(report) if arguments.wants_json else "\n".join(_lines(report)))
     problem = report["problem"] or (has_compared and report["comparison"]["problem"])
     if problem:
         raise CommandError(problem)
@@ -99,8 +87,9 @@ def _is_unfenced(report: Report) -> bool:
     return report.get("source_fenced") is False
 
 
-def _promote(arguments: Arguments) -> None:
-    flags = _flags(arguments)
+def promote(arguments: Arguments) -> None:
+    """Run `troupectl follow promote`."""
+    flags = arguments.flags
     work = partial(_run_promotion, force=flags["force"], seconds=flags["wait"] / SECOND)
     try:
         report = with_client(client_config(arguments), work)
@@ -112,7 +101,7 @@ def _promote(arguments: Arguments) -> None:
             raise CommandError(f"the promotion was rolled back: {report['failure']}")
         caution = "" if report["forced"] and report["attempt"] == 1 else f"; {MAY_BE_FENCED}"
         raise CommandError(f"the promotion failed: {report['failure']}{caution}")
-    if flags["write-out"] == "json":
+    if arguments.wants_json:
         print(json.dumps(report))
     elif report["forced"]:
         print(f"Promoted by force at revision {report['final_revision']}, which has been bumped.")
@@ -142,14 +131,6 @@ async def _run_promotion(client: Client, *, force: bool, seconds: float) -> Repo
     report = await _poll(client, is_done, seconds)
     deadline = time.monotonic() + UNFENCE_SECONDS
     return report if is_settled(report) else await _poll(client, is_settled, seconds)
-
-
-def _flags(arguments: Arguments) -> dict[str, Any]:
-    if arguments.positional:
-        raise UsageError(f"unexpected argument {quote(arguments.positional[0])}")
-    if arguments.flags["write-out"] not in ("simple", "json"):
-        raise UsageError("unsupported output format; choose from simple, json")
-    return arguments.flags
 
 
 async def _poll(client: Client, is_done: Callable[[Report], bool], seconds: float) -> Report:

@@ -6,18 +6,18 @@ actor does not start or the data directory is in use, and 2 for an invalid scrip
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import select
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Any, Final
 
 from trouped.base.redaction import printable_lines
+from trouped.cli.command import Arguments
 from trouped.cli.privileges import become_data_owner
 from trouped.supervisor.config.errors import ConfigError, StartError
 from trouped.supervisor.isolate.isolated_actor import (
@@ -26,7 +26,6 @@ from trouped.supervisor.isolate.isolated_actor import (
     IsolatedActorError,
 )
 from trouped.supervisor.isolate.script import Script, ScriptError
-from trouped.transport.local.run_directory import RunDirectoryError
 
 SETTLE_SECONDS: Final = 0.3
 FAILED_EXIT_CODE: Final = 1
@@ -34,60 +33,37 @@ USAGE_EXIT_CODE: Final = 2
 READ_BYTES: Final = 64 << 10
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="troupectl isolate", description=__doc__)
-    add = parser.add_argument
-    add("actor", help="the actor to run, such as applier, raft-node, lessor or gateway-0")
-    add("--data-dir", default="", help="start from a copy of this directory (default: no data)")
-    add("--script", metavar="FILE", help="run the commands in this file; - is standard input")
-    add("--replay", metavar="FILE", help="replay the output of troupectl tap --values --json")
-    add("--seconds", type=float, default=0.0, help="exit after this many seconds")
-    add("--keep", metavar="DIR", help="keep the data and the log output in this directory")
-    add("--json", action="store_true", help="no effect: the output is always JSON")
-    add("flags", nargs="*", metavar="-- FLAG", help="trouped flags for the actor")
-    return parser
-
-
-def run(argv: Sequence[str]) -> int:
+def run(arguments: Arguments) -> int:
     """Run the named actor in isolation; return the exit code."""
-    arguments = _parser().parse_args(argv)
-    try:
-        source = become_data_owner(Path(arguments.data_dir)) if arguments.data_dir else None
-    except RunDirectoryError as error:
-        return _fail(str(error), FAILED_EXIT_CODE)
+    flags, (name, *member_flags) = arguments.flags, arguments.positional
+    source = become_data_owner(Path(flags["data-dir"])) if flags["data-dir"] else None
     with tempfile.TemporaryDirectory(prefix="trouped-isolated-") as directory:
         try:
-            actor = IsolatedActor(
-                arguments.actor,
-                Path(arguments.keep or directory),
-                source=source,
-                flags=[flag for flag in arguments.flags if flag != "--"],
-            )
+            folder = Path(flags["keep"] or directory)
+            actor = IsolatedActor(name, folder, source=source, flags=member_flags)
         except (StartError, ConfigError, IsolatedActorError) as error:
             return _fail(str(error), FAILED_EXIT_CODE)
         try:
-            return _play(actor, arguments)
-        except KeyboardInterrupt:
-            return 130
+            return _play(actor, flags)
         finally:
             actor.close()
 
 
-def _play(actor: IsolatedActor, arguments: argparse.Namespace) -> int:
+def _play(actor: IsolatedActor, flags: dict[str, Any]) -> int:
     script = Script(actor, _show)
-    deadline = time.monotonic() + arguments.seconds if arguments.seconds else None
+    deadline = time.monotonic() + flags["seconds"] if flags["seconds"] else None
     try:
-        if arguments.replay:
-            with _open(arguments.replay) as tapped:
+        if flags["replay"]:
+            with _open(flags["replay"]) as tapped:
                 for text in tapped:
                     script.tapped(text)
             script.listen(SETTLE_SECONDS)
             _show({"replayed": script.replayed, "passed_over": script.passed_over})
-        if arguments.script:
-            with _open(arguments.script) as lines:
+        if flags["script"]:
+            with _open(flags["script"]) as lines:
                 for number, text in enumerate(lines, 1):
-                    _line(script, text, f"{arguments.script}:{number}")
-        if not (arguments.script or arguments.replay):
+                    _line(script, text, f"{flags['script']}:{number}")
+        if not (flags["script"] or flags["replay"]):
             _prompt(script, actor.name, deadline)
         elif deadline is not None:
             script.line('{"start": true}')
@@ -168,5 +144,5 @@ def _show(found: dict[str, Any]) -> None:
 
 
 def _fail(text: str, code: int) -> int:
-    sys.stderr.write(f"troupectl: {printable_lines(text)}\n")
+    sys.stderr.write(f"Error: {printable_lines(text)}\n")
     return code

@@ -12,11 +12,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.client import explain, with_client
-from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
 from trouped.cli.etcdctl.config import client_config, parse_endpoint
 from trouped.cli.etcdctl.errors import CommandError, UsageError
-from trouped.cli.pflag import Option
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import MEMBER_NOT_FOUND, Code
 from trouped.net.client.client import Client
@@ -25,19 +24,10 @@ from trouped.net.client.errors import CallError, DeadlineError
 from trouped.net.go_syntax import SECOND, quote
 
 RETRY_SECONDS: Final = 0.25
-WAIT: Final = Option("wait", "duration", 30 * SECOND, "how long to retry in an unhealthy cluster")
 
 
-def run(argv: Sequence[str]) -> int:
-    """Run the command; return the exit code."""
-    summary = "remove a member, by default the one at --endpoints, from its cluster"
-    command = Command("leave", "[NAME or ID]", summary, _leave, (WAIT,), connects=True)
-    return run_command("troupectl", (command,), ["leave", *argv])
-
-
-def _leave(arguments: Arguments) -> None:
-    if len(arguments.positional) > 1:
-        raise UsageError("leave takes one member, because members leave one at a time")
+def run(arguments: Arguments) -> None:
+    """Run the command."""
     config = client_config(arguments)
     if not arguments.positional and len(config.endpoints) > 1:
         raise UsageError("with several --endpoints, name the member that should leave")

@@ -11,18 +11,16 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Sequence
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from trouped.base.redaction import escaped
-from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
+from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.config import client_config
-from trouped.cli.etcdctl.errors import BAD_ARGUMENTS, FAILED, CommandError
+from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.output import warn
-from trouped.cli.pflag import Option
+from trouped.cli.shared_flags import ADDRESSES, CONNECTING, CONNECTION
 from trouped.cli.tools.scenario_access import given_cluster, member_client
 from trouped.net.client.config import ClientConfig
 from trouped.scenario import report
@@ -33,60 +31,20 @@ from trouped.scenario.plan import Scenario, ScenarioError
 from trouped.scenario.runner import Injected, Result, Runner
 from trouped.supervisor.local.cluster import ClusterError
 
-NOT_RUN: Final = 2
 KEY_VARIABLE: Final = "TROUPED_FAULT_KEY"
-FLAGS: Final = (
-    Option("report", "string", "", "where to write the HTML report (default: FILE's name + .html)"),
-    Option("dry-run", "bool", False, "only validate the file, and print what it would do"),
-    Option("binary", "string", "", "the program to start as a member, such as etcd"),
-    Option("logs", "string", "", "a directory to which the started members' logs are copied"),
-    Option(
-        "fault-key",
-        "strings",
-        (),
-        f"with --endpoints: the first one's fault key, or a key for each (or {KEY_VARIABLE})",
-    ),
-    Option(
-        "prefix", "string", "/trouped-scenario/", "the load uses a new random prefix below this"
-    ),
-)
-SUMMARY: Final = (
-    "run a load and timed faults, and check linearizability, watch order and lost writes.\n"
-    "It starts its own cluster unless --endpoints is given on the command line.\n"
-    "Exit codes: 0 passed, 1 violated, 2 could not run, 3 undecided"
-)
 
 
-def run(argv: Sequence[str]) -> int:
+def run(arguments: Arguments) -> int:
     """Run the command; return the exit code."""
-    # A variable that was exported for etcdctl must not aim faults at that cluster.
-    for name in ("ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV"):
-        os.environ.pop(name, None)
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell may have disabled it
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
-    outcomes: list[Outcome] = []
-    command = Command(
-        "scenario",
-        "FILE",
-        SUMMARY,
-        lambda given: outcomes.append(_run(given)),
-        FLAGS,
-        connects=True,
-    )
-    code = run_command("troupectl", (command,), ["scenario", *argv])
-    if outcomes:
-        return outcomes[0].value
-    return NOT_RUN if code in (FAILED, BAD_ARGUMENTS) else code
-
-
-def _run(arguments: Arguments) -> Outcome:
-    if len(arguments.positional) != 1:
-        raise CommandError("name one scenario file")
     path, flags = Path(arguments.positional[0]), arguments.flags
-    is_own = not arguments.given & {"endpoints", "discovery-srv"}
-    for name in ("fault-key",) if is_own else ("binary", "logs"):
-        if flags[name]:
-            raise CommandError(f"--{name} {'needs' if is_own else 'conflicts with'} --endpoints")
+    # A variable that was exported for etcdctl must not aim faults at that cluster.
+    is_own = not arguments.typed & ADDRESSES
+    if wrong := arguments.typed & ({"fault-key", *CONNECTING} if is_own else {"binary", "logs"}):
+        raise CommandError(f"--{min(wrong)} {'needs' if is_own else 'conflicts with'} --endpoints")
+    if is_own and arguments.given & ADDRESSES:
+        warn("Warning: scenario starts its own cluster unless --endpoints is on the command line")
     if not flags["prefix"].isprintable():
         raise CommandError("--prefix must be printable text")
     destination = Path(flags["report"] or f"{path.stem}.html")
@@ -94,7 +52,7 @@ def _run(arguments: Arguments) -> Outcome:
         scenario = read_scenario(path, owns_cluster=is_own)
         if flags["dry-run"]:
             _print_plan(scenario)
-            return Outcome.PASSED
+            return Outcome.PASSED.value
         _check_destination(destination, path)
         result = _on_own_cluster(scenario, arguments) if is_own else _on_given(scenario, arguments)
     except ScenarioError as error:
@@ -108,7 +66,7 @@ def _run(arguments: Arguments) -> Outcome:
     else:
         _say(f"Report: {destination}")
     _say(f"{scenario.name}: {result.outcome.name}")
-    return result.outcome
+    return result.outcome.value
 
 
 def _check_destination(destination: Path, scenario: Path) -> None:
@@ -128,8 +86,8 @@ def _on_own_cluster(scenario: Scenario, arguments: Arguments) -> Result:
         raise CommandError(f"--binary {flags['binary']} is not an executable program")
     if flags["logs"]:
         Path(flags["logs"]).mkdir(parents=True, exist_ok=True)
-    plain = dict.fromkeys(("user", "auth-jwt-token", "cacert", "cert"), "")
-    config = client_config(replace(arguments, flags=flags | plain))
+    plain = {flag.name: flag.default for flag in CONNECTION}
+    config = client_config(arguments._replace(flags=flags | plain))
     with tempfile.TemporaryDirectory(prefix="trouped-scenario-") as folder:
         cluster = OwnCluster(scenario, Path(folder), binary and os.path.abspath(binary))
         _say(f"Starting a cluster of {scenario.size}.")

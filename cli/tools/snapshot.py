@@ -9,14 +9,13 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
-from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
-from trouped.cli.etcdctl.errors import CommandError, UsageError
-from trouped.cli.pflag import Option
+from trouped.cli.command import Arguments
+from trouped.cli.etcdctl.errors import UsageError, failing_on
 from trouped.kv.identity import cluster_id
 from trouped.kv.version import CLUSTER_VERSION
 from trouped.net.urls import format_initial_cluster, parse_initial_cluster, parse_urls
@@ -35,97 +34,41 @@ from trouped.supervisor.startup.byte_sizes import format_bytes
 from trouped.supervisor.startup.data_directory import check_path_length
 from trouped.transport.local.log import timestamp
 
-FORMATS: Final = ("simple", "table", "json", "fields")
 FAILURES: Final = (BoltError, ValueError, DatabaseError, StartError, WalDiskError, WalSpaceError)
-DEFAULT_URL: Final = "http://localhost:2380"
-
-WRITE_OUT: Final = Option("write-out", "string", "simple", f"one of {', '.join(FORMATS)}")
-TIMEOUT: Final = Option("timeout", "duration", 0, "no effect: backup files are not locked")
-REVISION: Final = Option("rev", "uint", 0, "hash the history up to this revision (default: all)")
-RESTORE_FLAGS: Final = (
-    Option("data-dir", "string", "", "the data directory to create (default: NAME.etcd)"),
-    Option("wal-dir", "string", "", "where the Raft log goes (default: in the data directory)"),
-    Option("name", "string", "default", "the member's name"),
-    Option(
-        "initial-cluster",
-        "string",
-        f"default={DEFAULT_URL}",
-        "NAME=URL of all members of the new cluster; each restores the same file",
-    ),
-    Option("initial-cluster-token", "string", "etcd-cluster", "the new cluster's token"),
-    Option("initial-advertise-peer-urls", "string", DEFAULT_URL, "this member's peer URLs"),
-    Option("skip-hash-check", "bool", False, "accept a file copied from a data directory"),
-    Option("bump-revision", "uint", 0, "raise the revision by this much"),
-    Option("mark-compacted", "bool", False, "compact to the raised revision; with --bump-revision"),
-    Option("initial-memory-map-size", "uint", 0, "no effect"),
-)
 
 
-def run(argv: Sequence[str]) -> int:
-    """Run the `troupectl snapshot` subcommand that `argv` names; return the exit code."""
-    commands = (
-        _command("save", "save a backup of a running member", _save, connects=True),
-        _command("restore", "create a data directory from a backup", _restore, *RESTORE_FLAGS),
-        _command("status", "print hash, revision, keys and size of a backup", _status, WRITE_OUT),
-        _command("hashkv", "print the HashKV of a backup", _hashkv, REVISION, WRITE_OUT),
-        Command("version", "", "print the version of etcd's file format", _version),
-    )
-    return run_command("troupectl snapshot", commands, argv)
-
-
-def _command(
-    name: str,
-    summary: str,
-    function: Callable[[Arguments], None],
-    *flags: Option,
-    connects: bool = False,
-) -> Command:
-    """Define a `troupectl snapshot` subcommand that takes one backup file as its argument."""
-
-    def run_it(arguments: Arguments) -> None:
-        try:
-            function(arguments)
-        except FAILURES as error:
-            raise CommandError(str(error)) from error
-
-    flags = flags if connects else (*flags, TIMEOUT)
-    return Command(name, "FILE", summary, run_it, flags, connects=connects, abbreviates=True)
-
-
-def _version(_: Arguments) -> None:
+def version(_: Arguments) -> None:
+    """Run `troupectl snapshot version`."""
     print(f"API version: {CLUSTER_VERSION[:-2]}")
-
-
-def _format(arguments: Arguments) -> str:
-    chosen: str = arguments.flags["write-out"]
-    if chosen not in FORMATS:
-        raise CommandError(f"unsupported output format; choose from {', '.join(FORMATS)}")
-    return chosen
 
 
 # --- save -----------------------------------------------------------------------------------------
 
 
-def _save(arguments: Arguments) -> None:
+@failing_on(*FAILURES)
+def save(arguments: Arguments) -> None:
+    """Run `troupectl snapshot save`."""
     if len(arguments.positional) != 1:
         raise UsageError("snapshot save expects one argument <filename>")
     # Imported here so that the other commands load no networking code.
     from trouped.cli.etcdctl.config import client_config
-    from trouped.cli.tools.snapshot_save import save
+    from trouped.cli.tools import snapshot_save
 
     (name,) = arguments.positional
     config = client_config(arguments)
     seconds = config.command_seconds if "command-timeout" in arguments.given else None
-    version = save(config, Path(name), seconds)
+    server = snapshot_save.save(config, Path(name), seconds)
     print(f"Snapshot saved at {name}")
-    if version:
-        print(f"Server version {version}")
+    if server:
+        print(f"Server version {server}")
 
 
 # --- restore --------------------------------------------------------------------------------------
 
 
-def _restore(arguments: Arguments) -> None:
+@failing_on(*FAILURES)
+def restore_file(arguments: Arguments) -> None:
+    """Run `troupectl snapshot restore`."""
     flags = arguments.flags
     if len(arguments.positional) != 1:
         raise UsageError("snapshot restore requires exactly one argument")
@@ -243,10 +186,12 @@ def _open(name: str, doing: str) -> BoltFile:
 # --- hashkv ---------------------------------------------------------------------------------------
 
 
-def _hashkv(arguments: Arguments) -> None:
+@failing_on(*FAILURES)
+def hashkv(arguments: Arguments) -> None:
+    """Run `troupectl snapshot hashkv`."""
     if len(arguments.positional) != 1:
         raise ValueError(f"accepts 1 arg(s), received {len(arguments.positional)}")
-    form = _format(arguments)
+    form = arguments.flags["write-out"]
     with _open(arguments.positional[0], "stat") as file:
         found = hash_keys(file, arguments.flags["rev"])
     numbers = {
@@ -272,15 +217,17 @@ def _hashkv(arguments: Arguments) -> None:
 # --- status ---------------------------------------------------------------------------------------
 
 
-def _status(arguments: Arguments) -> None:
+@failing_on(*FAILURES)
+def status(arguments: Arguments) -> None:
+    """Run `troupectl snapshot status`."""
     if len(arguments.positional) != 1:
         raise UsageError("snapshot status requires exactly one argument")
     with _open(arguments.positional[0], "stat") as file:
-        print(shown(status_of(file), _format(arguments)))
+        print(shown(status_of(file), arguments.flags["write-out"]))
 
 
 def shown(status: Status, form: str) -> str:
-    """Format a backup's status in one of FORMATS."""
+    """Format a backup's status as --write-out says."""
     if form == "json":
         return (
             f'{{"hash":{status.hash},"revision":{status.revision},"totalKey":{status.keys},'

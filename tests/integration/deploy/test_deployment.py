@@ -59,7 +59,7 @@ def test_the_image_runs_the_supervisor_as_pid_1_and_not_as_root() -> None:
 
 
 def test_the_image_declares_its_health_check_ports_and_volume() -> None:
-    assert json.loads(last("HEALTHCHECK").partition("CMD")[2]) == ["troupectl", "health"]
+    assert json.loads(last("HEALTHCHECK").partition("CMD")[2]) == ["troupectl", "health", "--local"]
     assert set(last("EXPOSE").split()) == {"2379", "2380"}
     assert json.loads(last("VOLUME")) == ["/var/lib/trouped"]
 

@@ -7,8 +7,8 @@ import re
 from pathlib import Path
 
 import pytest
-
 from trouped.proxy.grpc.flags import OPTIONS as GRPC_PROXY
+
 from trouped.proxy.tcp_command import OPTIONS as GATEWAY
 from trouped.supervisor.config.flags import FLAGS
 from trouped.supervisor.config.flags_page import page

@@ -23,7 +23,7 @@ import pytest
 
 from tests.support.certificates import Authority
 from tests.support.member.backup import TROUPECTL, tool
-from trouped.cli.etcdctl.key_commands import run
+from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.kv_pb2 import Event, KeyValue
 from trouped.pytest_trouped.client import Client

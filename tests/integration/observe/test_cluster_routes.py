@@ -252,6 +252,24 @@ def test_member_that_is_cut_off_can_still_be_watched_and_healed(m1: ClusterMembe
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    "line",
+    ["tree", "edges", "events", "explain --kept", "health", "crash list", "page",
+     "peek applier", "state root", "recorder applier --last 2"],
+)  # fmt: skip
+def test_commands_show_the_same_through_endpoints_as_locally(
+    m1: ClusterMember, capsys: Captured, line: str
+) -> None:
+    shapes = []
+    for where in (f"--endpoints={m1.url}", f"--data-dir={m1.data_dir}"):
+        assert run([where, "-wjson", "--command-timeout=60s", *line.split()]) == 0
+        found = json.loads(capsys.readouterr().out)
+        shapes.append(set(found) if isinstance(found, dict) else type(found))
+
+    assert shapes[0] == shapes[1]
+    assert run([f"--endpoints={m1.url}", "--command-timeout=60s", *line.split()]) == 0
+
+
 def test_frozen_member_is_listed_with_its_lag(cluster: Cluster, m1: ClusterMember) -> None:
     with cluster.frozen(cluster.members[2]), writing(m1):
         found = overview_when(

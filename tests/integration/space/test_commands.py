@@ -21,6 +21,7 @@ from tests.support.certificates import Authority
 from tests.support.member.backup import TROUPECTL
 from tests.support.space import ODD, ODD_TEXT, expected_figures, figures, troupectl, troupectl_json
 from tests.support.supervisor.toys import eventually
+from trouped.base.key_names import key_hex
 from trouped.cli.troupectl import run
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, free_port
@@ -91,6 +92,8 @@ def test_hot_adds_up_all_gateways(site: Site, capsys: pytest.CaptureFixture[str]
         assert found["read_keys"][0]["name"] == "ready"
         assert (found["clients"][0]["address"], found["clients"][0]["writes"]) == ("127.0.0.1", 14)
     assert ODD_TEXT + "k\n" in printed(capsys, "hot", *site.remote)
+    for command in ("hot", "usage"):
+        assert key_hex(ODD_TEXT + "k") + "\n" in printed(capsys, command, "--hex", *site.remote)
 
 
 def test_hot_counts_each_member_once_and_names_those_that_are_down(site: Site) -> None:

@@ -62,7 +62,7 @@ def troupectl(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def python(code: str) -> subprocess.CompletedProcess[str]:
-    imports = "import os, sys, pathlib; from trouped.cli import commands, health, troupectl\n"
+    imports = "import os, sys, pathlib; from trouped.cli import member_commands, troupectl\n"
     command = [sys.executable, "-c", imports + code]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
@@ -112,7 +112,7 @@ def test_other_users_are_refused(foreign: Member, command: str) -> None:
     )
 
     assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr.startswith("troupectl: "), done.stderr
+    assert done.stderr.startswith("Error: "), done.stderr
 
 
 def plant(folder: Path, link: str, target: Path) -> None:

@@ -13,9 +13,10 @@ from typing import Any
 import pytest
 
 from tests.support.supervisor.toys import ToyMember, eventually
+from trouped.cli.command_line import variable
+from trouped.cli.command_table import COMMANDS
 from trouped.cli.render.top import show_live
-from trouped.cli.tools.dispatch import other_program
-from trouped.cli.troupectl import parser, run
+from trouped.cli.troupectl import run
 from trouped.observe import edges, peek, top, tree
 from trouped.observe.member_view import MemberView, ObserveError, exit_words, pss_bytes
 from trouped.pytest_trouped.member import freeze_all
@@ -71,12 +72,12 @@ def test_tree_shows_state_pid_incarnation_and_restarts(
 
 
 def test_tree_falls_back_to_shared_memory_when_the_supervisor_is_frozen(
-    member: ToyMember, view: MemberView, monkeypatch: pytest.MonkeyPatch
+    member: ToyMember, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tree, "TIMEOUT_SECONDS", 0.1)
+    monkeypatch.setattr(tree, "TIMEOUT_SECONDS", 3600)  # the flag must override it
     freeze_all([member.process.pid])
     try:
-        found = tree.tree(view)
+        found = ctl(capsys, member, "tree", "--command-timeout=100ms")
     finally:
         member.process.send_signal(signal.SIGCONT)
 
@@ -262,19 +263,26 @@ def test_no_command_at_all_is_answered_with_the_list_of_them(
     assert "recorder" in capsys.readouterr().err
 
 
-def test_the_help_of_every_command_fits_into_80_characters(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize("by_variable", [False, True], ids=["flag", "variable"])
+def test_no_command_ignores_a_named_endpoint_or_its_tls_settings(
+    member: ToyMember, tmp_path: Path, monkeypatch, capsys, by_variable: bool
 ) -> None:
-    monkeypatch.setenv("COLUMNS", "80")
-    (commands,) = (one for one in parser()._actions if isinstance(one.choices, dict))
-    assert commands.choices is not None
-
-    for name in commands.choices:
-        if other_program([name]) is None:
-            with pytest.raises(SystemExit, match="0"):
-                run([name, "--help"])
-
-    assert max(map(len, capsys.readouterr().out.splitlines())) <= 80
+    """With a local member at hand, each command fails on what was named, or says why it cannot."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("ETCD_RUN_DIR", str(member.run_dir.parent))
+    monkeypatch.setenv("ETCDCTL_COMMAND_TIMEOUT", "10ms")
+    words = {"ACTOR": "applier", "VERB": "heal", "KEY": "k", "FILE": "f", "[VALUE]": "v"}
+    for settings in ({"endpoints": "unix:absent"}, {"endpoints": "unixs:x", "cacert": "absent"}):
+        for name, value in settings.items() if by_variable else ():
+            monkeypatch.setenv(variable(name), value)
+        flags = [] if by_variable else [f"--{name}={value}" for name, value in settings.items()]
+        for command in COMMANDS:
+            if command.target.flags and command.name != "scenario":  # which ignores the variable
+                positional = filter(None, map(words.get, command.usage.split()))
+                code = run([*flags, *command.name.split(), *positional])
+                said = "".join(capsys.readouterr())
+                assert code, command.name
+                assert "absent" in said or command.target.reason in said, (command.name, said)
 
 
 def test_no_member_is_exit_code_1_with_a_reason(

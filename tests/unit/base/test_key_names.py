@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.space import ODD, ODD_TEXT
-from trouped.base.key_names import NAME_BYTES_MAX, key_text, most_specific, prefixes
+from trouped.base.key_names import NAME_BYTES_MAX, key_hex, key_text, most_specific, prefixes
 
 
 @pytest.mark.parametrize(
@@ -21,6 +21,7 @@ from trouped.base.key_names import NAME_BYTES_MAX, key_text, most_specific, pref
 )
 def test_key_becomes_one_printable_line(key: bytes, text: str) -> None:
     assert key_text(key) == text
+    assert key_hex(text).rstrip("…") == "".join(f"\\x{byte:02x}" for byte in key[:NAME_BYTES_MAX])
 
 
 def test_leading_separator_ends_no_prefix() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trouped.cli.tools import follow
+from trouped.cli.troupectl import run
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.startup.migration import check_migration
@@ -32,7 +33,7 @@ def test_promotion_is_rolled_back_only_if_the_fence_was_seen_to_be_gone(
 ):
     report = {"phase": "following", "failure": "why", "forced": False, "source_fenced": is_fenced}
     monkeypatch.setattr(follow, "with_client", lambda *_: report)
-    assert follow.run(["promote"]) == 1
+    assert run(["follow", "promote"]) == 1
     said = capsys.readouterr().err
     assert ("rolled back" in said) == (is_fenced is False)
     assert (follow.MAY_BE_FENCED in said) == (is_fenced is not False)

@@ -8,11 +8,16 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage.bolt_file import rows, written
-from trouped.cli.tools.snapshot import format_bytes, run, shown
+from trouped.cli import troupectl
+from trouped.cli.tools.snapshot import format_bytes, shown
 from trouped.storage.bolt.records import KEY, META
 from trouped.storage.bolt.status import Status
 
 STATUS = Status(683211579, 139, 96, 65536, "3.7.0")
+
+
+def run(argv: list[str]) -> int:
+    return troupectl.run(["snapshot", *argv])
 
 
 @pytest.fixture

@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.backup.fakes import MemoryBucket
 from tests.support.backup.source import restored
+from trouped.cli import troupectl
 from trouped.cli.tools import backup
 from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.errors import ArchiveError
@@ -37,7 +38,7 @@ def command(bucket, monkeypatch, capfd):
     monkeypatch.setattr(backup, "open_bucket", lambda _: bucket)
 
     def run(name, *flags):
-        return backup.run([name, "/", *flags]), *capfd.readouterr()
+        return troupectl.run(["backup", name, "/", *flags]), *capfd.readouterr()
 
     return run
 

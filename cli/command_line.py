@@ -1,0 +1,173 @@
+"""Reads `troupectl`'s command line and the ETCDCTL_* variables, as etcdctl does (cobra, pflag).
+
+1. Flags may appear anywhere, even before the command's name.
+2. A variable stands in for a shared flag that the command obeys. Commands on files read none.
+3. A command of target MEMBER connects if a connection flag is given. It also does if a variable
+   names endpoints, unless a flag selects a member on this machine.
+4. A shared flag that the command does not obey is never ignored silently. It is an error if it says
+   which member to reach or how, and a warning otherwise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from trouped.cli import shared_flags as shared
+from trouped.cli.command import FILES, LOCAL_MEMBER, MEMBER, Arguments, Command, Target
+from trouped.cli.command_table import COMMANDS
+from trouped.cli.etcdctl.errors import BAD_FEATURE, CommandError, UsageError
+from trouped.cli.output import warn
+from trouped.cli.pflag import DASH, Option, OptionError, read_values, scan
+from trouped.net.go_syntax import quote
+
+
+class Parser:
+    """Parses one command line. After an error, its attributes tell how far it got."""
+
+    def __init__(self) -> None:
+        self.path: list[str] = []
+        """The words of the command's name."""
+        self.candidates: Sequence[Command] = COMMANDS
+        """The commands whose names begin with `path`."""
+
+    @property
+    def command(self) -> Command | None:
+        """The command, once its whole name has been read."""
+        first = self.candidates[0]
+        return first if first.name.split() == self.path else None
+
+    def parse(self, argv: Sequence[str], environ: Mapping[str, str]) -> Arguments:
+        """Return the arguments. Raises OptionError, CommandError and HelpRequested."""
+        positional, settings, has_dash = [], [], False
+        for name, text in scan(argv, self._find_flag):
+            if name == DASH:
+                has_dash = True
+            elif name:
+                settings.append((name, text))
+            elif self.command is None:
+                self._descend(text)
+            else:
+                positional.append(text)
+        if (command := self.command) is None:
+            names = ", ".join(self._next_words())
+            raise OptionError(f"{quote(self._program)} needs a command: {names}")
+        values = read_values((_flag_of(command, name), text) for name, text in settings)
+        if command.counts_arguments:
+            _check_arguments(command, positional)
+        return _resolve(command, positional, values, environ)._replace(has_dash=has_dash)
+
+    def _find_flag(self, name: str) -> Option | None:
+        """Return a candidate's flag. If it is a boolean for only some, it takes a value."""
+        found = filter(None, (command.find_flag(name) for command in self.candidates))
+        return max(found, key=lambda flag: flag.kind != "bool", default=None)
+
+    def _descend(self, word: str) -> None:
+        if word not in (words := self._next_words()):
+            problem = f"unknown command {quote(word)} for {quote(self._program)}"
+            raise OptionError(f"{problem}. {_suggestion(word, words)}")
+        depth = len(self.path)
+        self.candidates = [one for one in self.candidates if one.name.split()[depth] == word]
+        self.path.append(word)
+
+    def _next_words(self) -> list[str]:
+        return list(dict.fromkeys(one.name.split()[len(self.path)] for one in self.candidates))
+
+    @property
+    def _program(self) -> str:
+        return " ".join(("troupectl", *self.path))
+
+
+def _suggestion(word: str, choices: Sequence[str]) -> str:
+    from difflib import get_close_matches
+
+    near = get_close_matches(word, choices, n=1)
+    return f"Did you mean {near[0]}?" if near else f"Choose from {', '.join(choices)}"
+
+
+def _flag_of(command: Command, name: str) -> Option:
+    if (flag := command.find_flag(name)) is None:  # it preceded the command, and is another's
+        raise OptionError(f"unknown flag: --{name}")
+    return flag
+
+
+def _check_arguments(command: Command, words: Sequence[str]) -> None:
+    names = command.usage.split()
+    required = len(command.usage.partition("[")[0].split())
+    if len(words) < required or (len(words) > len(names) and "..." not in command.usage):
+        wanted = command.usage or "no arguments"
+        raise UsageError(f"{command.name} takes {wanted}, but was given {len(words)}")
+    if command.choices and words[0] not in command.choices:
+        problem = f"unknown {names[0].lower()} {quote(words[0])}"
+        raise UsageError(f"{problem}. {_suggestion(words[0], command.choices)}")
+
+
+def _resolve(
+    command: Command, positional: list[str], values: dict[str, Any], environ: Mapping[str, str]
+) -> Arguments:
+    """Decide what the command works on, and complete `values` with variables and defaults."""
+    typed = frozenset(values)
+    typed_shared = typed - {flag.name for flag in command.flags}
+    target = FILES if command.reads_argument and positional else command.target
+    is_remote = bool(target.flags)
+    if target in (MEMBER, LOCAL_MEMBER):
+        selects_local = any(values.get(name) for name in shared.SELECTING)
+        is_remote = bool(typed_shared & shared.CONNECTING) or (
+            not selects_local and any(environ.get(variable(name)) for name in command.connects_if)
+        )
+        if target is MEMBER and is_remote and selects_local:
+            flag = min(typed_shared & shared.CONNECTING)
+            raise CommandError(f"give either --{flag}, or --data-dir, --run-dir or --local")
+        target = target if is_remote else LOCAL_MEMBER
+    _report_unused(command, target, typed_shared)
+    if values.get("json") and command.formats:
+        values["write-out"] = "json"
+    overridden = {*values, *(shared.ADDRESSES if typed & shared.ADDRESSES else ())}
+    readable = (*command.output_flags, *target.flags) if command.target.flags else ()
+    readable += shared.CONNECTION if is_remote else ()  # a LOCAL_MEMBER is compared with them
+    values |= _variables((flag for flag in readable if flag.name not in overridden), environ)
+    defaults = {one.name: one.default for group in (*shared.GROUPS, command.flags) for one in group}
+    flags = defaults | values
+    if command.formats and flags["write-out"] not in command.formats:
+        _report_format(command, flags["write-out"], is_typed="write-out" in typed)
+    return Arguments(command, positional, flags, typed, frozenset(values), False, is_remote)
+
+
+def _report_unused(command: Command, target: Target, typed: frozenset[str]) -> None:
+    obeyed = {flag.name for flag in (*command.output_flags, *target.flags, shared.DEBUG)}
+    for name in sorted(typed - obeyed):
+        if name in shared.CONNECTING | shared.SELECTING and not target.tolerates_others:
+            raise OptionError(f"{command.name} does not take --{name}: {target.reason}")
+        reason = target.reason
+        if name == shared.HEX.name:
+            reason = "it lists no keys"
+        elif any(name == flag.name for flag in shared.FORMAT):
+            reason = "it has only one output format"
+        warn(f"Warning: --{name} has no effect on {command.name}: {reason}")
+
+
+def _report_format(command: Command, name: str, *, is_typed: bool) -> None:
+    """Refuse a format, unless a variable that is meant for etcdctl would fail a health check."""
+    hint = f"{command.name} supports {', '.join(command.formats)}, but not {quote(name)}"
+    if is_typed or command.target not in (MEMBER, LOCAL_MEMBER):
+        error = CommandError("unsupported output format", BAD_FEATURE)  # etcdctl's words
+        error.add_note(hint)
+        raise error
+    warn(f"Warning: ETCDCTL_WRITE_OUT has no effect: {hint}")
+
+
+def _variables(flags: Iterable[Option], environ: Mapping[str, str]) -> dict[str, Any]:
+    values = {}
+    for flag in flags:
+        name = variable(flag.name)
+        if flag.name not in shared.WITHOUT_VARIABLE and (text := environ.get(name)):
+            try:
+                values[flag.name] = flag.read(text, None)
+            except ValueError as error:
+                raise OptionError(f"invalid value {quote(text)} for {name}: {error}") from None
+    return values
+
+
+def variable(flag: str) -> str:
+    """Return the name of a shared flag's environment variable."""
+    return f"ETCDCTL_{flag.upper().replace('-', '_')}"

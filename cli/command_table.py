@@ -1,0 +1,294 @@
+"""Every `troupectl` command with its own flags. Parsing, help and completion derive from this.
+
+It imports very little, because container health checks run `troupectl health` every few seconds.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from trouped.cli.command import (
+    CLUSTER,
+    DATA_DIRECTORY,
+    FILES,
+    LOCAL_MEMBER,
+    MEMBER,
+    UNIX_CODES,
+    Command,
+    ExitCodes,
+)
+from trouped.cli.pflag import Option
+from trouped.cli.shared_flags import ADDRESSES
+from trouped.faults.verbs import VERBS, VERBS_HELP
+from trouped.net.durations import duration_in, milliseconds
+from trouped.net.go_syntax import MILLISECOND, SECOND
+
+
+def _whole_number(text: str) -> int:
+    if not text.isdecimal():
+        raise ValueError("expected a whole number of 0 or more")
+    return int(text)
+
+
+_count = partial(Option, kind="count", parse=_whole_number)
+_seconds = partial(Option, kind="seconds", parse=lambda text: duration_in(text, SECOND))
+_ms = partial(Option, kind="ms", parse=lambda text: duration_in(text, MILLISECOND))
+
+_JSON: Final = ("simple", "json")
+_TABLE: Final = ("simple", "table", "json")
+_FIELDS: Final = ("simple", "json", "fields")
+_PEER_URL: Final = "http://localhost:2380"
+
+# fmt: off
+_PREFIX: Final = Option("prefix", "bool", False, "all keys that begin with KEY")
+_FROM_KEY: Final = Option("from-key", "bool", False, "all keys from KEY on, in byte order")
+_PREV_KV: Final = Option("prev-kv", "bool", False, "also print the previous key and value")
+_VALUE_ONLY: Final = Option("print-value-only", "bool", False, "leave the keys out")
+_key_command = partial(
+    Command, target=CLUSTER, formats=_FIELDS, prints_keys=True, counts_arguments=False)
+_KEYS: Final = (
+    _key_command(
+        "put", "[--] KEY [VALUE]", "store a key; without VALUE, read it from standard input",
+        "greeting hello --endpoints localhost:2379", "etcdctl.keys:put", flags=(
+            Option("lease", "string", "0", "attach the key to this lease, in hexadecimal"),
+            _PREV_KV,
+            Option("ignore-value", "bool", False, "keep the key's current value"),
+            Option("ignore-lease", "bool", False, "keep the key's current lease"))),
+    _key_command(
+        "get", "KEY [RANGE_END]", "print a key or a range of keys",
+        "/jobs/ --prefix --keys-only", "etcdctl.keys:get", flags=(
+            _PREFIX, _FROM_KEY, _VALUE_ONLY,
+            Option("rev", "int", 0, "read at this revision"),
+            Option("limit", "int", 0, "print at most this many keys"),
+            Option("keys-only", "bool", False, "leave the values out"),
+            Option("count-only", "bool", False, "only count the keys; needs -w fields"),
+            Option("order", "string", "", "ASCEND or DESCEND"),
+            Option("sort-by", "string", "", "CREATE, KEY, MODIFY, VALUE or VERSION"),
+            Option("consistency", "string", "l", "l for linearizable, s for serializable"),
+            Option("min-create-rev", "int", 0, "only keys created at or after this revision"),
+            Option("max-create-rev", "int", 0, "only keys created at or before this revision"),
+            Option("min-mod-rev", "int", 0, "only keys last changed at or after this revision"),
+            Option("max-mod-rev", "int", 0, "only keys last changed at or before this revision"))),
+    _key_command(
+        "del", "KEY [RANGE_END]", "delete a key or a range of keys",
+        "/jobs/ --prefix", "etcdctl.keys:delete", flags=(
+            _PREFIX, _FROM_KEY, _PREV_KV,
+            Option("range", "bool", False, "delete up to RANGE_END without warning and delay"))),
+    _key_command(
+        "watch", "KEY [RANGE_END]", "print changes of a key or a range of keys as they happen",
+        "/jobs/ --prefix --rev 2", "etcdctl.watch:run", flags=(
+            _PREFIX, _PREV_KV,
+            Option("rev", "int", 0, "start at this revision instead of the next one"),
+            Option("progress-notify", "bool", False, "print the revision while nothing changes"))),
+)
+
+_SLOWEST: Final = (
+    Option("over", "ms", 0.0, "only requests at least this slow (200ms, 0.5s)", "slower-than",
+           milliseconds),
+    _count("limit", default=5, usage="show at most this many requests"),
+)
+_inspection = partial(
+    Command, target=MEMBER, formats=_TABLE, exit_codes=UNIX_CODES, abbreviates=True)
+_key_report = partial(
+    Command, target=MEMBER, formats=_TABLE, prints_keys=True,
+    connects_if=ADDRESSES | {"user", "auth-jwt-token", "cacert", "cert"})
+_LOAD: Final = (
+    _inspection(
+        "health", "", "exit with 0 if GET /health reports the member, or every endpoint, healthy",
+        "--serializable", "health:run", flags=(
+            _seconds("timeout", default=0.0, usage="the same as --command-timeout"),
+            Option("serializable", "bool", False, "check only the member; do not require a quorum"),
+            Option("cert", "string", "", "client certificate (default: a local member's own)"),
+            Option("key", "string", "", "private key of the client certificate"))),
+    _inspection(
+        "top", "", "show each actor's load, live; with --endpoints, of the whole cluster",
+        "--once --endpoints localhost:2379", "member_commands:show_top",
+        flags=(Option("once", "bool", False, "print one table and exit"),)),
+    _inspection(
+        "page", "", "print the status page's URL, with a local member's fault key",
+        "--data-dir m1.etcd", "member_commands:show_page"),
+    _inspection(
+        "explain", "", "show where the slowest requests spent their time",
+        "--over 200ms", "member_commands:show_explanation", flags=(
+            *_SLOWEST,
+            Option("kept", "bool", False, "show the slow requests or samples that gateways kept"))),
+    _inspection(
+        "trace", "", "print the slowest requests' timelines as JSON for ui.perfetto.dev",
+        "--over 100ms --limit 3", "member_commands:show_traces", flags=_SLOWEST, formats=_JSON),
+    _key_report(
+        "usage", "[BACKUP]", "show the space that keys take by prefix, in a member or a backup",
+        "--prefix /registry/ --depth 1", "tools.space:usage", reads_argument=True, flags=(
+            Option("prefix", "string", "", "measure only the keys that start with this"),
+            Option("separator", "string", "/", "the byte that ends a prefix"),
+            Option("depth", "int", 3, "levels of prefixes to show"),
+            Option("limit", "int", 30, "show this many of the largest prefixes and keys"))),
+    _key_report(
+        "hot", "", "show the last minute's busiest keys and clients, over all --endpoints",
+        "--endpoints m1:2379,m2:2379,m3:2379", "tools.space:hot",
+        flags=(Option("limit", "int", 10, "rows of each table"),)),
+)
+
+_ACTORS: Final = (
+    _inspection("tree", "", "show the actors, their states and their restarts",
+                "--data-dir m1.etcd", "member_commands:show_tree"),
+    _inspection("edges", "", "show message rates between actors, busiest first",
+                "-w json", "member_commands:show_edges"),
+    _inspection("events", "", "show recent actor starts, exits and kills",
+                "--follow", "member_commands:show_events",
+                flags=(Option("follow", "bool", False, "keep printing; needs a local member"),)),
+    _inspection("peek", "ACTOR", "show an actor's current message and mailbox, even if it is stuck",
+                "applier", "member_commands:show_mailbox"),
+    _inspection("recorder", "ACTOR", "show an actor's last messages, even if it is dead",
+                "applier --last 20", "member_commands:show_recorder",
+                flags=(_count("last", default=0, usage="show only this many"),)),
+    _inspection("state", "ACTOR", "show an actor's own summary of its state",
+                "transport", "member_commands:show_state"),
+    _inspection(
+        "tap", "ACTOR", "stream the messages that an actor receives and sends",
+        "raft-node --type Propose --for 5s", "member_commands:show_tap", target=LOCAL_MEMBER,
+        flags=(
+            Option("type", "strings", (), "only messages of these types"),
+            Option("from", "strings", (), "only messages to or from these actors"),
+            _count("limit", default=0, usage="exit after this many messages"),
+            _seconds("for", default=0.0, usage="exit after this time"),
+            Option("values", "bool", False, "show keys and values"))),
+    _inspection("crash list", "", "list the crash reports, also of a stopped member",
+                "--data-dir m1.etcd", "member_commands:list_crashes"),
+    _inspection("crash show", "[NAME]", "show the latest crash report, or one by name or prefix",
+                "--data-dir m1.etcd", "member_commands:show_crash"),
+)
+
+_NOT_LOCKED: Final = Option("timeout", "duration", 0, "no effect: backup files are not locked")
+_RESTORE: Final = (
+    Option("data-dir", "string", "", "the data directory to create (default: NAME.etcd)"),
+    Option("wal-dir", "string", "", "where the Raft log goes (default: in the data directory)"),
+    Option("name", "string", "default", "the member's name"),
+    Option("initial-cluster", "string", f"default={_PEER_URL}",
+           "NAME=URL of all members of the new cluster; each restores the same file"),
+    Option("initial-cluster-token", "string", "etcd-cluster", "the new cluster's token"),
+    Option("initial-advertise-peer-urls", "string", _PEER_URL, "this member's peer URLs"),
+    Option("skip-hash-check", "bool", False, "accept a file copied from a data directory"),
+    Option("bump-revision", "uint", 0, "raise the revision by this much"),
+    Option("mark-compacted", "bool", False, "compact to the raised revision; with --bump-revision"),
+    Option("initial-memory-map-size", "uint", 0, "no effect"),
+)
+_POINT_IN_TIME: Final = (
+    Option("to-revision", "uint", 0, "the revision (default: the newest)"),
+    Option("to-time", "string", "", "the last state at this time, as in 2026-01-31T12:00:00Z"),
+)
+_snapshot = partial(Command, abbreviates=True, counts_arguments=False)
+_BACKUPS: Final = (
+    _snapshot("snapshot save", "FILE", "save a backup of a running member",
+              "backup.db --endpoints localhost:2379", "tools.snapshot:save", CLUSTER),
+    _snapshot("snapshot restore", "FILE", "create a data directory from a trouped or etcd backup",
+              "backup.db --data-dir restored.etcd", "tools.snapshot:restore_file", FILES,
+              (*_RESTORE, _NOT_LOCKED)),
+    _snapshot("snapshot status", "FILE", "print hash, revision, keys and size of a backup",
+              "backup.db -w table", "tools.snapshot:status", FILES, (_NOT_LOCKED,),
+              (*_TABLE, "fields")),
+    _snapshot("snapshot hashkv", "FILE", "print the HashKV of a backup",
+              "backup.db --rev 100", "tools.snapshot:hashkv", FILES,
+              (Option("rev", "uint", 0, "hash up to this revision (default: all)"), _NOT_LOCKED),
+              (*_TABLE, "fields")),
+    _snapshot("snapshot version", "", "print the version of etcd's file format",
+              "", "tools.snapshot:version", FILES),
+    Command("backup list", "URL", "show the revisions and times in a continuous backup",
+            "s3://bucket/prod", "tools.backup:show_chains", FILES, formats=_JSON),
+    Command("backup verify", "URL", "check every object, and replay every chain",
+            "/var/backups/trouped", "tools.backup:verify", FILES),
+    Command("backup restore", "URL", "create a data directory or a snapshot file",
+            "s3://bucket/prod --to-revision 1200 --output a.db", "tools.backup:restore_target",
+            FILES, (*_POINT_IN_TIME, *_RESTORE,
+                    Option("output", "string", "", "write this snapshot file, not a directory"))),
+    Command("backup export", "URL", "print keys as they were",
+            "s3://bucket/prod --to-revision 1200 --prefix /jobs/", "tools.backup:export", FILES,
+            (*_POINT_IN_TIME, _VALUE_ONLY,
+             Option("prefix", "string", "", "print the keys with this prefix (default: all)")),
+            _FIELDS, prints_keys=True),
+)
+
+_WAIT: Final = Option("wait", "duration", 600 * SECOND, "how long to wait for the outcome")
+_ADMINISTRATION: Final = (
+    Command("leave", "[NAME|ID]", "remove a member, by default the one at --endpoints",
+            "m3 --endpoints m1:2379", "tools.leave:run", CLUSTER,
+            (Option("wait", "duration", 30 * SECOND, "how long to retry while unhealthy"),)),
+    Command("follow status", "", "show the lag of a live migration, and compare HashKV",
+            "--compare=false", "tools.follow:status", CLUSTER,
+            (Option("compare", "bool", True, "compare HashKV, which reads all keys"), _WAIT),
+            _JSON),
+    Command("follow promote", "", "fence the source of a live migration, and take over",
+            "--endpoints new1:2379", "tools.follow:promote", CLUSTER,
+            (Option("force", "bool", False, "promote although the source is gone"), _WAIT), _JSON),
+    Command("defrag", "", "defragment the database of a stopped member",
+            "--data-dir m1.etcd", "tools.defrag:run", DATA_DIRECTORY, (
+                Option("data-dir", "string", "", "the member's data directory (required)"),
+                Option("timeout", "duration", 10 * SECOND, "wait for its lock; 0: no limit")),
+            counts_arguments=False),
+    _inspection("keygen", "DIR NAME", "write the CURVE keys NAME.secret and NAME.pub of a member",
+                "keys m1", "member_commands:generate_curve_keys", target=FILES, formats=_JSON),
+    Command("completion", "SHELL", "print a completion script for bash, zsh or fish",
+            "bash", "completion:run", FILES, choices=("bash", "zsh", "fish"),
+            details="bash, zsh: source <(troupectl completion SHELL)\n"
+                    "fish:      troupectl completion fish | source"),
+)
+
+_TESTING: Final = (
+    _inspection(
+        "fault", "VERB [TARGET]", "inject a fault into client calls, an actor, the disk or a link",
+        "slow applier --ms 50 --for 30s", "member_commands:inject_fault", target=LOCAL_MEMBER,
+        formats=_JSON, choices=VERBS, details=VERBS_HELP, flags=(
+            _seconds("for", default=None, usage="the fault's duration (default 10, at most 3600)"),
+            Option("method", "strings", None, "affect only these RPCs, such as Put or Txn"),
+            Option("prefix", "string", None, "affect only keys with this prefix"),
+            Option("error", "string", None,
+                   "the error that the client gets: timeout (default), no-leader, leader-changed, "
+                   "too-many-requests, or a gRPC code such as unavailable"),
+            _ms("ms", default=None, usage="the delay of slow, delay, fsync-slow and client faults"),
+            Option("p99", "ms", None,
+                   "for slow, instead of --ms: delay one message in 50 by this much, which raises "
+                   "the actor's p99 but not its median (200ms, 0.5s; at most 1s)", "",
+                   milliseconds),
+            Option("type", "string", "", "affect only this message type (edge faults and hang)"),
+            Option("ratio", "float", None, "fraction of messages or calls (default 1)", "", float),
+            Option("count", "int", None, "number of messages to flood, or of calls to affect"),
+            Option("bytes", "int", None, "memory to allocate, for hog (default 256 MiB)"),
+            Option("at-start", "bool", None, "for crash: at every start, until the member stops"))),
+    Command(
+        "scenario", "FILE", "run a load and timed faults, and check the history",
+        "partitions.yaml --report partitions.html", "tools.scenario:run", CLUSTER, (
+            Option("report", "string", "", "the HTML report (default: FILE's name + .html)"),
+            Option("dry-run", "bool", False, "only validate the file, and print what it would do"),
+            Option("binary", "string", "", "the program to start as a member, such as etcd"),
+            Option("logs", "string", "", "a directory for copies of the started members' logs"),
+            Option("fault-key", "strings", (),
+                   "with --endpoints: the first one's fault key, or a key for each "
+                   "(or TROUPED_FAULT_KEY)"),
+            Option("prefix", "string", "/trouped-scenario/", "the load's keys are below this")),
+        exit_codes=ExitCodes(2, 2, failure=2),
+        details="It checks linearizability, watch order and lost writes. It starts its own\n"
+                "cluster unless --endpoints is given on the command line.\n"
+                "Exit codes: 0 passed, 1 violated, 2 could not run, 3 undecided."),
+    _inspection(
+        "isolate", "ACTOR [-- FLAG...]", "run one actor in isolation, with scripted neighbours",
+        "lessor --script lease.jsonl", "tools.isolate:run", target=DATA_DIRECTORY, formats=_JSON,
+        details="FLAGs are those of trouped. The output is always JSON.\n"
+                "Exit codes: 1 an expectation or the actor failed, 2 invalid script or flag.",
+        flags=(
+            Option("data-dir", "string", "", "start from a copy of this directory (default: none)"),
+            Option("script", "string", "", "run the commands in this file; - is standard input"),
+            Option("replay", "string", "", "replay the output of troupectl tap --values --json"),
+            _seconds("seconds", default=0.0, usage="exit after this time"),
+            Option("keep", "string", "", "keep the data and the log output in this directory"))),
+)
+# fmt: on
+
+SECTIONS: Final = {
+    "Keys": _KEYS,
+    "Health and load": _LOAD,
+    "Actors": _ACTORS,
+    "Backups": _BACKUPS,
+    "Administration": _ADMINISTRATION,
+    "Testing": _TESTING,
+}
+COMMANDS: Final = tuple(command for section in SECTIONS.values() for command in section)

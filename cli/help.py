@@ -1,0 +1,57 @@
+"""Formats `troupectl --help` and each command's help from the command table."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from textwrap import fill
+from typing import Final
+
+from trouped.cli.command import Command
+from trouped.cli.command_table import SECTIONS
+from trouped.cli.pflag import Option
+
+COLUMNS: Final = 80
+
+
+def overview(commands: Sequence[Command]) -> str:
+    """List these commands by section."""
+    parts = ["usage: troupectl COMMAND [flags]\n       troupectl --version"]
+    for title, section in SECTIONS.items():
+        if lines := [_entry(one.name, one.summary, 20) for one in section if one in commands]:
+            parts.append("\n".join([f"{title}:", *lines]))
+    return "\n\n".join([*parts, "troupectl COMMAND --help shows its flags and an example."])
+
+
+def command_help(command: Command) -> str:
+    """Describe a command, with its example and the flags that it obeys."""
+    call = f"troupectl {command.name}"
+    parts = [
+        f"usage: {call} [flags] {command.usage}".rstrip(),
+        fill(f"{command.summary[0].upper()}{command.summary[1:]}.", COLUMNS),
+        command.details,
+        f"example:\n  {call} {command.example}".rstrip(),
+    ]
+    variables = " (etcdctl's are also variables, such as ETCDCTL_ENDPOINTS)"
+    shared_title = f"shared flags{variables if command.target.flags else ''}:"
+    for title, flags in (("flags:", command.flags), (shared_title, command.shared_flags)):
+        if flags:
+            parts.append("\n".join([title, *(_flag_entry(command, flag) for flag in flags)]))
+    return "\n\n".join(filter(None, parts))
+
+
+def _flag_entry(command: Command, flag: Option) -> str:
+    alias = flag.alias if flag.alias.startswith("-") or not flag.alias else f"--{flag.alias}"
+    names = ", ".join(filter(None, (alias, f"--{flag.name}")))
+    if flag.kind == "bool":
+        return _entry(names, flag.usage, 30)
+    formats = f": {', '.join(command.formats)}" if flag.name == "write-out" else ""
+    return _entry(f"{names} {flag.kind}", flag.usage + formats + flag.shown_default, 30)
+
+
+def _entry(head: str, text: str, column: int) -> str:
+    """Return `head` with `text` beside it, or below it if it is too wide."""
+    indent = " " * column
+    body = fill(
+        text, COLUMNS, initial_indent=indent, subsequent_indent=indent, break_on_hyphens=False
+    )
+    return f"  {head}\n{body}" if len(head) + 4 > column else f"  {head}{body[len(head) + 2 :]}"

@@ -1,0 +1,62 @@
+"""Opens the member on this machine that a `troupectl` command line selects."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+from urllib.parse import urlsplit
+
+from trouped.cli.command import LOCAL_MEMBER, Arguments
+from trouped.cli.etcdctl.errors import CommandError
+from trouped.cli.privileges import enter_run_directory
+from trouped.cli.shared_flags import CONNECTING
+from trouped.net.go_syntax import SECOND
+from trouped.observe.member_view import MemberView, ObserveError
+from trouped.transport.local.control import ControlTimeoutError
+from trouped.transport.local.run_directory import RunDirectoryError
+
+_LOOPBACK: Final = dict.fromkeys(("localhost", "0.0.0.0", "::"), "127.0.0.1")
+"""Other hosts in URLs that stand for a listener at this address."""
+
+
+@contextmanager
+def local_member(arguments: Arguments) -> Iterator[MemberView]:
+    """Yield the member, and report failures to observe it. Raises CommandError, RunDirectoryError.
+
+    If the user has named endpoints, the member is used only if ETCDCTL_ENDPOINTS names no other.
+    """
+    flags = arguments.flags
+    try:
+        view = member_at_endpoints(arguments) if arguments.is_remote else _open(arguments)
+        if view is None:
+            source = "ETCDCTL_* variables name an endpoint; add --local or --data-dir"
+            if typed := arguments.typed & CONNECTING:
+                source = f"it does not take --{min(typed)} here"
+            raise CommandError(f"{arguments.command.name}: {LOCAL_MEMBER.reason}, but {source}")
+        if "command-timeout" in arguments.given and flags["command-timeout"] > 0:
+            view.answer_seconds = flags["command-timeout"] / SECOND
+        yield view
+    except (ObserveError, ControlTimeoutError) as error:
+        raise CommandError(str(error)) from None
+
+
+def member_at_endpoints(arguments: Arguments) -> MemberView | None:
+    """Return the local member if it listens at all of ETCDCTL_ENDPOINTS, or else None."""
+    if arguments.typed & CONNECTING or arguments.flags["discovery-srv"]:
+        return None
+    try:
+        view = _open(arguments)
+        named = set(map(_address, arguments.flags["endpoints"]))
+    except (RunDirectoryError, ValueError):
+        return None
+    return view if named and named <= set(map(_address, view.info["client_urls"])) else None
+
+
+def _open(arguments: Arguments) -> MemberView:
+    return MemberView(enter_run_directory(arguments.flags["data-dir"], arguments.flags["run-dir"]))
+
+
+def _address(endpoint: str) -> tuple[str | None, int | None, str]:
+    url = urlsplit(endpoint if "://" in endpoint else f"//{endpoint}")
+    return _LOOPBACK.get(url.hostname or "", url.hostname), url.port, url.path.rstrip("/")

@@ -1,0 +1,291 @@
+"""The `troupectl` commands that inspect a member, or inject faults into it.
+
+A member on this machine is read through its run directory, and one at --endpoints through its debug
+routes, which return the same data. Modules for the network and for drawing are imported on demand.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import time
+from collections.abc import Callable
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+from trouped.base.page_address import PATH, page_url
+from trouped.base.redaction import map_strings, printable, redact_urls
+from trouped.cli.command import Arguments
+from trouped.cli.etcdctl.errors import CommandError, failing_on
+from trouped.cli.local_member import local_member, member_at_endpoints
+from trouped.cli.output import warn
+from trouped.cli.privileges import become_data_owner
+from trouped.faults import injector
+from trouped.observe import crash, edges, events, explain, peek, peers, recorder, state, tap, top
+from trouped.observe.member_view import SHM_FILE, MemberView, ObserveError
+from trouped.observe.tree import ask_supervisor, tree
+from trouped.transport.peers.zeromq.keygen import generate_keys
+
+if TYPE_CHECKING:
+    from trouped.cli.debug_client import DebugClient
+
+
+def _client(arguments: Arguments) -> DebugClient:
+    from trouped.cli.debug_client import DebugClient
+    from trouped.cli.etcdctl.config import client_config
+
+    return DebugClient(client_config(arguments), arguments.flags)
+
+
+def _fetch(arguments: Arguments, route: str, read: Callable[[MemberView], Any]) -> Any:
+    """Return the JSON at a debug route of --endpoints, or what `read` finds in a local member."""
+    if arguments.is_remote:
+        return _client(arguments).get_from_any(route)
+    with local_member(arguments) as view:
+        return read(view)
+
+
+def _fetch_of_actor(arguments: Arguments, read: Callable[[MemberView, str], Any]) -> Any:
+    """The same for the actor that the arguments name. The route has the command's name."""
+    if not arguments.is_remote:
+        with local_member(arguments) as view:
+            return read(view, _actor(arguments, list(view.actors())))
+    client = _client(arguments)
+    actors = [child["name"] for child in client.get_from_any("tree.json")["children"]]
+    return client.get_from_any(f"{arguments.command.name}/{_actor(arguments, actors)}.json")
+
+
+def _actor(arguments: Arguments, actors: list[str]) -> str:
+    (name,) = arguments.positional
+    if name not in ("root", *actors):
+        raise CommandError(f"no actor {name!r}; there are {', '.join(actors)}")
+    return name
+
+
+def _print_json(found: Any) -> None:
+    print(json.dumps(map_strings(redact_urls, found)))
+
+
+def _print(arguments: Arguments, found: Any, *lines: str) -> None:
+    """Print `found` as JSON if that was asked for, and otherwise these lines."""
+    if arguments.wants_json:
+        _print_json(found)
+    else:
+        sys.stdout.writelines(f"{printable(line)}\n" for line in lines)
+
+
+def _draw(arguments: Arguments, found: Any, module: str, draw: str = "render", **more: Any) -> None:
+    """Print `found` as JSON if that was asked for, and otherwise with a function of cli/render."""
+    if arguments.wants_json:
+        _print_json(found)
+    else:
+        from trouped.cli.render.console import show
+
+        show(getattr(import_module(f"trouped.cli.render.{module}"), draw), found, **more)
+
+
+def show_tree(arguments: Arguments) -> None:
+    """Run `troupectl tree`."""
+    _draw(arguments, _fetch(arguments, "tree.json", tree), "tree")
+
+
+def show_top(arguments: Arguments) -> None:
+    """Run `troupectl top`."""
+    is_live = sys.stdout.isatty() and not (arguments.flags["once"] or arguments.wants_json)
+    if arguments.is_remote:
+        client = _client(arguments)
+        overview = client.get_from_any("cluster.json")
+        if not is_live:
+            return _draw(arguments, overview, "cluster")
+        from trouped.cli.render import cluster
+
+        return cluster.show_live(overview, lambda: client.get_from_any("cluster.json"))
+    with local_member(arguments) as view:
+        if arguments.wants_json:
+            return _print_json(top.once(view))
+        from trouped.cli.render.top import member_title, show_live
+
+        if is_live:
+            return show_live(view)
+        links = peers.PeerRates(view)
+        return _draw(arguments, top.once(view), "top", title=member_title(view), links=links.rows())
+
+
+def show_edges(arguments: Arguments) -> None:
+    """Run `troupectl edges`."""
+    if arguments.is_remote:
+        rows, links = map(_client(arguments).get_from_any, ("edges.json", "peers.json"))
+    else:
+        with local_member(arguments) as view:
+            rates = peers.PeerRates(view)
+            rows, links = edges.edges(view), rates.rows()
+    _draw(arguments, rows, "edges", links=links)
+
+
+def show_events(arguments: Arguments) -> None:
+    """Run `troupectl events`. With --follow, it ends when the member exits."""
+    if not arguments.flags["follow"]:
+        found = _fetch(arguments, "events.json", _recent_events)
+        _print(arguments, found, *map(events.line, found))
+        return
+    with local_member(arguments) as view, events.EventReader(view) as reader:
+        while (view.run_dir / SHM_FILE).exists():
+            for event in reader.read() or ():
+                _print(arguments, event, events.line(event))
+                sys.stdout.flush()
+            time.sleep(events.POLL_SECONDS)
+
+
+def _recent_events(view: MemberView) -> Any:
+    if (answer := ask_supervisor(view, "events")) is None:
+        raise CommandError("the supervisor is not responding")
+    return answer["events"]
+
+
+@failing_on(ObserveError)
+def show_page(arguments: Arguments) -> None:
+    """Run `troupectl page`. Only the run directory has the fault key."""
+    if arguments.is_remote:
+        client = _client(arguments)
+        client.get_from_any("faults")
+        endpoint = client.endpoints[0]
+        if endpoint.is_unix:
+            raise CommandError(f"a browser cannot reach {endpoint.text}; name a TCP endpoint")
+        url = endpoint.url + PATH
+        view = member_at_endpoints(arguments)
+    else:
+        with local_member(arguments) as view:
+            urls = {use: view.info.get(f"{use}_urls", ()) for use in ("http", "metrics")}
+        # trouped 0.1 and 0.2 do not record the page's URL.
+        url = view.info.get("page_url", page_url(urls, tls_first=False, metrics_first=True))
+    if not url:
+        raise CommandError("the member has no TCP listener that serves HTTP")
+    if view and (key := injector.key(view.run_dir)):
+        url += f"#key={key}"
+    _print(arguments, {"url": url}, url)
+
+
+def show_mailbox(arguments: Arguments) -> None:
+    """Run `troupectl peek`."""
+    _draw(arguments, _fetch_of_actor(arguments, peek.peek), "peek")
+
+
+def show_recorder(arguments: Arguments) -> None:
+    """Run `troupectl recorder`."""
+    rows = _fetch_of_actor(arguments, recorder.recorder)
+    _draw(arguments, rows[-arguments.flags["last"] :], "recorder")
+
+
+def show_state(arguments: Arguments) -> int:
+    """Run `troupectl state`. It fails if the actor does not answer."""
+    found = _fetch_of_actor(arguments, state.state)
+    _draw(arguments, found, "state")
+    return 0 if found["answers"] else 1
+
+
+def show_tap(arguments: Arguments) -> None:
+    """Run `troupectl tap`."""
+
+    def show(message: dict[str, Any]) -> None:
+        line = json.dumps(message) if arguments.wants_json else printable(tap.line(message))
+        print(line, flush=True)
+
+    flags = arguments.flags
+    with local_member(arguments) as view:
+        found = tap.tap(
+            view,
+            _actor(arguments, list(view.actors())),
+            show,
+            types=flags["type"],
+            peers=flags["from"],
+            values=flags["values"],
+            limit=flags["limit"],
+            seconds=flags["for"],
+        )
+    if found["dropped"]:
+        warn(f"Warning: {found['dropped']} messages were skipped")
+
+
+def show_explanation(arguments: Arguments) -> None:
+    """Run `troupectl explain`."""
+    over, limit, kept = (arguments.flags[name] for name in ("over", "limit", "kept"))
+    route = f"explain.json?over={over:f}&limit={limit}{'&kept=1' if kept else ''}"
+    query = explain.kept if kept else explain.explain
+    found = _fetch(arguments, route, lambda view: query(view, slower_than_ms=over, limit=limit))
+    _draw(arguments, found, "explain")
+
+
+def show_traces(arguments: Arguments) -> None:
+    """Run `troupectl trace`."""
+    from trouped.observe.cluster.members import Members
+    from trouped.observe.cluster.perfetto import to_perfetto
+    from trouped.observe.cluster.queries import MemberQueries, Privilege
+    from trouped.observe.cluster.traces import traces
+
+    def read(view: MemberView) -> Any:  # the member's owner needs no credentials
+        members = Members(view, MemberQueries(view), Privilege.ROOT)
+        return traces(members, slower_than_ms=over, limit=limit)
+
+    over, limit = arguments.flags["over"], arguments.flags["limit"]
+    if not (found := _fetch(arguments, f"traces.json?over={over:f}&limit={limit}", read)):
+        raise CommandError("no such request has been captured; send some, or lower --over")
+    _print_json(to_perfetto(found))
+
+
+def inject_fault(arguments: Arguments) -> None:
+    """Run `troupectl fault`."""
+    verb, target, *_ = *arguments.positional, ""
+    options = {flag.name: arguments.flags[flag.name] for flag in arguments.command.flags}
+    options["p99_ms"], options["at_start"] = options.pop("p99"), options.pop("at-start") or None
+    with local_member(arguments) as view:
+        found = injector.inject(view, verb, target, **options)
+    if verb == "list":
+        lines = list(map(injector.describe_rule, found["faults"])) or ["no client fault is active"]
+    else:
+        lines = [injector.describe(verb, target, found)]
+    _print(arguments, found, *lines)
+    if silent := [name for name, one in found.items() if isinstance(one, dict) and "error" in one]:
+        raise CommandError(f"could not heal: {', '.join(silent)}")
+
+
+@failing_on(ObserveError)
+def _fetch_of_crashes(arguments: Arguments, route: str, read: Callable[[Path], Any]) -> Any:
+    """Read crash reports. If a data directory is named, its member need not be running."""
+    flags = arguments.flags
+    named = "" if flags["run-dir"] else flags["data-dir"] or os.environ.get("ETCD_DATA_DIR", "")
+    if arguments.is_remote or not named:
+        return _fetch(
+            arguments, route, lambda view: read(crash.crash_directory(Path(view.info["data_dir"])))
+        )
+    data_dir = become_data_owner(Path(named))
+    if os.path.exists(named) and not os.access(named, os.X_OK):
+        raise CommandError(f"cannot use {named}: run troupectl as the member's user, or as root")
+    if not os.path.isdir(data_dir / "member"):
+        raise CommandError(f"{named} is not a member's data directory")
+    return read(crash.crash_directory(data_dir))
+
+
+def list_crashes(arguments: Arguments) -> None:
+    """Run `troupectl crash list`."""
+    found = _fetch_of_crashes(arguments, "crashes.json", crash.reports)
+    _draw(arguments, found, "crash", "listing")
+
+
+def show_crash(arguments: Arguments) -> None:
+    """Run `troupectl crash show`."""
+    name, *_ = *arguments.positional, "last"
+    route = f"crash/{quote(os.fsencode(name))}.json"
+    found = _fetch_of_crashes(arguments, route, lambda directory: crash.load(directory, name))
+    _draw(arguments, found, "crash", "report", traceback=found["traceback"].rstrip().splitlines())
+
+
+@failing_on(OSError, ValueError)
+def generate_curve_keys(arguments: Arguments) -> None:
+    """Run `troupectl keygen`."""
+    folder, name = arguments.positional
+    secret, public = generate_keys(Path(folder), name)
+    found = {"secret": str(secret), "public": str(public)}
+    _print(arguments, found, f"secret key {secret}", f"public key {public}")

@@ -1,0 +1,145 @@
+"""troupectl's parser, help and completion, over the whole command table."""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+from importlib import import_module
+from itertools import chain
+
+import pytest
+
+from trouped.cli import shared_flags
+from trouped.cli.command import Arguments
+from trouped.cli.command_line import Parser
+from trouped.cli.command_table import COMMANDS
+from trouped.cli.etcdctl.config import client_config, parse_endpoint
+from trouped.cli.etcdctl.errors import CommandError
+from trouped.cli.pflag import OptionError
+from trouped.cli.troupectl import run
+
+
+def parse(line: str, **environ: str) -> Arguments:
+    return Parser().parse(shlex.split(line), environ)
+
+
+def test_every_command_has_a_handler_and_help_with_a_valid_example(capsys) -> None:
+    for command in COMMANDS:
+        assert run([*command.name.split(), "--help"]) == 0
+        lines = capsys.readouterr().out.splitlines()
+        module, function = command.handler.split(":")
+
+        assert parse(lines[lines.index("example:") + 1].removeprefix("  troupectl"))[0] is command
+        assert capsys.readouterr().err == ""  # no flag of the example is without effect
+        assert max(map(len, lines)) <= 80
+        assert callable(getattr(import_module(f"trouped.cli.{module}"), function))
+
+
+@pytest.mark.parametrize(
+    ("line", "name", "flag", "value"),
+    [
+        ("--hex -w json --user watch get a", "get", "user", "watch"),
+        ("--endpoints=x snapshot -wjson status f", "snapshot status", "write-out", "json"),
+        ("--timeout 1s defrag", "defrag", "timeout", 10**9),
+        ("--prefix /a usage", "usage", "prefix", "/a"),
+        ("follow --force promote --json", "follow promote", "write-out", "json"),
+        ("--json tree --d get", "tree", "data-dir", "get"),
+        ("explain --slower-than 0.5s", "explain", "over", 500),
+    ],
+)
+def test_flags_may_appear_anywhere(line: str, name: str, flag: str, value: object) -> None:
+    arguments = parse(line)
+
+    assert (arguments.command.name, arguments.flags[flag]) == (name, value)
+
+
+def test_every_shared_flag_is_obeyed_refused_or_warned_about(capsys) -> None:
+    for command in COMMANDS:
+        required = [*command.choices[:1]] or command.usage.partition("[")[0].split()
+        for flag in chain(*shared_flags.GROUPS):
+            value = {"write-out": "json"}.get(flag.name, "1s" if flag.kind == "duration" else "1")
+            try:
+                Parser().parse([f"--{flag.name}={value}", *command.name.split(), *required], {})
+                said = capsys.readouterr().err
+            except OptionError as error:
+                said = str(error)
+            is_listed = flag.name in [one.name for one in (*command.flags, *command.shared_flags)]
+            if not is_listed and flag is not shared_flags.DEBUG:
+                assert f"--{flag.name}" in said, (command.name, flag.name)
+
+
+def test_a_flag_wins_over_its_variable() -> None:
+    environ = {"ETCDCTL_ENDPOINTS": "a:1,b:2", "ETCDCTL_USER": "x", "ETCDCTL_PREFIX": "true"}
+
+    config = client_config(arguments := parse("get k --user root:a:b", **environ))
+
+    assert [endpoint.authority for endpoint in config.endpoints] == ["a:1", "b:2"]
+    assert (config.user, config.password) == ("root", "a:b")
+    assert not arguments.flags["prefix"]  # only shared flags have variables
+
+
+def test_a_bad_variable_is_named_only_where_it_applies() -> None:
+    environ = {"ETCDCTL_DIAL_TIMEOUT": "3", "ETCDCTL_ENDPOINTS": "a:1", "ETCDCTL_WRITE_OUT": "x"}
+
+    with pytest.raises(OptionError, match='invalid value "3" for ETCDCTL_DIAL_TIMEOUT: time: '):
+        parse("get k", **environ)
+    for line in ("health --local", "tree --run-dir r", "snapshot status f", "defrag --data-dir d"):
+        assert not parse(line, **environ).is_remote
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "text"),
+    [
+        ("gte a", 2, 'Error: unknown command "gte" for "troupectl". Did you mean get?'),
+        ("snapshot svae f", 1, "Did you mean save?"),
+        ("fault kil applier", 2, 'unknown verb "kil". Did you mean kill?'),
+        ("crash", 2, "needs a command: list, show"),
+        ("peek", 2, "peek takes ACTOR, but was given 0"),
+        ("tree --limit 1", 2, "unknown flag: --limit"),
+        ("defrag --data-dir d --endpoints a", 1, "defrag does not take --endpoints: it does not"),
+        ("tree --user root --local", 1, "give either --user, or --data-dir"),
+        ("snapshot version --endpoints a", 0, "--endpoints has no effect on snapshot version"),
+    ],
+)
+def test_mistakes_are_explained(line: str, code: int, text: str, capsys) -> None:
+    assert run(line.split()) == code
+    assert text in capsys.readouterr().err
+
+
+@pytest.mark.e2e
+def test_bash_completes_commands_choices_and_flags(capsys) -> None:
+    offers = {"sn": "snapshot", "--hex snapshot s": "save status", "fault ki": "kill"}
+    offers |= {"get watch --pre": "--prefix", "tap --e": "", "snapshot status s": ""}
+    assert run(["completion", "bash"]) == 0
+    script = capsys.readouterr().out + "".join(
+        f"COMP_WORDS=(troupectl {line}); COMP_CWORD={len(line.split())}; _troupectl\n"
+        'echo "${COMPREPLY[*]}"\n'
+        for line in offers
+    )
+
+    assert subprocess.check_output(["bash", "-c", script], text=True).splitlines() == [
+        *offers.values()
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "prefers_tls", "expected"),
+    [
+        ("host", False, ("host", 2379, False)),
+        ("host:1", True, ("host", 1, True)),
+        ("http://host:1", True, ("host", 1, False)),
+        ("https://[::1]:1", False, ("::1", 1, True)),
+        ("unix://name:0", False, ("name:0", None, False)),
+        ("unixs:///run/name", False, ("/run/name", None, True)),
+    ],
+)
+def test_endpoints(text: str, prefers_tls: bool, expected: tuple[object, ...]) -> None:
+    endpoint = parse_endpoint(text, prefers_tls=prefers_tls)
+
+    assert (endpoint.host, endpoint.port, endpoint.is_secure) == expected
+
+
+@pytest.mark.parametrize("text", ["", "host:port", "host:99999", "ftp://host", "[::1", "a..b:1"])
+def test_bad_endpoints_are_refused(text: str) -> None:
+    with pytest.raises(CommandError, match="invalid endpoint"):
+        parse_endpoint(text, prefers_tls=False)
