@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
+from trouped.base.log_limit import LogLimit
 from trouped.base.redaction import redact_bytes
 from trouped.kv.errors import Code, EtcdError, Status
 
@@ -49,26 +50,21 @@ class Containment:
         self._count = count
         self.is_fatal = is_fatal
         self._clock = clock
-        self._quiet_until = float("-inf")
-        self._suppressed = 0
+        self._log_limit = LogLimit(LOG_INTERVAL_SECONDS)
 
     def report(self, error: Exception) -> None:
         """Count an exception, and log it unless another was logged within LOG_INTERVAL_SECONDS."""
         import traceback  # slow to import, and needed only after a bug
 
         self._count()
-        now = self._clock()
-        if now < self._quiet_until:
-            self._suppressed += 1
+        if not self._log_limit.allows(self._clock()):
             return
         self._log(
             LOG_MESSAGE,
             error=redact_bytes(f"{type(error).__name__}: {error}")[:ERROR_CHARACTERS_MAX],
             stack="".join(traceback.format_tb(error.__traceback__, -STACK_FRAMES_MAX)),
-            suppressed=self._suppressed,
+            suppressed=self._log_limit.suppressed,
         )
-        self._quiet_until = now + LOG_INTERVAL_SECONDS
-        self._suppressed = 0
 
 
 _installed: Containment | None = None

@@ -6,11 +6,12 @@ from typing import Final
 
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.actors.runtime.base import Actor
+from trouped.base.log_limit import LogLimit
 from trouped.storage.archive.clock import Clock
 
-REPEAT_MS: Final = 60_000
-CHANGED_MS: Final = 5_000
-"""A failure that lasts is logged again after REPEAT_MS, or this soon if its reason has changed."""
+REPEAT_SECONDS: Final = 60
+CHANGED_SECONDS: Final = 5
+"""A lasting failure is logged again after REPEAT_SECONDS, or this soon if its reason is new."""
 
 
 class Failures:
@@ -20,16 +21,14 @@ class Failures:
         self._actor = actor
         self._clock = clock
         self.reason = ""
-        self._logged = ""
-        self._logged_ms = 0
+        self._changes, self._repeats = LogLimit(CHANGED_SECONDS), LogLimit(REPEAT_SECONDS)
 
     def add(self, message: str, reason: str) -> None:
         """Count a failure, and log it unless it has just been logged."""
         self._actor.count(ArchiverMetric.FAILURES)
-        now_ms = self._clock.steady_ms()
-        pause_ms = REPEAT_MS if reason == self._logged else CHANGED_MS
-        if not self.reason or now_ms >= self._logged_ms + pause_ms:
-            self._logged, self._logged_ms = reason, now_ms
+        now = self._clock.steady_ms() / 1000
+        is_due = self._changes.allows(now) and self._repeats.allows(now, reason)
+        if is_due or not self.reason:
             self._actor.log.warning(message, error=reason)
         self.reason = reason
 

@@ -9,17 +9,14 @@ from time import monotonic
 from typing import Any, Final
 
 from trouped.base.actor_config import ActorConfig
-from trouped.net.http.http2 import Bucket
+from trouped.base.log_limit import LogLimit
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.net.tls.certificates import Certificates, TlsSettings
 from trouped.net.tls.protocol import Handshakes, TlsProtocol
 from trouped.transport.local.log import Logger
 
-REFUSALS_LOGGED: Final = (50, 5)
-"""The rate limit for logging rejected connections, as (burst size, lines per second).
-
-It keeps a flood of connections from filling the log.
-"""
+REFUSAL_LOG_SECONDS: Final = 0.2
+REFUSAL_LOG_BURST: Final = 50
 
 
 def tls_protocols(
@@ -43,35 +40,18 @@ def tls_protocols(
     certificates = Certificates(TlsSettings.of(config), log_reload)
     certificates.reload_if_changed()  # load now, so that the first client does not wait
     handshakes = Handshakes(certificates, loop.call_soon)
-    refusals = Refusals(log)
+    log_limit = LogLimit(REFUSAL_LOG_SECONDS, REFUSAL_LOG_BURST)
+
+    def log_refusal(peer: str, why: str) -> None:
+        if log_limit.allows(monotonic()):
+            fields: dict[str, Any] = {"remote-addr": peer, "error": why}
+            if log_limit.suppressed:
+                fields["others-before"] = log_limit.suppressed
+            log.warning("rejected connection on client endpoint", **fields)
+
     for server in servers:
-        server.on_rejected = refusals.report
+        server.on_rejected = log_refusal
     return {
         "tls": partial(TlsProtocol, handshakes),
         "both": partial(TlsProtocol, handshakes, plaintext=True),
     }
-
-
-class Refusals:
-    """Logs rejected connections, with a rate limit."""
-
-    def __init__(self, log: Logger, clock: Callable[[], float] = monotonic) -> None:
-        self._log = log
-        self._clock = clock
-        self._rate_limit = Bucket(REFUSALS_LOGGED)
-        self._suppressed = 0
-
-    def report(self, peer: str, why: str) -> None:
-        """Log a rejected connection.
-
-        Above the rate limit the rejection is only counted, and the next line that is logged
-        includes the count.
-        """
-        if not self._rate_limit.take(self._clock()):
-            self._suppressed += 1
-            return
-        fields: dict[str, Any] = {"remote-addr": peer, "error": why}
-        if self._suppressed:
-            fields["others-before"] = self._suppressed
-            self._suppressed = 0
-        self._log.warning("rejected connection on client endpoint", **fields)

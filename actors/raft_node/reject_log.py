@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from trouped.actors.metrics.layout import RaftMetric
+from trouped.base.log_limit import LogLimit
 from trouped.transport.local.log import Logger
 
 LOG_INTERVAL_SECONDS: Final = 1.0
@@ -20,7 +21,7 @@ class RejectLog:
         self._add = count
         self._count = self._total = 0
         self._last = ""
-        self._next = 0.0
+        self._limit = LogLimit(LOG_INTERVAL_SECONDS)
 
     def note(self, sender: int, why: str) -> None:
         """Record that a message from a peer was rejected, and why."""
@@ -30,9 +31,8 @@ class RejectLog:
 
     def flush(self, now: float) -> None:
         """Log a summary if there are new rejections and the rate limit allows it."""
-        if not self._count or now < self._next:
+        if not self._count or not self._limit.allows(now):
             return
-        self._next = now + LOG_INTERVAL_SECONDS
         self._total += self._count
         self._log.warning(
             "refused messages of other members",

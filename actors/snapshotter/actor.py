@@ -49,6 +49,7 @@ from trouped.actors.snapshotter.peer_messages import (
 )
 from trouped.actors.snapshotter.receiver import SnapshotReceiver
 from trouped.actors.snapshotter.sender import SnapshotSender
+from trouped.base.log_limit import LogLimit
 from trouped.raft.messages import MsgSnap
 from trouped.storage.db.database import DiskFullError, exists
 from trouped.storage.fs.factory import default_files
@@ -97,7 +98,7 @@ class Snapshotter(Actor):
         self._raft_log_bytes_at_checkpoint = self._raft.wal_bytes
         self._next_checkpoint = 0.0
         self._next_purge = time.monotonic() + PURGE_SECONDS
-        self._next_problem = 0.0
+        self._log_limit = LogLimit(PROBLEM_SECONDS)
         self._took = Histogram(self.shm, self.name, SnapshotterMetric.CHECKPOINT)
         self._making_took = snapshot_times(self.shm, SnapshotterMetric.MAKE)
         self._sending_took = snapshot_times(self.shm, SnapshotterMetric.SEND)
@@ -307,8 +308,7 @@ class Snapshotter(Actor):
             self._sending_took.observe(seconds)
             self._sent.times.observe(peer, seconds)
         sender.counts, receiver.counts = type(sent)(), type(received)()
-        if receiver.problem and now >= self._next_problem:
-            self._next_problem = now + PROBLEM_SECONDS
+        if receiver.problem and self._log_limit.allows(now):
             self.log.warning("rejected a snapshot message from a peer", error=receiver.problem)
             receiver.problem = ""
 

@@ -16,6 +16,7 @@ from trouped.actors.peering.cluster_token import recorded_digest
 from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.raft_state import RaftState
+from trouped.base.log_limit import LogLimit
 from trouped.kv.cluster import MemberChange
 from trouped.policy.join.protocol import JoinRequest, Obstacle
 from trouped.policy.join.steps import JoinSteps, LocalState, Peer
@@ -62,7 +63,8 @@ class Joins:
             learners_max=config.max_learners,
         )
         self._pending: MemberChange | None = None
-        self._retry_at = self._log_at = 0.0
+        self._retry_at = 0.0
+        self._log_limit = LogLimit(LOG_SECONDS)
 
     def answer(self, asked: MemberListRequest, key: bytes) -> bytes:
         """Return the reply to a joiner that presented the CURVE key `key`. Raises ValueError."""
@@ -115,8 +117,7 @@ class Joins:
         self._actor.count(
             TransportMetric.JOIN_REFUSED if is_final else TransportMetric.JOIN_DELAYED
         )
-        if now >= self._log_at:
-            self._log_at = now + LOG_SECONDS
+        if self._log_limit.allows(now):
             text = "refused a join request" if is_final else "delayed a join request"
             self._actor.log.warning(text, member_name=request.name, reason=obstacle.reason)
 

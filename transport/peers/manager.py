@@ -40,6 +40,7 @@ from typing import Any, Final
 
 import zmq
 
+from trouped.base.log_limit import LogLimit
 from trouped.base.records import slotted
 from trouped.kv.migration.state import MIGRATION_RELEASE
 from trouped.kv.version import RELEASE, VERSION
@@ -143,7 +144,8 @@ class Peers:
         self._log = log
         self.next_round = 0.0
         """When all peers are to be pinged next. They share one time, to save wake-ups."""
-        self._next_ping = self._next_dial = self._next_log = self._status_deadline = 0.0
+        self._next_ping = self._next_dial = self._status_deadline = 0.0
+        self._log_limit = LogLimit(LOG_SECONDS)
         self._context: Context = zmq.Context()
         self._tunnel = open_tunnel(settings)
         self._one_shots = OneShotSender(
@@ -375,8 +377,7 @@ class Peers:
 
         An oversized payload indicates a bug, and sending it again cannot help.
         """
-        if now >= self._next_log:
-            self._next_log = now + LOG_SECONDS
+        if self._log_limit.allows(now):
             self._log.error(
                 "dropped a message that is longer than a frame",
                 **{"remote-peer-id": f"{member_id:x}"},

@@ -8,6 +8,7 @@ import time
 from collections import deque
 from typing import Final
 
+from trouped.base.log_limit import LogLimit
 from trouped.transport.local.log import Logger
 
 INBOUND_REJECTED: Final = "rejected connection on peer endpoint"
@@ -33,18 +34,14 @@ class RefusalLog:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._suppressed_until: dict[tuple[str, str, str], float] = {}
+        self._limit = LogLimit(SUPPRESS_SECONDS)
         self._lines: deque[tuple[str, str, str]] = deque(maxlen=ENTRIES_MAX)
 
     def note(self, msg: str, why: str, address: str, port: int) -> None:
         """Queue a log line, unless the same one was queued recently. Any thread may call this."""
-        now = time.monotonic()
         with self._lock:
-            if now < self._suppressed_until.get((address, msg, why), 0.0):
+            if not self._limit.allows(time.monotonic(), (address, msg, why)):
                 return
-            if len(self._suppressed_until) >= ENTRIES_MAX:
-                self._suppressed_until.clear()
-            self._suppressed_until[address, msg, why] = now + SUPPRESS_SECONDS
         remote_addr = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
         self._lines.append((msg, remote_addr, why))
 

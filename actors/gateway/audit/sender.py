@@ -11,12 +11,12 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Callable
-from math import inf
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.gateway.audit.lines import dropped_line
 from trouped.actors.metrics.layout import GatewayMetric
+from trouped.base.log_limit import LogLimit
 from trouped.transport.local.log import Logger, timestamp
 from trouped.transport.shm.table import Cell, SharedTable
 
@@ -48,7 +48,7 @@ class Sender:
         self._backlog = bytearray()
         self._unmarked = 0  # dropped lines that the audit log does not report yet
         self._unwarned = 0  # the same for the member's log
-        self._warned_at = -inf
+        self._log_limit = LogLimit(WARNING_SECONDS)
         self._will_retry = False
         lost = self._slots[self._metrics + GatewayMetric.AUDIT_QUEUED]
         self._count(GatewayMetric.AUDIT_QUEUED, -lost)
@@ -92,9 +92,9 @@ class Sender:
             del self._backlog[:size]
             self._count(GatewayMetric.AUDIT_QUEUED, -sent)
             self._count(GatewayMetric.AUDIT_SENT, sent)
-        if self._unwarned and time.monotonic() >= self._warned_at + WARNING_SECONDS:
+        if self._unwarned and self._log_limit.allows(time.monotonic()):
             self._log.warning("dropped lines of the audit log", lines=self._unwarned)
-            self._unwarned, self._warned_at = 0, time.monotonic()
+            self._unwarned = 0
         if (self._backlog or self._unmarked or self._unwarned) and not self._will_retry:
             self._will_retry = True
             self._later(RETRY_SECONDS, self._retry)

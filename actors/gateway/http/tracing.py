@@ -19,6 +19,7 @@ from queue import Full, Queue
 from typing import Any, Final
 
 from trouped.base.actor_config import ActorConfig
+from trouped.base.log_limit import LogLimit
 from trouped.kv.version import VERSION
 from trouped.transport.local.log import Logger
 
@@ -146,11 +147,9 @@ class _SdkWarnings(logging.Handler):
         super().__init__(logging.WARNING)
         self._log = log
         self._address = address
-        self._next = 0.0
+        self._limit = LogLimit(WARNING_INTERVAL_SECONDS)
 
     def emit(self, record: logging.LogRecord) -> None:
-        now = time.monotonic()
-        if now >= self._next:
-            self._next = now + WARNING_INTERVAL_SECONDS
+        if self._limit.allows(time.monotonic()):
             text = record.getMessage()[:300]
             self._log.warning("traces were not sent", address=self._address, reason=text)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import zmq
 
+from trouped.base.log_limit import LogLimit
 from trouped.base.records import frozen
 from trouped.transport.local.log import Logger
 from trouped.transport.local.streams import has_more
@@ -116,7 +117,8 @@ class Listener:
         self._log = log
         self._on_frame = on_frame
         self._tunnel = tunnel
-        self._next_keys = self._next_log = 0.0
+        self._next_keys = 0.0
+        self._log_limit = LogLimit(LOG_SECONDS)
         self._logged = self._refused = 0
         self._example = ""
         self._port_mux: PortMux | None = None
@@ -197,8 +199,7 @@ class Listener:
                     "failed to reload peer keys; keeping the previous ones", error=str(error)
                 )
         total = sum(self.rejected)
-        if total > self._logged and now >= self._next_log:
-            self._next_log = now + LOG_SECONDS
+        if total > self._logged and self._log_limit.allows(now):
             self._log.warning(
                 INBOUND_REJECTED,
                 count=total - self._logged,
