@@ -409,7 +409,7 @@ class LeaseTold:
     """lessor -> gateway: the answers to LeaseAsk requests.
 
     `seconds[i]` is the TTL for request `ids[i]`, or one of the negative codes UNKNOWN and AGAIN
-    that kv.lease defines.
+    that policy.lease_expiry defines.
     """
 
     ids: list[int]

@@ -73,7 +73,7 @@ class Op(IntEnum):
     DOWNGRADE = 15
     """The downgrade's target version as UTF-8, such as 3.6.0; empty to cancel the downgrade."""
     FOLLOW = 16
-    """A step of a live migration: kv.follow.state.Step."""
+    """A step of a live migration: kv.migration.state.Step."""
 
 
 class BatchDecodeError(ValueError):

@@ -133,7 +133,7 @@ class State:
     downgrade: str = ""
     """The target version of a cluster downgrade; "" if there is none."""
     migration: bytes = b""
-    """The state of a live migration (kv.follow.state); empty if there never was one."""
+    """The state of a live migration (kv.migration.state); empty if there never was one."""
 
 
 class Reads(Protocol):

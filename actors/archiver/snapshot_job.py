@@ -8,12 +8,12 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.archiver.failures import Failures
 from trouped.actors.runtime.base import Actor
+from trouped.actors.runtime.helper_process import failure_reason, start_helper
 from trouped.storage.archive.dating import Dating
 from trouped.storage.archive.segment import Header
 from trouped.storage.archive.snapshot_program import Job
@@ -40,7 +40,7 @@ class SnapshotJob:
         self._directory = directory
         self._dating = dating
         self._clock = dating.clock
-        self._process: subprocess.Popen[str] | None = None
+        self._process: subprocess.Popen[bytes] | None = None
         self._started_by: ArchiveWriter | None = None
         self._offset_ms: int | None = None
         self._started_ms = self._slow_ms = self._retry_at_ms = 0
@@ -112,23 +112,16 @@ class SnapshotJob:
             self.failures.add(_FAILED, str(error))
             self._pause()
 
-    def spawn(self, job: Job) -> subprocess.Popen[str]:
+    def spawn(self, job: Job) -> subprocess.Popen[bytes]:
         """Start the program. Raises OSError."""
         arguments = (self._config.backup_url, self._directory, os.getpid(), json.dumps(job))
-        return subprocess.Popen(
-            [sys.executable, "-P", "-m", PROGRAM, *map(str, arguments)],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            errors="replace",
-            start_new_session=True,  # with autogroups, niceness counts only within a session
-        )
+        return start_helper(PROGRAM, *arguments, stderr=subprocess.PIPE)
 
-    def _collect(self, process: subprocess.Popen[str], writer: ArchiveWriter) -> None:
+    def _collect(self, process: subprocess.Popen[bytes], writer: ArchiveWriter) -> None:
         """Report the outcome, and tell the writer of a snapshot that was stored."""
         self._process = None
         output, errors = process.communicate()
-        snapshot, offset_ms = parse_snapshot(output), self._offset_ms
+        snapshot, offset_ms = parse_snapshot(output.decode(errors="replace")), self._offset_ms
         if snapshot is None:
             self._pause()
         else:
@@ -136,11 +129,9 @@ class SnapshotJob:
             self.failures.clear()
             self._actor.log.info("archived a snapshot", chain=snapshot.chain)
         if process.returncode:
-            reason = errors.strip().rpartition("\n")[2] or "its process was killed"
             was_deleting = snapshot is not None or offset_ms is None
-            self.failures.add(
-                "failed to delete expired backups" if was_deleting else _FAILED, reason
-            )
+            message = "failed to delete expired backups" if was_deleting else _FAILED
+            self.failures.add(message, failure_reason(errors))
         if snapshot is not None and offset_ms is not None:
             self._found(snapshot, offset_ms)
             if writer is self._started_by:

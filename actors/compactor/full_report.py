@@ -17,7 +17,7 @@ from trouped.policy.space import Facts, is_full_of_live_data
 from trouped.storage.usage.prefixes import Query, Report
 
 if TYPE_CHECKING:
-    from trouped.storage.usage.process import UsageProcess
+    from trouped.actors.runtime.usage_process import UsageProcess
 
 REPEAT_SECONDS: Final = 60.0
 PREFIXES_NAMED: Final = 5
@@ -66,7 +66,7 @@ class FullReport:
             self._begin(has_history=has_history)
 
     def _begin(self, *, has_history: bool) -> None:
-        from trouped.storage.usage.process import UsageProcess  # most members never get here
+        from trouped.actors.runtime.usage_process import UsageProcess  # most members never get here
 
         self._output = b""
         self._had_history = has_history

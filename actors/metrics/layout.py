@@ -193,7 +193,7 @@ class CompactorMetric(IntConstants):
     PAUSE = 16
     TOTAL = 32
     DEFRAG = 48
-    SPACE_NOTES = 64  # a length, then kv.space's samples, saved for the next incarnation
+    SPACE_NOTES = 64  # a length, then policy.space's samples, saved for the next incarnation
     NOTES = 144  # the same for kv.auto_compaction's state
 
 

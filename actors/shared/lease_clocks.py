@@ -31,7 +31,7 @@ FIRST_SLOTS: Final = 1024
 
 
 class ClockFile:
-    """The file of lease deadlines. Implements kv.lease.Keeper."""
+    """The file of lease deadlines. Implements policy.lease_expiry.Keeper."""
 
     def __init__(self, path: Path) -> None:
         """Open the file, creating it if necessary."""

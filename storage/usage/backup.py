@@ -38,7 +38,7 @@ FROM versions GROUP BY key ORDER BY key
 
 
 def backup_usage(path: Path, query: Query, progress: Progress) -> Report:
-    """Return the report of `kv.usage.tally`, with the backup's revision and size.
+    """Return the report of `prefixes.tally`, with the backup's revision and size.
 
     Raises OSError, BoltError, and DatabaseError if the temporary file cannot be written.
     """

@@ -40,7 +40,7 @@ FROM key k CROSS JOIN history h ON h.id = k.id WHERE {{where}} ORDER BY k.key
 
 
 def database_usage(directory: Path, query: Query, progress: Progress) -> Report:
-    """Return the report of `kv.usage.tally`, with the revision and the database's sizes.
+    """Return the report of `prefixes.tally`, with the revision and the database's sizes.
 
     Raises DatabaseError.
     """

@@ -1,7 +1,7 @@
 """The program that measures a running member's database: `program DIRECTORY < QUERY`.
 
-An actor runs it as a child process (process.py), so that a measurement does not block the actor.
-QUERY is the fields of a `kv.usage.Query`, as MessagePack.
+An actor runs it as a helper process, so that a measurement does not block the actor.
+QUERY is the fields of a `prefixes.Query`, as MessagePack.
 
 The output is one JSON object per line: any number of {"progress": FRACTION}, and then {"usage":
 REPORT} or {"error": TEXT}. If the actor dies, the next line ends the program with SIGPIPE.

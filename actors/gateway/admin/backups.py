@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-import sys
 import threading
 import time
 from collections import deque
@@ -25,6 +24,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from trouped.actors.gateway.admin.cpu_pressure import CpuWait
+from trouped.actors.runtime.helper_process import failure_reason, start_helper
 from trouped.base.records import frozen
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError
@@ -193,17 +193,9 @@ class _Backup:
         self._sent = 0
         self._reason = b""
         self._file: IO[bytes] = TemporaryFile(dir=directory, prefix="snapshot.")  # noqa: SIM115
-        command = [sys.executable, "-P", "-m", PROGRAM, os.fspath(directory), str(os.getpid())]
         try:
-            # Start the child in its own process session. Linux may divide CPU time by session
-            # (autogroup), and niceness counts only within one. In the actors' session the child
-            # would use up their share, which doubles the latency of puts.
-            self._process = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=self._file,
-                stderr=subprocess.PIPE,
-                start_new_session=True,
+            self._process = start_helper(
+                PROGRAM, directory, os.getpid(), stdout=self._file, stderr=subprocess.PIPE
             )
         except OSError:
             self._file.close()
@@ -221,8 +213,7 @@ class _Backup:
             return
         self._close_stderr()
         if self._process.wait():  # returns almost at once
-            lines = self._reason.decode(errors="replace").split("\n")
-            self._end(next((line for line in reversed(lines) if line), "its process was killed"))
+            self._end(failure_reason(self._reason))
             return
         self.size = os.fstat(self._file.fileno()).st_size
         try:

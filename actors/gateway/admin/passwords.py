@@ -10,12 +10,12 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-import sys
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Any, Final
 
+from trouped.actors.runtime.helper_process import start_helper
 from trouped.api.backend import Waiter
 from trouped.api.v3.auth import PASSWORD_BYTES_MAX
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, TIMEOUT
@@ -117,13 +117,7 @@ class Passwords:
             return
 
     def _start(self) -> subprocess.Popen[bytes]:
-        # In a session of its own, because niceness may count only within a session (autogroup).
-        process = subprocess.Popen(
-            [sys.executable, "-P", "-m", PROGRAM],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            start_new_session=True,
-        )
+        process = start_helper(PROGRAM, stdin=subprocess.PIPE)
         assert process.stdout is not None
         self._received = b""
         self._loop.add_reader(process.stdout.fileno(), self._read_responses, process)

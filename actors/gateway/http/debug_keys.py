@@ -20,13 +20,13 @@ from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from trouped.actors.gateway.http.debug_streams import ALIVE_SECONDS, format_event, report_failure
+from trouped.actors.runtime.usage_process import UsageProcess
 from trouped.base.page_address import PATH
 from trouped.net.http.messages import NO_SNIFFING, Request, Response
 from trouped.net.http.routes import HttpRoutes
 from trouped.observe.hot import hot
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.storage.usage.prefixes import Query
-from trouped.storage.usage.process import UsageProcess
 
 MEASUREMENTS_MAX: Final = 2
 """The most usage requests that one gateway serves at once. Each takes a process."""

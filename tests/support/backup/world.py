@@ -286,7 +286,7 @@ class InlineSnapshotJob(SnapshotJob):
         return SimpleNamespace(
             returncode=code,
             poll=lambda: code,
-            communicate=lambda **_: ("".join(names), error),
+            communicate=lambda **_: ("".join(names).encode(), error.encode()),
             terminate=lambda: None,
         )
 

@@ -140,7 +140,7 @@ def test_jobs_fail_if_the_child_cannot_run_and_the_gateway_survives(
         result: list[Any] = []
         with pytest.MonkeyPatch.context() as patched:
             if program is None:
-                patched.setattr(module.sys, "executable", "/no/such/python")
+                patched.setattr("sys.executable", "/no/such/python")
             else:
                 patched.setattr(module, "PROGRAM", program)
             for asker in askers:

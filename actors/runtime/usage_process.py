@@ -1,16 +1,15 @@
-"""Runs the measuring program (program.py) as a child process, without ever blocking on it."""
+"""Runs the measuring program of storage/usage/ as a helper process, without blocking on it."""
 
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
 import threading
 from pathlib import Path
 from typing import Final
 
 import msgpack
 
+from trouped.actors.runtime.helper_process import start_helper
 from trouped.storage.usage.prefixes import Query
 
 PROGRAM: Final = "trouped.storage.usage.program"
@@ -22,19 +21,12 @@ class UsageProcess:
 
     def __init__(self, directory: Path, query: Query) -> None:
         """Start to measure the database in `directory`. Raises OSError."""
-        # The query goes through a pipe, because other users can see a command line. The program
-        # gets its own session so that it does not use up the actors' share of the CPUs, which Linux
-        # may divide by session (autogroup).
+        # The query goes through a pipe, because other users can see a command line.
         reading, writing = os.pipe()
         with open(reading, "rb") as stdin:
             with open(writing, "wb") as pipe:
                 pipe.write(msgpack.packb((query.prefix, query.separator, query.depth, query.limit)))
-            self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", PROGRAM, os.fspath(directory)],
-                stdin=stdin,
-                stdout=subprocess.PIPE,
-                start_new_session=True,
-            )
+            self._process = start_helper(PROGRAM, directory, stdin=stdin)
         assert self._process.stdout is not None
         self._output = self._process.stdout
         self.descriptor = self._output.fileno()
