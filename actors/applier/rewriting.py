@@ -53,11 +53,8 @@ class Rewriting:
     def start_if_grown(self) -> None:
         """Start a rewrite if the database has doubled and would be smaller with other pages."""
         bits = self._store.sizes()[1].bit_length()
-        if (
-            bits > self._size_bits
-            and not self.running
-            and not load_migration(self._store).is_loading
-        ):
+        has_grown = bits > self._size_bits
+        if has_grown and not self.running and not load_migration(self._store).is_loading:
             self._size_bits = bits
             self.start_if_useful(defragments=False)
 

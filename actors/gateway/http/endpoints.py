@@ -14,13 +14,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.gateway.http.debug_access import DebugAccess
+from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.metrics.health_counts import LIVEZ, READYZ, CheckCounts
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.metrics.memory import ActorMemory
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.v3.maintenance import alarm_name
 from trouped.base.records import replaced
-from trouped.kv.errors import Status
 from trouped.kv.version import VERSION
 from trouped.net.http.messages import NO_SNIFFING, Request, Response
 from trouped.net.http.routes import HttpRoutes
@@ -36,26 +36,6 @@ _METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _GZIP: Final = (("Content-Encoding", "gzip"),)
 _JSON: Final = "application/json"
 ANY_METHOD: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")
-
-
-class _Probe:
-    """Stands in for a client's call in the database read of a health check.
-
-    It calls `done` with the error text, which is empty on success.
-    """
-
-    closed = False
-
-    def __init__(self, done: Callable[[str], None]) -> None:
-        self._done = done
-
-    def fail(self, status: Status) -> None:
-        """Report that the read failed."""
-        self._done(status.text)
-
-    def passed(self, view: object, _: object) -> None:
-        """Report that the read succeeded."""
-        self._done("")
 
 
 def _unavailable(body: bytes) -> Response:
@@ -182,8 +162,12 @@ class MemberEndpoints:
         if not serializable and not self._status.leader:
             done("RAFT NO LEADER")
             return
-        probe = _Probe(lambda text: done(text and f"RANGE ERROR:{text}"))
-        self._read(probe, probe.passed, serializable=serializable)
+        self._probe(lambda text: done(text and f"RANGE ERROR:{text}"), serializable=serializable)
+
+    def _probe(self, done: Callable[[str], None], *, serializable: bool) -> None:
+        """Read the database, then call `done` with the error's text, or with "" on success."""
+        outcome = Outcome(lambda error: done("" if error is None else error.text))
+        self._read(outcome, lambda view, _: done(""), serializable=serializable)
 
     def _alarms(self) -> list[str]:
         with self._reader.view() as view:
@@ -206,8 +190,7 @@ class MemberEndpoints:
         elif name == "non_learner":
             done("not supported for learner" if self._status.is_learner else "")
         else:
-            probe = _Probe(done)
-            self._read(probe, probe.passed, serializable=name == "serializable_read")
+            self._probe(done, serializable=name == "serializable_read")
 
 
 class _Checklist:

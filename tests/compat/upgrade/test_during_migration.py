@@ -1,4 +1,4 @@
-"""A cluster that follows a source under release 0.3 is upgraded, and then promoted."""
+"""A copy of a source under release 0.3 is upgraded, and then promoted."""
 
 from __future__ import annotations
 

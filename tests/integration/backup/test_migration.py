@@ -1,4 +1,4 @@
-"""Continuous backup of a cluster that follows a source, and is then promoted."""
+"""Continuous backup of a copy of a source, and is then promoted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What clients and operators see of a cluster that follows a real etcd."""
+"""What clients and operators see of a copy of a real etcd."""
 
 from __future__ import annotations
 
@@ -180,6 +180,12 @@ def test_copy_restarts_after_a_crash_and_a_compaction_that_overtakes_it_is_repor
             size = lambda: sum(path.stat().st_size for path in keys.iterdir())  # noqa: E731
             target.wait_for(lambda: size() > 1 << 20, "a partial copy")
             member.kill()
+            flags, member.flags = member.flags, []
+            member.spawn()
+            target.wait_for(lambda: ours.answer(pb.StatusRequest()).ok, "a start without the flag")
+            assert http_status(member, "/debug/vars") == 503
+            member.kill()
+            member.flags = flags
             theirs.call(pb.DeleteRangeRequest(key=b"/filled/00000001"), pb.DeleteRangeResponse)
             theirs.call(pb.CompactionRequest(revision=theirs.put(b"a", b"")), pb.CompactionResponse)
             member.start()

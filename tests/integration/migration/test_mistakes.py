@@ -27,7 +27,7 @@ ROOT, ALICE = "--user=root:r", "--user=alice:a"
 
 
 def with_users(folder, source):
-    """Enable authentication in the source, and return a cluster that follows it as root."""
+    """Enable authentication in the source, and return a cluster that copies it as root."""
     for command in (
         *("role add root", "user add root:r", "user grant-role root root"),
         *("role add a", "user add alice:a", "user grant-role alice a"),

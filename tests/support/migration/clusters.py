@@ -1,4 +1,4 @@
-"""A source cluster, the cluster that follows it, and the commands of a migration."""
+"""A source cluster, its copy, and the commands of a migration."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def etcd_cluster(folder: Path, size: int = 1, flags: Sequence[str] = ()) -> Clus
 
 
 class Target(Cluster):
-    """A cluster that follows `source`, with failpoints."""
+    """A copy of `source`, with failpoints."""
 
     def __init__(
         self, folder: Path, source: Cluster, size: int = 1, flags: Sequence[str] = ()

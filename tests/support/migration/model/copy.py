@@ -1,4 +1,4 @@
-"""A cluster that follows: the real mirror and relay, with a Raft log that only delays steps."""
+"""A copy: the real mirror and relay, with a Raft log that only delays steps."""
 
 from __future__ import annotations
 

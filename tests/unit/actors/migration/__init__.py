@@ -1,1 +1,1 @@
-"""Tests of following a source, without processes."""
+"""Tests of a live migration, without processes."""

@@ -1,4 +1,4 @@
-"""Following and promotion in the seeded model, with an operator's mistakes."""
+"""Copying and promotion in the seeded model, with an operator's mistakes."""
 
 from __future__ import annotations
 
