@@ -25,13 +25,12 @@ The policy reads no clock: the caller passes the time of a `SteadyClock`, in sec
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Sequence
 from math import inf
 from typing import Any, Final
 
 from trouped.base.records import frozen, slotted
 from trouped.policy.volume import Volume
+from trouped.policy.window import Window
 
 NEAR_SHARE: Final = 0.7
 """History is compacted when the database will reach this share of the target in LEAD_SECONDS."""
@@ -47,8 +46,6 @@ SLICE_BYTES: Final = 64 << 10
 SLICE_ROWS_MAX: Final = 20_000
 URGENT_SECONDS: Final = 30.0
 """Slices of pruning grow only if the database would otherwise be full this soon."""
-SAMPLES: Final = 32
-"""Revisions are sampled this many times per window, so at most 1/32 more than `keep` is kept."""
 FREE_BYTES_MIN: Final = 64 << 20
 """Less free space is not worth a defragmentation, unless it is a quarter of the target."""
 SETTLE_SECONDS: Final = 10.0
@@ -58,7 +55,6 @@ URGENT_FREE_BYTES_MIN: Final = 1 << 20
 STEP_SECONDS_MAX: Final = 5.0
 VERSION_OVERHEAD_BYTES: Final = 32
 """About what a stored version takes in addition to its key and value."""
-_MILLISECONDS: Final = 1000
 _AMPLE: Final = Volume()
 
 
@@ -113,41 +109,6 @@ class SteadyClock:
         self._now += min(STEP_SECONDS_MAX, max(0.0, reading - self._reading))
         self._reading = reading
         return self._now
-
-
-class Window:
-    """Tells which revision was current `keep` seconds ago, or a little earlier, from samples."""
-
-    def __init__(self, keep: float) -> None:
-        self._keep = keep
-        self._samples: deque[tuple[float, int]] = deque()  # (time, revision), oldest first
-
-    def start(self, now: float, revision: int) -> int:
-        """Record the current revision; return the newest that may be compacted to, or 0."""
-        samples = self._samples
-        if not samples or now >= samples[-1][0] + self._keep / SAMPLES:
-            samples.append((now, revision))
-        while len(samples) > 1 and samples[1][0] <= now - self._keep:
-            samples.popleft()
-        return samples[0][1] if samples[0][0] <= now - self._keep else 0
-
-    @property
-    def newest_time(self) -> float:
-        """The time of the last sample, from which the clock continues after `resume`."""
-        return self._samples[-1][0] if self._samples else 0.0
-
-    def notes(self) -> list[int]:
-        """Return the samples as integers, for `resume` after a restart of the compactor."""
-        return [
-            number
-            for time, revision in self._samples
-            for number in (int(time * _MILLISECONDS) + 1, revision)
-        ]
-
-    def resume(self, notes: Sequence[int]) -> None:
-        """Restore the samples that `notes()` returned."""
-        times = (milliseconds / _MILLISECONDS for milliseconds in notes[::2])
-        self._samples.extend(zip(times, notes[1::2], strict=True))
 
 
 class SpacePolicy:

@@ -11,16 +11,15 @@ from trouped.policy.space import (
     REST_SECONDS,
     RETRY_SECONDS,
     REUSE_SECONDS,
-    SAMPLES,
     SETTLE_SECONDS,
     SLICE_ROWS,
     Actions,
     Facts,
     SpacePolicy,
-    Window,
     is_full_of_live_data,
 )
 from trouped.policy.volume import Volume
+from trouped.policy.window import SAMPLES, Window
 
 MIB = 1 << 20
 QUOTA = 1000 * MIB
