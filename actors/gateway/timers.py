@@ -3,9 +3,6 @@
 The work runs ten times a second, and each pass is called a *tick*. A tick also polls for the
 progress that other actors normally announce by message, such as newly applied entries. If such a
 message is lost, a client is therefore delayed by at most one tick.
-
-While nothing happens (rest.py), most ticks only keep the clocks: the heartbeat for the other
-gateways and the watches' progress notifications.
 """
 
 from __future__ import annotations
@@ -13,14 +10,13 @@ from __future__ import annotations
 from typing import Final
 
 from trouped.actors.gateway.resources import Resources
-from trouped.actors.gateway.rest import Rest
 from trouped.actors.gateway.wiring import Components
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.boottime import boottime_ns
 from trouped.kv.errors import MIGRATION_NO_FLAG, EtcdError
 
 SIZES_SECONDS: Final = 1.0
-"""The interval between measurements of the database size, and the longest rest."""
+"""The interval between measurements of the database size."""
 
 
 class Timers:
@@ -30,14 +26,9 @@ class Timers:
         self._resources = resources
         self._components = components
         self._next_sizes = 0.0
-        self._rest = Rest()
 
     def tick(self, now: float) -> None:
         """Run one round of the gateway's periodic work: retries, timeouts, watches and metrics."""
-        if now < self._next_sizes and self._rests(now):
-            self._resources.listeners.tick(now, leaderless=False)
-            self._components.watches.tick(now)
-            return
         local = self._components.backend.local
         local.check_member()
         local.check_log_stall()
@@ -48,19 +39,6 @@ class Timers:
         self._measure_database(now)
         self._resources.actor.schedule_flush()
         self.tick_tokens()
-
-    def _rests(self, now: float) -> bool:
-        resources, backend = self._resources, self._components.backend
-        status, proposals = resources.status, backend.local.proposals
-        applier, leader = status.applier, status.leader
-        state = (
-            resources.listeners.traffic,
-            (applier.applied_index, applier.pruned_to, leader, status.lowest_release),
-        )
-        requests = len(proposals) + len(backend.local.reads) + len(backend.local.lease_calls)
-        is_waiting = requests + len(backend.scans) + len(resources.defragments) > 0
-        is_settled = proposals.open and leader != 0 and not status.is_learner
-        return self._rest.may_skip(now, state, is_waiting=is_waiting, is_settled=is_settled)
 
     def tick_tokens(self) -> None:
         """Advance the authenticator's clock, and renew and expire simple tokens."""
