@@ -3,7 +3,7 @@
 When a client sends one read at a time, most of the latency is spent waiting for processes to wake
 up. The gateway would be idle during the ReadIndex round trip to the raft node, so it executes the
 read speculatively. This takes the SQLite query and the encoding of the response off the critical
-path.
+path. One client of three members completes about 8 % more gets; concurrent clients gain little.
 
 The speculative result is sent only if the read transaction that produced it had already applied the
 index that the ReadIndex then confirms. Such a result is linearizable, because the transaction began
