@@ -32,7 +32,7 @@ FILES: Final = Target((), "it works on files", tolerates_others=True)
 
 
 class ExitCodes(NamedTuple):
-    """A command's exit codes. Scripts rely on them, so they differ as they do between releases."""
+    """A command's exit codes. They differ between commands because scripts rely on them."""
 
     bad_flag: int
     bad_arguments: int

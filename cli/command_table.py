@@ -84,8 +84,8 @@ _KEYS: Final = (
 )
 
 _SLOWEST: Final = (
-    Option("over", "ms", 0.0, "only requests at least this slow (200ms, 0.5s)", "slower-than",
-           milliseconds),
+    Option("over", "ms", 0.0, "only requests at least this slow (200ms, 0.5s)",
+           alias="slower-than", parse=milliseconds),
     _count("limit", default=5, usage="show at most this many requests"),
 )
 _inspection = partial(
@@ -247,10 +247,10 @@ _TESTING: Final = (
             _ms("ms", default=None, usage="the delay of slow, delay, fsync-slow and client faults"),
             Option("p99", "ms", None,
                    "for slow, instead of --ms: delay one message in 50 by this much, which raises "
-                   "the actor's p99 but not its median (200ms, 0.5s; at most 1s)", "",
-                   milliseconds),
+                   "the actor's p99 but not its median (200ms, 0.5s; at most 1s)",
+                   parse=milliseconds),
             Option("type", "string", "", "affect only this message type (edge faults and hang)"),
-            Option("ratio", "float", None, "fraction of messages or calls (default 1)", "", float),
+            Option("ratio", "float", None, "share of messages or calls (default 1)", parse=float),
             Option("count", "int", None, "number of messages to flood, or of calls to affect"),
             Option("bytes", "int", None, "memory to allocate, for hog (default 256 MiB)"),
             Option("at-start", "bool", None, "for crash: at every start, until the member stops"))),

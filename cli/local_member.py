@@ -30,15 +30,21 @@ def local_member(arguments: Arguments) -> Iterator[MemberView]:
     try:
         view = member_at_endpoints(arguments) if arguments.is_remote else _open(arguments)
         if view is None:
-            source = "ETCDCTL_* variables name an endpoint; add --local or --data-dir"
-            if typed := arguments.typed & CONNECTING:
-                source = f"it does not take --{min(typed)} here"
-            raise CommandError(f"{arguments.command.name}: {LOCAL_MEMBER.reason}, but {source}")
+            raise _refusal(arguments)
         if "command-timeout" in arguments.given and flags["command-timeout"] > 0:
             view.answer_seconds = flags["command-timeout"] / SECOND
         yield view
     except (ObserveError, ControlTimeoutError) as error:
         raise CommandError(str(error)) from None
+
+
+def _refusal(arguments: Arguments) -> CommandError:
+    name = arguments.command.name + (" --follow" if arguments.flags.get("follow") else "")
+    if typed := arguments.typed & CONNECTING:
+        return CommandError(f"{name} does not take --{min(typed)}: {LOCAL_MEMBER.reason}")
+    error = CommandError(f"{name} cannot use ETCDCTL_ENDPOINTS: {LOCAL_MEMBER.reason}")
+    error.add_note("Select that member with --local or --data-dir.")
+    return error
 
 
 def member_at_endpoints(arguments: Arguments) -> MemberView | None:

@@ -150,12 +150,12 @@ def show_page(arguments: Arguments) -> None:
     """Run `troupectl page`. Only the run directory has the fault key."""
     if arguments.is_remote:
         client = _client(arguments)
-        client.get_from_any("faults")
+        if (view := member_at_endpoints(arguments)) is None:
+            client.get_from_any("faults")  # a cheap route, to find an endpoint that answers
         endpoint = client.endpoints[0]
         if endpoint.is_unix:
             raise CommandError(f"a browser cannot reach {endpoint.text}; name a TCP endpoint")
         url = endpoint.url + PATH
-        view = member_at_endpoints(arguments)
     else:
         with local_member(arguments) as view:
             urls = {use: view.info.get(f"{use}_urls", ()) for use in ("http", "metrics")}

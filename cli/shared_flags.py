@@ -27,7 +27,7 @@ CONNECTION: Final = (
     Option("key", "string", "", "private key of the client certificate"),
     Option("insecure-transport", "bool", True, "=false: use TLS for endpoints without a scheme"),
     Option("insecure-skip-tls-verify", "bool", False, "do not verify the members' certificates"),
-    Option("discovery-srv", "string", "", "domain whose SRV records list the endpoints", "-d"),
+    Option("discovery-srv", "string", "", "domain whose SRV records list the members", alias="-d"),
     Option("discovery-srv-name", "string", "", "suffix of the SRV service name"),
     Option("insecure-discovery", "bool", True, "=false: use only TLS endpoints of that domain"),
 )
@@ -49,6 +49,7 @@ GRPC: Final = (
 )
 DEBUG: Final = Option("debug", "bool", False, "no effect")
 GROUPS: Final = (SELECTION, FORMAT, CONNECTION, (HEX, *TIMEOUTS, *GRPC, DEBUG))
+"""All shared flags, in the order in which an abbreviation is looked up."""
 
 ADDRESSES: Final = frozenset({"endpoints", "discovery-srv"})
 LOGIN: Final = frozenset({"user", "password", "auth-jwt-token"})

@@ -7,9 +7,9 @@ import re
 from pathlib import Path
 
 import pytest
-from trouped.proxy.grpc.flags import OPTIONS as GRPC_PROXY
 
-from trouped.proxy.tcp_command import OPTIONS as GATEWAY
+from trouped.cli.command_table import COMMANDS
+from trouped.cli.proxy_flags import GATEWAY, GRPC_PROXY
 from trouped.supervisor.config.flags import FLAGS
 from trouped.supervisor.config.flags_page import page
 
@@ -80,11 +80,11 @@ def test_commands_and_options_that_are_named_exist() -> None:
         for path in (ROOT / folder).rglob("*.py")
     )
     options = set(re.findall(r'"--([a-z0-9-]+)"', source)) | set(FLAGS) | FOREIGN
-    options |= set(re.findall(r'Option\(\s*"([a-z0-9-]+)"', source))
+    options |= {flag.name for one in COMMANDS for flag in (*one.flags, *one.shared_flags)}
     options |= {option.name for option in (*GATEWAY, *GRPC_PROXY)}
 
     for name in re.findall(r"(?:`|^    )make ([a-z0-9-]+)", text, re.M):
         assert re.search(rf"^{name}:", targets, re.M), name
     for name in re.findall(r"`troupectl ([a-z]+)", text):
-        assert f'"{name}"' in source, name
+        assert name in [command.name.split()[0] for command in COMMANDS], name
     assert set(re.findall(r"(?<![\w-])--([a-z][a-z0-9-]+)", text)) - options == set()
