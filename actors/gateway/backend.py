@@ -12,7 +12,6 @@ from functools import partial
 
 from trouped.actors.gateway.admin.backups import Backups
 from trouped.actors.gateway.dispatcher import LocalDispatcher
-from trouped.actors.gateway.kv.heap_reserve import HeapReserve
 from trouped.actors.gateway.kv.scans import Scans, slice_scheduler
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.metrics.histograms import hash_times
@@ -45,7 +44,6 @@ class GatewayBackend:
         self._status = resources.status
         self._defragments = resources.defragments
         self.scans = Scans(reader, self.header, slice_scheduler(self, reader))
-        self.scans.responded = HeapReserve(self.later, reader.pieces).responded
         self._backups = Backups(resources.directory, actor.loop, actor.log, resources.cpu)
         self._hash_took = hash_times(actor.shm, actor.name)
         self._state_hash_took = hash_times(actor.shm, actor.name, GatewayMetric.HASH)

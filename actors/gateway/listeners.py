@@ -145,12 +145,6 @@ class Listeners:
         """The number of connections on the client URLs."""
         return self._clients.connections
 
-    @property
-    def traffic(self) -> tuple[int, int, int, int]:
-        """Counters that change when a client connects or leaves, and with all gRPC traffic."""
-        clients = self._clients
-        return clients.accepted, clients.connections, clients.bytes_received, clients.bytes_sent
-
     def flush(self) -> None:
         """Write the responses that this event-loop iteration has produced."""
         self._clients.flush()

@@ -13,6 +13,7 @@ from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.wiring import Components
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.boottime import boottime_ns
+from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.kv.errors import MIGRATION_NO_FLAG, EtcdError
 
 SIZES_SECONDS: Final = 1.0
@@ -26,6 +27,8 @@ class Timers:
         self._resources = resources
         self._components = components
         self._next_sizes = 0.0
+        self._memory = FreeMemory()
+        components.backend.scans.responded_large = self._memory.use
 
     def tick(self, now: float) -> None:
         """Run one round of the gateway's periodic work: retries, timeouts, watches and metrics."""
@@ -37,6 +40,7 @@ class Timers:
         self._tick_connections(now)
         self._tick_watches(now)
         self._measure_database(now)
+        self._tick_memory(now)
         self._resources.actor.schedule_flush()
         self.tick_tokens()
 
@@ -98,3 +102,10 @@ class Timers:
             backend.local.quota.seen(status.db_in_use_bytes)
             if backend.misses_migration():  # the next gateway process refuses clients
                 raise EtcdError(MIGRATION_NO_FLAG)
+
+    def _tick_memory(self, now: float) -> None:
+        cache = self._components.backend.reader.pieces
+        if cache.needs_aging:
+            self._memory.use()
+        if self._memory.tick(now):
+            cache.age()

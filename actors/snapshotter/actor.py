@@ -36,7 +36,7 @@ from trouped.actors.metrics.layout import (
 from trouped.actors.metrics.snapshot import receives, sends, snapshot_times
 from trouped.actors.peering.codec import decode_peer
 from trouped.actors.runtime.base import Actor, handles, run
-from trouped.actors.runtime.free_memory import TransferMemory
+from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.snapshotter.peer_messages import (
@@ -84,7 +84,7 @@ class Snapshotter(Actor):
         super().__init__(context)
         self._directory = context.data_dir / "member" / "db"
         self._files = default_files()
-        self._memory = TransferMemory()
+        self._memory = FreeMemory()
         self._checkpointer: Checkpointer | None = None
         self._sender: SnapshotSender | None = None
         self._receiver: SnapshotReceiver | None = None

@@ -46,7 +46,7 @@ from trouped.actors.peering.joining import has_join_info, read_join_info
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, is_marked, mark
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.faults import DELAY_SECONDS_MAX, BadFaultError, number_of, seconds_of
-from trouped.actors.runtime.free_memory import TransferMemory
+from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import DirectStatus
 from trouped.actors.shared.raft_state import RaftState
@@ -115,7 +115,7 @@ class Transport(Actor):
             and not config.peer_curve_secret_file,
         )
         super().__init__(context)
-        self._memory = TransferMemory()
+        self._memory = FreeMemory()
         self._database_path = context.data_dir / "member" / "db"
         self._reader: Reader | None = None
         self._peers: Peers | None = None

@@ -36,6 +36,7 @@ SCANS_MAX: Final = 1000
 """The most jobs that run at once, not counting those that have stalled on their clients."""
 BACKLOG_MAX: Final = 100_000
 """The most jobs that may wait to start, and the most stalled jobs of one connection."""
+LARGE_BYTES: Final = 64 << 10
 JOIN_BYTES_MAX: Final = 16 << 10
 """A larger response is sent in the pieces in which it was read, which saves copying it."""
 PAUSE_POLL_SECONDS: Final = 0.005
@@ -97,8 +98,8 @@ class Scans:
         self._began: dict[Call, float] = {}
         self.took: Callable[[bytes, float], None] = lambda path, seconds: None
         """Called with a call's method path and the seconds from its start to its last slice."""
-        self.responded: Callable[[int], None] = lambda size: None
-        """Called with the size of each unary response."""
+        self.responded_large: Callable[[], None] = lambda: None
+        """Called for each unary response of at least LARGE_BYTES."""
 
     def __len__(self) -> int:
         return len(self._jobs) + self._stalled + len(self._backlog)
@@ -117,7 +118,7 @@ class Scans:
 
     def _start_unary(self, call: Call, scan: Scan | TxnScan, view: View) -> None:
         """Answer a short read from `view` at once, and queue any other. Raises EtcdError."""
-        job = _UnaryJob(scan, self._header, call, self.responded)
+        job = _UnaryJob(scan, self._header, call, self.responded_large)
         now = monotonic()
         if view is not self._view:
             self._view, self._view_deadline = view, now + STEP_SECONDS
@@ -184,7 +185,6 @@ class Scans:
 
     def _end(self, call: Call, job: Job) -> None:
         job.close()
-        self.responded(0)  # a stream or a cancelled read may have filled the cache
         self.took(call.path, monotonic() - self._began.pop(call))
         if call in self._slow:
             connection = self._slow.pop(call)
@@ -224,9 +224,9 @@ class _UnaryJob:
         scan: Scan | TxnScan,
         header: HeaderWriter,
         call: Call,
-        responded: Callable[[int], None],
+        responded_large: Callable[[], None],
     ) -> None:
-        self._responded = responded
+        self._responded_large = responded_large
         self._scan = scan
         self._header = header
         self._call = call
@@ -241,7 +241,8 @@ class _UnaryJob:
         size = sum(map(len, pieces))
         call.reserve_capacity(size)
         call.reply(b"".join(pieces) if size <= JOIN_BYTES_MAX else pieces)
-        self._responded(size)
+        if size >= LARGE_BYTES:
+            self._responded_large()
 
 
 class _HashJob:
