@@ -22,7 +22,7 @@ from trouped.net.client.errors import CallError
 from trouped.net.client.session import Session
 from trouped.policy.migration.identity import is_same_answer, samples
 
-IDENTIFY: Final = "Follow/Identify"
+IDENTIFY: Final = "/trouped.Follow/Identify"
 """The method with which a copy tells its `MigrationState.migration_id`."""
 LOOP: Final = "--follow leads back to this cluster; set it to the addresses of the source"
 START_AGAIN: Final = "move the clients back, and start this cluster again without its data"
@@ -49,7 +49,8 @@ async def check_identity(session: Session, state: MigrationState) -> None:
     """Raise SourceError unless the server has the source's cluster id, and is not this cluster."""
     # The cluster id cannot reveal a loop: with equal flags, the source and its copy have the same.
     try:
-        migration_id = parse(UInt64Value, await unary(session.connection, IDENTIFY, b"")).value
+        data = await unary(session.connection, "Follow/Identify", b"")
+        migration_id = parse(UInt64Value, data).value
     except CallError as error:
         if error.code == Code.UNAVAILABLE:
             raise

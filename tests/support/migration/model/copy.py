@@ -18,7 +18,6 @@ from trouped.actors.mirror.jobs import Jobs
 from trouped.actors.source.client import Source
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
-from trouped.actors.source.verification import IDENTIFY
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import TIMEOUT, EtcdError
@@ -146,7 +145,7 @@ class Copy:
 
     async def serve(self, method, data, address):
         """Answer a call from this cluster itself, whose address leads back here."""
-        if method == IDENTIFY:
+        if method == "/trouped.Follow/Identify":
             yield UInt64Value(value=self.state.migration_id)
         else:
             raise EtcdError(TIMEOUT)
