@@ -16,37 +16,15 @@ import grpc
 from google.protobuf.message import Message
 
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.grpc.rpcs import RPCS
 
-# Request type -> (path, response type) of the unary methods the tests use.
 METHODS: Final[dict[type[Message], tuple[str, type[Message]]]] = {
-    pb.RangeRequest: ("/etcdserverpb.KV/Range", pb.RangeResponse),
-    pb.PutRequest: ("/etcdserverpb.KV/Put", pb.PutResponse),
-    pb.DeleteRangeRequest: ("/etcdserverpb.KV/DeleteRange", pb.DeleteRangeResponse),
-    pb.TxnRequest: ("/etcdserverpb.KV/Txn", pb.TxnResponse),
-    pb.CompactionRequest: ("/etcdserverpb.KV/Compact", pb.CompactionResponse),
-    pb.LeaseGrantRequest: ("/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantResponse),
-    pb.LeaseRevokeRequest: ("/etcdserverpb.Lease/LeaseRevoke", pb.LeaseRevokeResponse),
-    pb.LeaseTimeToLiveRequest: (
-        "/etcdserverpb.Lease/LeaseTimeToLive",
-        pb.LeaseTimeToLiveResponse,
-    ),
-    pb.LeaseLeasesRequest: ("/etcdserverpb.Lease/LeaseLeases", pb.LeaseLeasesResponse),
-    pb.StatusRequest: ("/etcdserverpb.Maintenance/Status", pb.StatusResponse),
-    pb.AlarmRequest: ("/etcdserverpb.Maintenance/Alarm", pb.AlarmResponse),
-    pb.DowngradeRequest: ("/etcdserverpb.Maintenance/Downgrade", pb.DowngradeResponse),
-    pb.HashRequest: ("/etcdserverpb.Maintenance/Hash", pb.HashResponse),
-    pb.DefragmentRequest: ("/etcdserverpb.Maintenance/Defragment", pb.DefragmentResponse),
-    pb.HashKVRequest: ("/etcdserverpb.Maintenance/HashKV", pb.HashKVResponse),
-    pb.AuthUserAddRequest: ("/etcdserverpb.Auth/UserAdd", pb.AuthUserAddResponse),
-    pb.AuthUserListRequest: ("/etcdserverpb.Auth/UserList", pb.AuthUserListResponse),
-    pb.MemberListRequest: ("/etcdserverpb.Cluster/MemberList", pb.MemberListResponse),
-    pb.MemberAddRequest: ("/etcdserverpb.Cluster/MemberAdd", pb.MemberAddResponse),
-    pb.MemberRemoveRequest: ("/etcdserverpb.Cluster/MemberRemove", pb.MemberRemoveResponse),
-    pb.MemberUpdateRequest: ("/etcdserverpb.Cluster/MemberUpdate", pb.MemberUpdateResponse),
-    pb.MemberPromoteRequest: ("/etcdserverpb.Cluster/MemberPromote", pb.MemberPromoteResponse),
-    pb.MoveLeaderRequest: ("/etcdserverpb.Maintenance/MoveLeader", pb.MoveLeaderResponse),
+    rpc.signature.request: (rpc.path.decode(), rpc.signature.response)
+    for rpc in RPCS.values()
+    if rpc.is_etcd and not rpc.signature.streams_responses
 }
-RANGE_STREAM: Final = "/etcdserverpb.KV/RangeStream"
+"""The path and the response type of each of etcd's unary RPCs, by request type."""
+RANGE_STREAM: Final = RPCS["KV/RangeStream"].path.decode()
 # Each client gets its own connection, and reconnects quickly when the server restarts.
 OPTIONS: Final = [
     ("grpc.use_local_subchannel_pool", 1),

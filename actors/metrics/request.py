@@ -20,8 +20,9 @@ from trouped.actors.metrics.histograms import doubling, timings
 from trouped.actors.metrics.layout import BUCKET_SECONDS, SLOT_WORDS, GatewayMetric, Timings
 from trouped.base.records import frozen
 from trouped.kv.errors import Code
-from trouped.kv.operations import Operation
+from trouped.kv.operations import operations_of
 from trouped.net.grpc.connection import Method
+from trouped.net.grpc.rpcs import RPCS
 from trouped.transport.shm.latency import Durations, Latency, read
 from trouped.transport.shm.table import SharedTable
 
@@ -48,33 +49,9 @@ UNANSWERED: Final = frozenset(
 )
 """Codes of writes that may not have been applied. A write rejected at apply counts as a success."""
 _FAILURES: Final = frozenset(Code) - {Code.OK}
-
-
-@frozen
-class Type:
-    """One request type: a value of the `type` label of etcd_server_request_duration_seconds.
-
-    `path` is its gRPC method, and `operation` identifies it in the flight recorder.
-    """
-
-    name: str
-    path: bytes
-    operation: Operation
-    is_read: bool = False
-
-
-RANGE: Final = b"/etcdserverpb.KV/Range"
-TXN: Final = b"/etcdserverpb.KV/Txn"
-TYPES: Final = (
-    Type("Range", RANGE, Operation.RANGE, is_read=True),
-    Type("Put", b"/etcdserverpb.KV/Put", Operation.PUT),
-    Type("DeleteRange", b"/etcdserverpb.KV/DeleteRange", Operation.DELETE_RANGE),
-    Type("Txn", TXN, Operation.TXN),
-    Type("Compaction", b"/etcdserverpb.KV/Compact", Operation.COMPACT),
-    Type("LeaseGrant", b"/etcdserverpb.Lease/LeaseGrant", Operation.LEASE_GRANT),
-    Type("LeaseRevoke", b"/etcdserverpb.Lease/LeaseRevoke", Operation.LEASE_REVOKE),
-    Type("Alarm", b"/etcdserverpb.Maintenance/Alarm", Operation.ALARM),
-)
+RANGE, TXN = RPCS["KV/Range"], RPCS["KV/Txn"]
+TYPES: Final = (RANGE, *(rpc for rpc in RPCS.values() if rpc.op))
+"""The RPCs that are values of the `type` label of etcd_server_request_duration_seconds."""
 
 
 @frozen
@@ -173,7 +150,7 @@ class RequestTimes:
         scans: Sequence[float],
     ) -> None:
         position, kind = self._types.get(path, (-1, None))
-        operation = int(kind.operation) if kind is not None else method.operation
+        operation = operations_of(bytes((kind.op,))) if kind and kind.op else method.operation
         asked, proposed = (
             [
                 (each.nanoseconds / 1e9, each.requests)
@@ -182,13 +159,13 @@ class RequestTimes:
             ]
             for is_read in (True, False)
         )
-        failures = UNANSWERED if kind is None or not kind.is_read else _FAILURES
+        failures = _FAILURES if kind is RANGE else UNANSWERED
         calls = sum(count for code, count in enumerate(ended) if code not in REJECTED_EARLY)
         failed = sum(ended[code] for code in failures - REJECTED_EARLY)
         slices = [(seconds, 1) for seconds in scans[:calls]]
         rest = calls - len(slices)
         reads: Times = []
-        if path == TXN:  # read-only Txns have their own type
+        if kind is TXN:  # read-only Txns have their own type
             written = min(rest, self._txns() - self._written)
             self._written += written
             reads = [*slices, *spread(rest - written, asked or served)]
@@ -201,7 +178,7 @@ class RequestTimes:
         if self._extensive:
             for seconds, count in (*reads, *found):
                 self._handling.observe(1 + self._paths.index(path), seconds, count)
-        if path == RANGE:
+        if kind is RANGE:
             self._count_ranges(slices, served, ended)
 
     def _observe(self, position: int, found: Times, failed: int) -> None:
@@ -238,8 +215,8 @@ def gateway_timings(shm: SharedTable, name: str) -> tuple[Timings, Timings, Timi
 
 def _type(what: int) -> tuple[str, str]:
     position = what // 2 - 1
-    name = TYPES[position].name if position < len(TYPES) else "ReadonlyTxn"
-    return ("true" if what % 2 else "false"), name
+    name = TYPES[position].signature.request.__name__ if position < len(TYPES) else "ReadonlyTxn"
+    return ("true" if what % 2 else "false"), name.removesuffix("Request")
 
 
 def request_families(

@@ -14,82 +14,20 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import cache
 from typing import Any, Final
-
-from google.protobuf.message import Message
 
 from trouped.api.json.call import JsonCall, Soon, StreamCall, failure, stream_failure
 from trouped.api.json.codec import MalformedError, to_message, values_in
-from trouped.base.records import frozen
-from trouped.etcdpb import election_pb2, lock_pb2, rpc_pb2
 from trouped.kv.errors import STOPPED, TOO_MANY_OPS, Code
 from trouped.net.containment import fail_request
 from trouped.net.grpc.call import Call, Method
 from trouped.net.grpc.connection import Identify, Intercept, unknown_method
 from trouped.net.grpc.frames import parse_timeout
+from trouped.net.grpc.rpcs import RPCS, Rpc
 from trouped.net.http.messages import Request
 
-PATHS: Final = {
-    "kv/range": "KV/Range",
-    "kv/put": "KV/Put",
-    "kv/deleterange": "KV/DeleteRange",
-    "kv/txn": "KV/Txn",
-    "kv/compaction": "KV/Compact",
-    "watch": "Watch/Watch",
-    "lease/grant": "Lease/LeaseGrant",
-    "lease/revoke": "Lease/LeaseRevoke",
-    "kv/lease/revoke": "Lease/LeaseRevoke",
-    "lease/keepalive": "Lease/LeaseKeepAlive",
-    "lease/timetolive": "Lease/LeaseTimeToLive",
-    "kv/lease/timetolive": "Lease/LeaseTimeToLive",
-    "lease/leases": "Lease/LeaseLeases",
-    "kv/lease/leases": "Lease/LeaseLeases",
-    "cluster/member/add": "Cluster/MemberAdd",
-    "cluster/member/remove": "Cluster/MemberRemove",
-    "cluster/member/update": "Cluster/MemberUpdate",
-    "cluster/member/list": "Cluster/MemberList",
-    "cluster/member/promote": "Cluster/MemberPromote",
-    "maintenance/alarm": "Maintenance/Alarm",
-    "maintenance/status": "Maintenance/Status",
-    "maintenance/defragment": "Maintenance/Defragment",
-    "maintenance/hash": "Maintenance/Hash",
-    "maintenance/hashkv": "Maintenance/HashKV",
-    "maintenance/snapshot": "Maintenance/Snapshot",
-    "maintenance/transfer-leadership": "Maintenance/MoveLeader",
-    "maintenance/downgrade": "Maintenance/Downgrade",
-    "auth/enable": "Auth/AuthEnable",
-    "auth/disable": "Auth/AuthDisable",
-    "auth/status": "Auth/AuthStatus",
-    "auth/authenticate": "Auth/Authenticate",
-    "auth/user/add": "Auth/UserAdd",
-    "auth/user/get": "Auth/UserGet",
-    "auth/user/list": "Auth/UserList",
-    "auth/user/delete": "Auth/UserDelete",
-    "auth/user/changepw": "Auth/UserChangePassword",
-    "auth/user/grant": "Auth/UserGrantRole",
-    "auth/user/revoke": "Auth/UserRevokeRole",
-    "auth/role/add": "Auth/RoleAdd",
-    "auth/role/get": "Auth/RoleGet",
-    "auth/role/list": "Auth/RoleList",
-    "auth/role/delete": "Auth/RoleDelete",
-    "auth/role/grant": "Auth/RoleGrantPermission",
-    "auth/role/revoke": "Auth/RoleRevokePermission",
-    "lock/lock": "Lock/Lock",
-    "lock/unlock": "Lock/Unlock",
-    "election/campaign": "Election/Campaign",
-    "election/proclaim": "Election/Proclaim",
-    "election/leader": "Election/Leader",
-    "election/observe": "Election/Observe",
-    "election/resign": "Election/Resign",
-}
-"""Maps the path after /v3/ to a gRPC service and method."""
-_SERVICES: Final = {
-    name: (service, module)
-    for module in (rpc_pb2, lock_pb2, election_pb2)
-    for name, service in module.DESCRIPTOR.services_by_name.items()
-}
-"""Maps a service name to its descriptor and the module that defines its messages."""
+PATHS: Final = {path: rpc for rpc in RPCS.values() for path in rpc.json}
+"""The RPCs by their path after /v3/."""
 _METADATA: Final = "grpc-metadata-"
 PARTS_MAX: Final = 10_000
 PARTS_PER_OP: Final = 16
@@ -101,36 +39,6 @@ top-level objects need no comma between them.
 """
 NOT_FOUND: Final = failure(Code.NOT_FOUND, "Not Found")
 Later = Callable[[float, Callable[[], None]], Any]
-
-
-@frozen
-class _Target:
-    """The gRPC method that an HTTP path maps to, with its request and response types.
-
-    `has_many` means that the client streams requests. `is_stream` means that the server streams
-    responses.
-    """
-
-    path: bytes
-    message_type: type[Message]
-    answer_type: type[Message]
-    has_many: bool
-    is_stream: bool
-
-    @classmethod
-    @cache
-    def of(cls, name: str) -> _Target:
-        """Return the target for a "Service/Method" name from PATHS."""
-        service, _, method = name.partition("/")
-        service_type, module = _SERVICES[service]
-        found = service_type.methods_by_name[method]
-        return cls(
-            f"/{service_type.full_name}/{method}".encode(),
-            getattr(module, found.input_type.name),
-            getattr(module, found.output_type.name),
-            found.client_streaming,
-            found.server_streaming,
-        )
 
 
 class JsonGateway:
@@ -157,53 +65,52 @@ class JsonGateway:
 
     def handle(self, request: Request) -> None:
         """Serve a request whose path starts with /v3/ or the legacy prefix /v3beta/."""
-        name = PATHS.get(request.path[1:].partition("/")[2])
-        target = _Target.of(name) if name is not None else None
+        rpc = PATHS.get(request.path[1:].partition("/")[2])
         if request.offers_websocket:
-            self._serve_websocket(request, target)
-        elif target is None:
+            self._serve_websocket(request, rpc)
+        elif rpc is None:
             request.reply(NOT_FOUND)
         elif request.method != "POST":
             request.reply(failure(Code.UNIMPLEMENTED, "Method Not Allowed"))
         else:
-            self._call(request, target)
+            self._call(request, rpc)
 
-    def _serve_websocket(self, request: Request, target: _Target | None) -> None:
+    def _serve_websocket(self, request: Request, rpc: Rpc | None) -> None:
         from trouped.api.json.websocket import accept
 
-        if target is None:
+        if rpc is None:
             if accept(request, lambda message: None):
                 request.reply(NOT_FOUND)
             return
-        if not target.has_many:
+        if not rpc.signature.streams_requests:
 
             def receive(message: bytes) -> None:
                 if message.strip() and request.on_close is None:  # the call has not started yet
                     request.body = message
-                    self._call(request, target)
+                    self._call(request, rpc)
 
             # Set `on_drain` before `accept`, which may already start the call. The call then
             # replaces this callback with its own.
             request.on_drain = lambda: request.reply(failure(STOPPED.code, STOPPED.text))
             accept(request, receive)
             return
-        stream = _WebSocketStream(self, request, target)
+        stream = _WebSocketStream(self, request, rpc)
         if accept(request, stream.receive):
             stream.open()
 
-    def _call(self, request: Request, target: _Target) -> None:
+    def _call(self, request: Request, rpc: Rpc) -> None:
         timeout = request.headers.get("grpc-timeout")
         seconds = parse_timeout(timeout.encode("latin-1")) if timeout else 0.0
         if seconds is None:
             request.reply(failure(Code.INVALID_ARGUMENT, f"invalid grpc-timeout: {timeout}"))
             return
         try:
-            messages = self.messages_in(request.body, target)
+            messages = self.messages_in(request.body, rpc)
         except MalformedError as error:
             request.reply(failure(Code.INVALID_ARGUMENT, str(error)))
             return
         request.body = b""
-        call = self.begin(request, target)
+        call = self.begin(request, rpc)
         if call is None or self.is_too_long(call, messages):
             return
         if seconds:
@@ -213,32 +120,32 @@ class JsonGateway:
         except Exception as error:  # noqa: BLE001
             fail_request(call, error)
 
-    def messages_in(self, body: bytes, target: _Target) -> list[bytes]:
+    def messages_in(self, body: bytes, rpc: Rpc) -> list[bytes]:
         """Return the serialised request messages in a JSON body. Raises MalformedError."""
         if body.count(b",") + body.count(b"{") > self._parts_max:
             raise MalformedError(TOO_MANY_OPS.text)
         messages: list[bytes] = []
         for value in values_in(body):
-            messages.append(to_message(value, target.message_type).SerializeToString())
-            if not target.has_many:
+            messages.append(to_message(value, rpc.signature.request).SerializeToString())
+            if not rpc.signature.streams_requests:
                 break
-        return messages if messages or target.has_many else [b""]
+        return messages if messages or rpc.signature.streams_requests else [b""]
 
-    def begin(self, request: Request, target: _Target) -> JsonCall | None:
+    def begin(self, request: Request, rpc: Rpc) -> JsonCall | None:
         """Create the gRPC call for an HTTP request, or send an error and return None.
 
         A request is rejected for the same reasons as over gRPC. The interceptor and the
         authenticator see the same metadata that etcd's JSON gateway forwards.
         """
-        method = self._router.get(target.path)
+        method = self._router.get(rpc.path)
         if method is None:
-            error_response = stream_failure if target.is_stream else failure
+            error_response = stream_failure if rpc.signature.streams_responses else failure
             request.reply(
-                error_response(Code.UNIMPLEMENTED, unknown_method(self._router, target.path))
+                error_response(Code.UNIMPLEMENTED, unknown_method(self._router, rpc.path))
             )
             return None
-        kind = StreamCall if target.is_stream else JsonCall
-        call = kind(request, target.path, method, target.answer_type, self._soon)
+        kind = StreamCall if rpc.signature.streams_responses else JsonCall
+        call = kind(request, rpc.path, method, rpc.signature.response, self._soon)
         method.started += 1
         fields = {
             name.removeprefix(_METADATA).encode("latin-1"): value.encode("latin-1")
@@ -264,16 +171,16 @@ class JsonGateway:
 class _WebSocketStream:
     """A client-streaming call over WebSocket. Each request is executed as soon as it arrives."""
 
-    def __init__(self, gateway: JsonGateway, request: Request, target: _Target) -> None:
+    def __init__(self, gateway: JsonGateway, request: Request, rpc: Rpc) -> None:
         self._gateway = gateway
         self._request = request
-        self._target = target
+        self._rpc = rpc
         self._call: JsonCall | None = None
 
     def open(self) -> None:
         """Start the call, unless it has already started."""
         if self._call is None and not self._request.closed:
-            call = self._call = self._gateway.begin(self._request, self._target)
+            call = self._call = self._gateway.begin(self._request, self._rpc)
             if call is not None:
                 assert call.method.opened is not None
                 try:
@@ -289,7 +196,7 @@ class _WebSocketStream:
             return
         assert call.handler is not None
         try:
-            messages = self._gateway.messages_in(message, self._target)
+            messages = self._gateway.messages_in(message, self._rpc)
             if not self._gateway.is_too_long(call, messages):
                 _feed(call, messages)
         except MalformedError as error:

@@ -1,7 +1,7 @@
 """Checks that reject a gRPC call before its handler runs, as etcd's server interceptors do.
 
-1. A learner serves only Status, serializable Range and Snapshot. This module lets every Range
-   through to api/v3/kv.py, which parses the request and checks that it is serializable.
+1. A learner serves only the RPCs whose descriptors say so. This module lets every Range through to
+   api/v3/kv.py, which parses the request and checks that it is serializable.
 2. The `client-api-version` header must be valid UTF-8.
 3. A call with the header `hasleader: true` is rejected immediately if there is no leader, instead
    of timing out. An open stream with that header ends when there has been no leader for three
@@ -19,16 +19,9 @@ from trouped.kv.errors import (
     NOT_SUPPORTED_FOR_LEARNER,
     Status,
 )
+from trouped.net.grpc.rpcs import RPCS
 
-LEARNER_METHODS: Final = frozenset(
-    (
-        b"/etcdserverpb.Maintenance/Status",
-        b"/etcdserverpb.KV/Range",
-        b"/etcdserverpb.Maintenance/Snapshot",
-    )
-)
-
-
+LEARNER_PATHS: Final = frozenset(rpc.path for rpc in RPCS.values() if rpc.learner)
 HAS_LEADER: Final = b"hasleader"
 
 
@@ -66,7 +59,7 @@ class Interceptor:
 
     def __call__(self, path: bytes, fields: Mapping[bytes, bytes]) -> Status | None:
         """Return the error that rejects a call with this path and these headers, or None."""
-        if self._status.is_learner and path not in LEARNER_METHODS:
+        if self._status.is_learner and path not in LEARNER_PATHS:
             return NOT_SUPPORTED_FOR_LEARNER
         version = fields.get(b"client-api-version")
         if version is not None and not version.isascii() and not _is_text(version):

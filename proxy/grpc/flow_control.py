@@ -16,8 +16,6 @@ from typing import Final, Protocol
 from trouped.net.grpc.call import CallConnection
 from trouped.net.grpc.connection import Call
 
-READS: Final = frozenset({b"/etcdserverpb.KV/Range", b"/etcdserverpb.KV/Txn"})
-"""The methods whose responses may be large."""
 OPEN_MAX: Final = 32
 """The maximum number of one client's reads that are in flight to a member."""
 

@@ -12,17 +12,17 @@ from typing import Final, cast
 
 from google.protobuf.message import DecodeError
 
-from trouped.etcdpb import election_pb2, lock_pb2, rpc_pb2
 from trouped.kv.errors import Code
 from trouped.net.client.upstream import Upstream
 from trouped.net.containment import fail_request
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
 from trouped.net.grpc.frames import MALFORMED_REQUEST
-from trouped.proxy.grpc.flow_control import READS, Readers
+from trouped.net.grpc.router import Handler
+from trouped.net.grpc.rpcs import Rpc
+from trouped.proxy.grpc.flow_control import Readers
+from trouped.proxy.grpc.namespace import Change, Namespace
 
-Change = Callable[[bytes], bytes]
-"""Rewrites a serialized message as it passes through the proxy. Raises DecodeError."""
 CREDENTIALS: Final = (b"token", b"authorization")
 MALFORMED_RESPONSE: Final = "grpc: failed to unmarshal the received message"
 
@@ -42,32 +42,21 @@ def headers_of(call: Call) -> tuple[Header, ...]:
 
 
 class Forwarder:
-    """Creates the gRPC methods that the proxy forwards to a member."""
+    """Creates the handlers that forward an RPC whose requests are not a stream."""
 
-    def __init__(self, upstream: Upstream, request_bytes_max: int) -> None:
+    def __init__(
+        self, upstream: Upstream, request_bytes_max: int, namespace: Namespace | None
+    ) -> None:
         self.upstream = upstream
+        self._namespace = namespace
         self._request_bytes_max = request_bytes_max
         self._reading = Readers()
 
-    def methods(self, changes: Mapping[bytes, tuple[Change, Change]]) -> dict[bytes, Method]:
-        """Return a forwarding method for each etcd RPC that does not stream its requests.
-
-        `changes` maps a path to the functions that rewrite its requests and its responses.
-        """
-        found: dict[bytes, Method] = {}
-        for module in (rpc_pb2, lock_pb2, election_pb2):
-            for service in module.DESCRIPTOR.services_by_name.values():
-                for method in service.methods:
-                    path = f"/{service.full_name}/{method.name}".encode()
-                    if not method.client_streaming:
-                        changed = changes.get(path, (None, None))
-                        found[path] = self._method(path, method.server_streaming, *changed)
-        return found
-
-    def _method(
-        self, path: bytes, is_stream: bool, before: Change | None, after: Change | None
-    ) -> Method:
-        reads = path in READS
+    def handler(self, rpc: Rpc) -> Handler:
+        """Return the handler of an RPC."""
+        before, after = self._namespace.changes(rpc) if self._namespace else (None, None)
+        is_stream = rpc.signature.streams_responses
+        reads = rpc.service == "KV" and rpc.reads and not is_stream  # the response may be large
 
         def forward(call: Call, message: bytes) -> None:
             if before is not None:
@@ -87,7 +76,7 @@ class Forwarder:
             else:
                 forwarded.start()
 
-        return Method.server_stream(forward) if is_stream else Method.unary(forward)
+        return forward
 
 
 class Forwarded:

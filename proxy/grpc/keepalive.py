@@ -20,7 +20,7 @@ from trouped.etcdpb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code
 from trouped.net.client.upstream import Upstream
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
 from trouped.net.grpc.frames import MALFORMED_MESSAGE
 
 PATH: Final = b"/etcdserverpb.Lease/LeaseKeepAlive"
@@ -36,11 +36,8 @@ class Renewals:
         self._upstream = upstream
         self._shared_streams: dict[tuple[Header, ...], SharedStream] = {}
 
-    def methods(self) -> dict[bytes, Method]:
-        """Return the gRPC methods to register, by path."""
-        return {PATH: Method.stream(self._open)}
-
-    def _open(self, call: Call) -> ClientStream:
+    def open(self, call: Call) -> ClientStream:
+        """Return the handler of a client's new stream."""
         headers = cast("tuple[Header, ...]", call.identity or ())
         shared = self._shared_streams.get(headers)
         if shared is None:

@@ -12,12 +12,12 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from trouped.etcdpb import election_pb2 as election
-from trouped.etcdpb import lock_pb2 as lock
-from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import EMPTY_KEY, EtcdError
-from trouped.proxy.grpc.forwarding import Change
+from trouped.net.grpc.rpcs import Keys, Rpc
 from trouped.proxy.grpc.nested_txns import change_txn_response
+
+Change = Callable[[bytes], bytes]
+"""Rewrites a serialized message as it passes through the proxy. Raises DecodeError."""
 
 
 class Namespace:
@@ -38,76 +38,23 @@ class Namespace:
         """Remove the prefix from a key."""
         return key.removeprefix(self._prefix)
 
-    def changes(self) -> dict[bytes, tuple[Change, Change]]:
-        """Return the functions that rewrite serialized requests and responses, by method path."""
-        changes: dict[bytes, tuple[Change, Change]] = {
-            path: (partial(_rewrite, first, before), partial(_rewrite, second, after))
-            for path, (first, before, second, after) in self._flat_methods().items()
-        }
-        changes[b"/etcdserverpb.KV/Txn"] = (
-            partial(_rewrite, pb.TxnRequest, self._prefix_txn),
-            partial(change_txn_response, self._strip_txn),
-        )
-        return changes
-
-    def _flat_methods(self) -> dict[bytes, tuple[Any, Any, Any, Any]]:
-        """Return each method's request type and rewriter, then its response type and rewriter."""
-        put, delete, kv = (pb.PutRequest, pb.DeleteRangeRequest, b"/etcdserverpb.KV/")
-        at_lock, at_election = b"/v3lockpb.Lock/", b"/v3electionpb.Election/"
-        table: dict[bytes, tuple[Any, Any, Any, Any]] = {
-            kv + b"Range": (
-                pb.RangeRequest,
-                self._prefix_range,
-                pb.RangeResponse,
-                self._strip_range,
-            ),
-            kv + b"RangeStream": (
-                pb.RangeRequest,
-                self._prefix_range,
-                pb.RangeStreamResponse,
-                lambda response: self._strip_range(response.range_response),
-            ),
-            kv + b"Put": (put, self._prefix_key, pb.PutResponse, self._strip_put),
-            kv + b"DeleteRange": (
-                delete,
-                self._prefix_range,
-                pb.DeleteRangeResponse,
-                self._strip_delete,
-            ),
-            b"/etcdserverpb.Lease/LeaseTimeToLive": (
-                pb.LeaseTimeToLiveRequest,
-                _unchanged,
-                pb.LeaseTimeToLiveResponse,
-                self._strip_lease_keys,
-            ),
-            at_lock + b"Lock": (
-                lock.LockRequest,
-                self._prefix_name,
-                lock.LockResponse,
-                self._strip_key,
-            ),
-            at_lock + b"Unlock": (
-                lock.UnlockRequest,
-                self._prefix_key,
-                lock.UnlockResponse,
-                _unchanged,
-            ),
-        }
-        for verb, change in (("Campaign", self._prefix_name), ("Leader", self._prefix_name)):
-            request = getattr(election, f"{verb}Request")
-            response = getattr(election, f"{verb}Response")
-            table[at_election + verb.encode()] = (request, change, response, self._strip_leader)
-        table[at_election + b"Observe"] = table[at_election + b"Leader"]
-        for verb in ("Proclaim", "Resign"):
-            request = getattr(election, f"{verb}Request")
-            response = getattr(election, f"{verb}Response")
-            table[at_election + verb.encode()] = (
-                request,
-                self._prefix_leader,
-                response,
-                _unchanged,
-            )
-        return table
+    def changes(self, rpc: Rpc) -> tuple[Change | None, Change | None]:
+        """Return the functions that rewrite an RPC's serialized requests and responses."""
+        if rpc.keys is None:
+            return None, None
+        after = partial(_rewrite, rpc.signature.response, self._strip_response)
+        if rpc.keys is Keys.LEASE:
+            return None, after
+        if rpc.keys is Keys.TXN:
+            after = partial(change_txn_response, self._strip_response)
+        prefix = {
+            Keys.KEY: self._prefix_key,
+            Keys.RANGE: self._prefix_range,
+            Keys.TXN: self._prefix_txn,
+            Keys.CONTENDERS: self._prefix_name,
+            Keys.LEADER: self._prefix_leader,
+        }[rpc.keys]
+        return partial(_rewrite, rpc.signature.request, prefix), after
 
     # --- requests -----------------------------------------------------------------------------
 
@@ -142,48 +89,22 @@ class Namespace:
 
     # --- responses ----------------------------------------------------------------------------
 
-    def _strip_key(self, message: Any) -> None:
-        message.key = self.strip(message.key)
-
-    def _strip_range(self, response: Any) -> None:
-        for pair in response.kvs:
-            self._strip_key(pair)
-
-    def _strip_put(self, response: Any) -> None:
-        if response.HasField("prev_kv"):
-            self._strip_key(response.prev_kv)
-
-    def _strip_delete(self, response: Any) -> None:
-        for pair in response.prev_kvs:
-            self._strip_key(pair)
-
-    def _strip_txn(self, response: Any) -> None:
-        done: dict[str | None, Callable[[Any], None]] = {
-            "response_range": self._strip_range,
-            "response_put": self._strip_put,
-            "response_delete_range": self._strip_delete,
-            "response_txn": self._strip_txn,
-        }
-        for part in response.responses:
-            kind = part.WhichOneof("response")
-            if kind is not None:
-                done[kind](getattr(part, kind))
-
-    def _strip_lease_keys(self, response: Any) -> None:
-        kept = [self.strip(key) for key in response.keys if key.startswith(self._prefix)]
-        del response.keys[:]
-        response.keys.extend(kept)
-
-    def _strip_leader(self, response: Any) -> None:
-        if isinstance(response, election.CampaignResponse):
-            self._strip_key(response.leader)
-            response.leader.name = self.strip(response.leader.name)
-        elif response.HasField("kv"):
-            self._strip_key(response.kv)
-
-
-def _unchanged(message: Any) -> None:
-    """Leave a message without keys unchanged."""
+    def _strip_response(self, response: Any) -> None:
+        """Strip the keys in a response. etcd's messages use the same field names for keys."""
+        for field, value in response.ListFields():
+            name = field.name
+            if name in ("kvs", "prev_kvs"):
+                for pair in value:
+                    pair.key = self.strip(pair.key)
+            elif name in ("key", "name"):
+                setattr(response, name, self.strip(value))
+            elif name == "keys":  # of a lease, which may also have keys in other namespaces
+                value[:] = [self.strip(key) for key in value if key.startswith(self._prefix)]
+            elif name == "responses":
+                for part in value:
+                    self._strip_response(part)
+            elif name != "header" and isinstance(value, Message):
+                self._strip_response(value)
 
 
 def _rewrite(kind: type[Message], change: Callable[[Any], None], data: bytes) -> bytes:

@@ -24,6 +24,8 @@ from trouped.net.client.config import ClientConfig, Endpoint
 from trouped.net.client.upstream import Upstream
 from trouped.net.go_syntax import SECOND, quote
 from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.router import Handler, method_of
+from trouped.net.grpc.rpcs import RPCS
 from trouped.net.http.http2 import NEVER, Limits
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.net.tls.certificates import (
@@ -158,13 +160,24 @@ class GrpcProxy:
         self._upstream = Upstream(config, self._log)
         namespace = Namespace(values["namespace"].encode()) if values["namespace"] else None
         self._watches = Watches(self._upstream, namespace)
-        forwarder = Forwarder(self._upstream, values["max-send-bytes"])
-        self._router = forwarder.methods(namespace.changes() if namespace else {})
-        self._router |= self._watches.methods() | Renewals(self._upstream).methods()
-        if values["advertise-client-url"]:
-            self._router[b"/etcdserverpb.Cluster/MemberList"] = Method.unary(self._list_itself)
+        self._router = self._build_router(namespace)
         http_tls = self._reloading_tls("http/1.1") if secure else lambda: None
         self._http_endpoints = HttpEndpoints(self._upstream, self._watches, http_tls)
+
+    def _build_router(self, namespace: Namespace | None) -> dict[bytes, Method]:
+        """Return etcd's RPCs by path. Those that the proxy does not serve itself are forwarded."""
+        own: dict[str, Handler] = {
+            "Watch/Watch": self._watches.open,
+            "Lease/LeaseKeepAlive": Renewals(self._upstream).open,
+        }
+        if self._values["advertise-client-url"]:
+            own["Cluster/MemberList"] = self._list_itself
+        forwarder = Forwarder(self._upstream, self._values["max-send-bytes"], namespace)
+        return {
+            rpc.path: method_of(rpc, own.get(rpc.name) or forwarder.handler(rpc))
+            for rpc in RPCS.values()
+            if rpc.is_etcd
+        }
 
     def _log(self, level: str, msg: str, **fields: object) -> None:
         self._sink.log(level, msg, caller="grpc-proxy", **fields)

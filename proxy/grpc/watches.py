@@ -12,11 +12,11 @@ from trouped.kv.errors import Code
 from trouped.kv.watch import DUPLICATE_ID
 from trouped.net.client.upstream import Upstream
 from trouped.net.grpc.client import Header
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
 from trouped.net.grpc.frames import MALFORMED_MESSAGE
 from trouped.net.grpc.interceptors import HAS_LEADER
 from trouped.proxy.grpc.namespace import Namespace
-from trouped.proxy.grpc.watch_upstream import PATH, Source, Watcher
+from trouped.proxy.grpc.watch_upstream import Source, Watcher
 
 INVALID_ID = -1
 
@@ -30,10 +30,6 @@ class Watches:
         self.sources: dict[tuple[Header, ...], Source] = {}
         self._coalesced = 0  # counted by sources that have since closed
 
-    def methods(self) -> dict[bytes, Method]:
-        """Return the gRPC methods to register, by path."""
-        return {PATH: Method.stream(self._open)}
-
     @property
     def events_coalesced(self) -> int:
         """The number of watch responses that members did not have to send, thanks to coalescing.
@@ -42,7 +38,8 @@ class Watches:
         """
         return self._coalesced + sum(source.coalesced for source in self.sources.values())
 
-    def _open(self, call: Call) -> ClientStream:
+    def open(self, call: Call) -> ClientStream:
+        """Return the handler of a client's new stream."""
         headers = cast("tuple[Header, ...]", call.identity or ())
         if call.needs_leader:
             headers = (*headers, (HAS_LEADER, b"true"))

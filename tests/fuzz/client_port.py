@@ -21,15 +21,14 @@ from tests.fuzz.state_machine import services
 from tests.fuzz.v2_forms import v2_router
 from tests.support.api.wire import Clock
 from trouped.actors.gateway.json_routes import VERBS, JsonRoutes
-from trouped.api.json.gateway import PATHS, _Target
+from trouped.api.json.gateway import PATHS
 from trouped.kv.errors import KEY_NOT_FOUND
 from trouped.net.grpc.connection import Call, Limits, Method
+from trouped.net.grpc.router import method_of
 from trouped.net.http.messages import Request, Response
 from trouped.net.http.routes import HttpRoutes
 from trouped.net.server import ClientProtocol, ClientServer
 
-TARGETS: Final = {path: _Target.of(name) for path, name in PATHS.items()}
-"""The JSON gateway's methods by what follows /v3/."""
 SMALL_LIMITS: Final = Limits(
     message_bytes_max=200,
     concurrent_streams=2,
@@ -127,7 +126,7 @@ class ClientPort:
         self.loop, self._replica = Loop(), replica
         self.requests: list[bytes] = []
         self.response = b""
-        self._router = {target.path: self._fake(target) for target in TARGETS.values()}
+        self._router = {target.path: self._fake(target) for target in PATHS.values()}
         routes = HttpRoutes(origins=frozenset("*"))
         routes.add("/echo/", self._echo, *VERBS)
         if replica is not None:
@@ -151,18 +150,18 @@ class ClientPort:
         def answer(call: Call, message: bytes) -> None:
             self.requests.append(message)
             try:
-                target.message_type.FromString(message)
+                target.signature.request.FromString(message)
             except DecodeError:
                 call.fail(KEY_NOT_FOUND)
                 return
-            if not target.is_stream:
+            if not target.signature.streams_responses:
                 self.loop.call_soon(call.reply, self.response)
             elif call.writable:
                 call.send(self.response)
 
-        if target.has_many:
-            return Method.stream(lambda call: Stream(call, answer))
-        return Method.server_stream(answer) if target.is_stream else Method.unary(answer)
+        if target.signature.streams_requests:
+            return method_of(target, lambda call: Stream(call, answer))
+        return method_of(target, answer)
 
     def _echo(self, request: Request) -> None:
         assert isinstance(request.accepts_gzip, bool)

@@ -14,9 +14,10 @@ import hpack
 
 from tests.fuzz import protobufs
 from tests.fuzz.choices import Choices
-from tests.fuzz.client_port import TARGETS, ClientPort, connect
+from tests.fuzz.client_port import ClientPort, connect
 from tests.support.api.wire import frame, http2_frame
 from trouped.net.grpc.connection import Limits
+from trouped.net.grpc.rpcs import RPCS
 from trouped.net.http.http2 import PREFACE
 
 Header = tuple[bytes, bytes]
@@ -24,7 +25,7 @@ Header = tuple[bytes, bytes]
 DATA, HEADERS, PRIORITY, RESET, SETTINGS, PUSH, PING, GOAWAY, WINDOW, CONTINUATION = range(10)
 END_STREAM, END_HEADERS, PADDED, HAS_PRIORITY = 1, 4, 8, 0x20
 OPENING: Final = PREFACE + http2_frame(SETTINGS, 0, 0)
-METHODS: Final = [TARGETS[name] for name in ("kv/put", "kv/txn", "watch", "lease/keepalive")]
+METHODS: Final = [RPCS[n] for n in ("KV/Put", "KV/Txn", "Watch/Watch", "Lease/LeaseKeepAlive")]
 PATHS: Final = (b"/echo/?later", b"/v3/kv/put", b"/v3/watch", b"/v2/keys/a", b"/a/b", b"*")
 AUTHORITIES: Final = (b"localhost", b"x:1/", b"/run/a.sock", b"#initially=[a;b]", b"")
 EXTRA_HEADERS: Final = (
@@ -79,7 +80,7 @@ def _odd_call(choices: Choices, encoder: hpack.Encoder, stream_id: int) -> list[
     headers = _request_headers(method.path, choices.blob(AUTHORITIES))
     body = b""
     for _ in choices.repeat(choices.pick((1, 1, 3)), least=1):
-        message = protobufs.message(choices, method.message_type.DESCRIPTOR)
+        message = protobufs.message(choices, method.signature.request.DESCRIPTOR)
         if choices.one_in(4):
             body += frame(choices.damaged(gzip.compress(message, 1, mtime=0), 4), flag=1)
         else:

@@ -15,8 +15,9 @@ from google.protobuf.message import DecodeError, Message
 
 from tests.fuzz import protobufs
 from tests.fuzz.choices import BOUNDARIES, Choices
-from tests.fuzz.client_port import TARGETS, ClientPort, connect
+from tests.fuzz.client_port import ClientPort, connect
 from tests.fuzz.http1 import Responses
+from trouped.api.json.gateway import PATHS as TARGETS
 from trouped.net.grpc.connection import Limits
 
 PATHS: Final = (*sorted(TARGETS), *["kv/txn", "kv/range", "kv/put", "watch"] * 8)
@@ -78,9 +79,9 @@ def _post(port: ClientPort, path: str, body: bytes) -> list[Any]:
 
 
 def _round_trip(choices: Choices, path: str) -> None:
-    target, port = TARGETS[path], ClientPort(Limits())
-    request = _generated(choices, target.message_type)
-    response = _generated(choices, target.answer_type)
+    target, port = TARGETS[path].signature, ClientPort(Limits())
+    request = _generated(choices, target.request)
+    response = _generated(choices, target.response)
     port.response = response.SerializeToString()
     text = json_format.MessageToJson(
         request,
@@ -91,10 +92,10 @@ def _round_trip(choices: Choices, path: str) -> None:
     answers = _post(port, path, text.encode())
     port.hang_up()
     if len(text) < 1 << 20 and len(port.response) < 1 << 20:
-        assert [target.message_type.FromString(data) for data in port.requests] == [request]
+        assert [target.request.FromString(data) for data in port.requests] == [request]
         for answer in answers:
-            fields = answer["result"] if target.is_stream else answer
-            assert json_format.ParseDict(fields, target.answer_type()) == response
+            fields = answer["result"] if target.streams_responses else answer
+            assert json_format.ParseDict(fields, target.response()) == response
 
 
 def _nested_txn(choices: Choices, folder: Path) -> None:
@@ -113,7 +114,7 @@ def run(choices: Choices, folder: Path) -> None:
         _nested_txn(choices, folder)
         return
     with connect(choices, folder) as port:
-        request = _generated(choices, TARGETS[path].message_type)
+        request = _generated(choices, TARGETS[path].signature.request)
         text = _odd_text(choices, json_format.MessageToDict(request))
         body = text.encode(errors="surrogateescape") * choices.pick((1, 1, 2))
         _post(port, path, choices.damaged(body, 3))

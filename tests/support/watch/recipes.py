@@ -9,20 +9,9 @@ import grpc
 from google.protobuf.message import Message
 
 from trouped.etcdpb import election_pb2 as epb
-from trouped.etcdpb import lock_pb2 as lpb
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.client import OPTIONS
+from trouped.pytest_trouped.client import METHODS, OPTIONS
 
-METHODS: Final[dict[type[Message], tuple[str, type[Message]]]] = {
-    lpb.LockRequest: ("/v3lockpb.Lock/Lock", lpb.LockResponse),
-    lpb.UnlockRequest: ("/v3lockpb.Lock/Unlock", lpb.UnlockResponse),
-    epb.CampaignRequest: ("/v3electionpb.Election/Campaign", epb.CampaignResponse),
-    epb.ProclaimRequest: ("/v3electionpb.Election/Proclaim", epb.ProclaimResponse),
-    epb.LeaderRequest: ("/v3electionpb.Election/Leader", epb.LeaderResponse),
-    epb.ResignRequest: ("/v3electionpb.Election/Resign", epb.ResignResponse),
-    pb.LeaseGrantRequest: ("/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantResponse),
-    pb.LeaseRevokeRequest: ("/etcdserverpb.Lease/LeaseRevoke", pb.LeaseRevokeResponse),
-}
 OBSERVE: Final = "/v3electionpb.Election/Observe"
 WAIT_SECONDS: Final = 60.0
 

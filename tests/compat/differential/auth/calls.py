@@ -13,13 +13,14 @@ from dataclasses import dataclass
 from typing import Any, Final, Self
 
 import grpc
-from google.protobuf import message_factory, text_format
+from google.protobuf import text_format
 from google.protobuf.message import Message
 
 from tests.compat.differential.auth.watches import WatchStream, line_of
 from tests.compat.differential.compare import without_clocks
 from tests.compat.differential.ties import settle_ties
-from trouped.etcdpb import election_pb2, lock_pb2, rpc_pb2
+from trouped.etcdpb import rpc_pb2
+from trouped.net.grpc.rpcs import RPCS
 from trouped.pytest_trouped.client import OPTIONS, Answer
 
 Certified = Callable[[str], grpc.ChannelCredentials]
@@ -29,24 +30,11 @@ TIMEOUT_SECONDS: Final = 60.0
 STREAMS_MAX: Final = 8  # watch streams kept open, one per login
 # etcd 3.7 omits leases from keys-only ranges; earlier versions and trouped include them.
 _LEASE: Final = re.compile(r" lease: -?\d+")
-METHODS: Final = {
-    f"{service.name}/{method.name}": method
-    for file in (rpc_pb2, lock_pb2, election_pb2)
-    for service in file.DESCRIPTOR.services_by_name.values()
-    for method in service.methods
-}
+METHODS: Final = {name: rpc.signature for name, rpc in RPCS.items() if rpc.is_etcd}
 
 # The methods that change permissions. Watches are closed after them, because trouped ends a watch
 # when its permission is revoked and etcd does not.
-RIGHTS: Final = {
-    method.name
-    for method in rpc_pb2.DESCRIPTOR.services_by_name["Auth"].methods
-    if not method.name.endswith(("Get", "List", "Status", "Authenticate"))
-}
-
-
-def _message(kind: Any) -> Any:
-    return message_factory.GetMessageClass(kind)
+RIGHTS: Final = {rpc for rpc in RPCS.values() if rpc.forwarded and rpc.writes}
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,14 +51,13 @@ class Step:
     @classmethod
     def of(cls, caller: str, request: Message) -> Self:
         """Return a step for the first method with this request type, so Range for a range."""
-        kind = request.DESCRIPTOR
-        method = next(name for name, method in METHODS.items() if method.input_type is kind)
+        method = next(name for name, method in METHODS.items() if method.request is type(request))
         return cls(caller, method, request)
 
     @classmethod
     def parse(cls, line: str) -> Self:
         caller, method, text = line.split("\t")
-        return cls(caller, method, text_format.Parse(text, _message(METHODS[method].input_type)()))
+        return cls(caller, method, text_format.Parse(text, METHODS[method].request()))
 
 
 class Player:
@@ -137,30 +124,29 @@ class Player:
         return () if nameless else (("token", str(token)),)
 
     def _call(self, step: Step) -> Message:
-        method = METHODS[step.method]
-        package = method.containing_service.full_name
+        rpc, method = RPCS[step.method], METHODS[step.method]
         channel = self._channel(step.caller)
-        many = method.client_streaming, method.server_streaming
+        many = method.streams_requests, method.streams_responses
         kind = {
             (False, False): channel.unary_unary,
             (False, True): channel.unary_stream,
             (True, True): channel.stream_stream,
         }[many]
-        output = _message(method.output_type)
+        output = method.response
         call: Any = kind(
-            f"/{package}/{method.name}",
+            rpc.path.decode(),
             request_serializer=type(step.request).SerializeToString,
             response_deserializer=output.FromString,
         )
-        login = method.name == "Authenticate"
+        login = rpc.method == "Authenticate"
         metadata = () if login else self._metadata(step.caller)
-        request = iter([step.request]) if method.client_streaming else step.request
+        request = iter([step.request]) if method.streams_requests else step.request
         answer = call(request, timeout=TIMEOUT_SECONDS, metadata=metadata)
-        if method.server_streaming:
-            return _collected(method.name, answer, output())
+        if method.streams_responses:
+            return _collected(rpc.method, answer, output())
         if login:
             self.tokens[step.caller] = answer.token
-        elif method.name in RIGHTS:
+        elif rpc in RIGHTS:
             self._close_watches()
         self.revision = max(self.revision, answer.header.revision)
         return answer  # type: ignore[no-any-return]
