@@ -23,7 +23,7 @@ from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.api.backend import Backend
 from trouped.net import containment
 from trouped.net.grpc.connection import Kind, Limits, Method
-from trouped.net.grpc.interceptors import Interceptor
+from trouped.net.grpc.interceptors import HeaderCheck
 from trouped.net.http.routes import HttpRoutes
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.transport.local.context import ActorContext
@@ -68,7 +68,7 @@ class Listeners:
         self,
         loop: asyncio.AbstractEventLoop,
         router: Mapping[bytes, Method],
-        interceptor: Interceptor,
+        interceptor: HeaderCheck,
         endpoints: MemberEndpoints,
         backend: Backend,
         is_congested: Callable[[], bool],

@@ -1,6 +1,7 @@
 """Builds the components of a gateway once its database is open, and starts the listeners.
 
-This module only connects objects to each other. It is the place to register a new service.
+This module only connects objects to each other. `_router` lists the services and the chain of
+interceptors.
 """
 
 from __future__ import annotations
@@ -16,7 +17,6 @@ from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.http.debug_access import DebugAccess
 from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.gateway.kv.hot_sampler import HotSampler
-from trouped.actors.gateway.kv.reads import OPERATIONS
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.session import Session
 from trouped.actors.gateway.startup import Startup
@@ -28,7 +28,7 @@ from trouped.actors.metrics.memory import ActorMemory
 from trouped.actors.metrics.request import EXTENSIVE, RequestTimes
 from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
-from trouped.api.auth.admin_only import restrict_admin_methods
+from trouped.api.auth.admin_only import require_root
 from trouped.api.auth.tokens import SimpleTokens
 from trouped.api.v3.auth import AuthService
 from trouped.api.v3.cluster import ClusterService
@@ -39,13 +39,16 @@ from trouped.api.v3.maintenance import MaintenanceService
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
 from trouped.net.grpc.connection import Method
-from trouped.net.grpc.interceptors import Interceptor
+from trouped.net.grpc.interceptors import HeaderCheck
+from trouped.net.grpc.router import Interceptor, build_router
+from trouped.net.grpc.rpcs import RPCS
 from trouped.net.http.routes import HttpRoutes
 from trouped.storage.db.database import exists
 from trouped.storage.read.key_count import KeyCount
 from trouped.storage.read.reader import Reader
 
 if TYPE_CHECKING:
+    from trouped.actors.gateway.audit.wiring import Audit
     from trouped.actors.gateway.faults.injector import ClientFaults
     from trouped.actors.gateway.http.debug_actors import DebugRoutes
     from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
@@ -98,14 +101,15 @@ def wire(resources: Resources, reader: Reader) -> Components:
     watches = WatchServices(resources, backend)
     startup = Startup(resources, backend)
     is_published = startup.publisher.is_known()
-    router = _grpc_router(config, backend, startup.health, passwords, watches)
-    own_methods = _add_migration(backend, migration, router) if migration else {}
+    hot = HotSampler(resources.guard, actor.loop)
+    faults = _client_faults(resources, backend, watches)
+    audit = _audit(resources, reader, watches)
+    services = _services(config, backend, startup.health, passwords, watches)
+    router = _router(services, backend, migration, faults, hot, audit)
+    counted = {rpc.path: router[rpc.path] for rpc in RPCS.values() if rpc.service in services}
+    extensive = config.metrics == EXTENSIVE
     times = RequestTimes(
-        actor.shm,
-        actor.name,
-        router,
-        lambda: local.proposals.txns,
-        extensive=config.metrics == EXTENSIVE,
+        actor.shm, actor.name, counted, lambda: local.proposals.txns, extensive=extensive
     )
     resources.slow_requests.answered = times.answered
     backend.scans.took = times.scanned
@@ -121,24 +125,21 @@ def wire(resources: Resources, reader: Reader) -> Components:
         watches=watches,
         subscription=CommitSubscription(resources.shared, status, local.reads, watches.hub),
         token_upkeep=_token_upkeep(resources, backend, has_run=is_published),
-        call_counts=CallCounts(actor.shm, actor.name, router),
-        client_faults=_client_faults(resources, backend, watches, router),
-        hot=HotSampler(router, resources.guard, actor.loop),
+        call_counts=CallCounts(actor.shm, actor.name, counted),
+        client_faults=faults,
+        hot=hot,
         refresh_metrics=refresh_metrics,
     )
-    _add_migration_watches(migration, router)
     endpoints = _http_endpoints(resources, components, passwords)
     endpoints.add_key_routes = partial(_add_key_routes, resources)
     if config.enable_v2:
         _add_v2(resources, components, endpoints)
-    if config.audit_log:
-        from trouped.actors.gateway.audit.wiring import attach_audit_log
-
-        attach_audit_log(resources, reader, router | own_methods, watches.watch, endpoints)
+    if audit is not None:
+        audit.observe_http(endpoints)
     resources.listeners.begin(
         actor.loop,
-        router | own_methods,
-        Interceptor(status),
+        router,
+        HeaderCheck(status),
         endpoints,
         backend,
         local.proposals.is_congested,
@@ -156,57 +157,81 @@ def _migration(resources: Resources, local: LocalDispatcher) -> MigrationDispatc
     return MigrationDispatcher(resources, local)
 
 
-def _add_migration(
-    backend: GatewayBackend, migration: MigrationDispatcher, router: dict[bytes, Method]
-) -> dict[bytes, Method]:
-    """Adapt `router` to a migration. Return the extra methods, which have no metrics."""
-    from trouped.actors.gateway.migration.control import MigrationControl
-    from trouped.actors.gateway.migration.services import MigrationServices
-
-    MigrationServices(migration).wrap(router)
-    return MigrationControl(backend, migration).methods()
-
-
-def _add_migration_watches(
-    migration: MigrationDispatcher | None, router: dict[bytes, Method]
-) -> None:
-    if migration is not None:
-        from trouped.actors.gateway.migration.services import MigrationServices
-
-        MigrationServices(migration).wrap_watch(router)
-
-
-def _grpc_router(
+def _services(
     config: ActorConfig,
     backend: GatewayBackend,
     health: HealthService,
     passwords: Passwords,
     watches: WatchServices,
-) -> dict[bytes, Method]:
-    kv = KvService(
-        backend, max_txn_ops=config.max_txn_ops, max_request_bytes=config.max_request_bytes
-    )
+) -> dict[str, object]:
+    """Return the services that every member has. Only their calls are counted in metrics."""
     min_ttl = min_ttl_seconds(config.heartbeat_interval_ms, config.election_timeout_ms)
-    router = kv.methods() | ClusterService(backend).methods() | health.methods()
-    router |= MaintenanceService(backend).methods() | AuthService(backend, passwords).methods()
-    router |= watches.methods() | LeaseService(backend, min_ttl=min_ttl).methods()
-    restrict_admin_methods(backend, router)
-    for path, operation in OPERATIONS.items():
-        router[path].operation = int(operation)
-    return router
+    return {
+        "KV": KvService(
+            backend, max_txn_ops=config.max_txn_ops, max_request_bytes=config.max_request_bytes
+        ),
+        "Watch": watches.watch,
+        "Lease": LeaseService(backend, min_ttl=min_ttl),
+        "Cluster": ClusterService(backend),
+        "Maintenance": MaintenanceService(backend),
+        "Auth": AuthService(backend, passwords),
+        "Lock": watches.lock,
+        "Election": watches.election,
+        "Health": health,
+    }
+
+
+def _router(
+    services: dict[str, object],
+    backend: GatewayBackend,
+    migration: MigrationDispatcher | None,
+    faults: ClientFaults | None,
+    hot: HotSampler,
+    audit: Audit | None,
+) -> dict[bytes, Method]:
+    """Put the chain of interceptors in front of the services' handlers.
+
+    A call that has passed `HeaderCheck` goes through the chain from top to bottom. A feature that
+    is off, or that ignores the call's RPC, is not in its path.
+    """
+    migrate = None
+    if migration is not None:
+        from trouped.actors.gateway.migration.control import MigrationControl
+        from trouped.actors.gateway.migration.services import MigrationServices
+
+        services = services | {"Follow": MigrationControl(backend, migration)}
+        migrate = MigrationServices(migration).intercept
+    chain: list[Interceptor | None] = [
+        # First, so that it can describe a request that any later step refuses.
+        audit.calls.intercept if audit else None,
+        # Counts requests as they arrive, whether or not they succeed.
+        hot.intercept,
+        # Before anything takes effect, here or at a migration's source.
+        faults.calls.intercept if faults else None,
+        # Before the root check, which would admit every client until the users are copied.
+        migrate,
+        # Last, so that no delay separates the check from the handler.
+        partial(require_root, backend),
+    ]
+    return build_router(services, list(filter(None, chain)), audit.calls.observe if audit else None)
 
 
 def _client_faults(
-    resources: Resources,
-    backend: GatewayBackend,
-    watches: WatchServices,
-    router: dict[bytes, Method],
+    resources: Resources, backend: GatewayBackend, watches: WatchServices
 ) -> ClientFaults | None:
     if not resources.actor.context.config.enable_faults:
         return None
     from trouped.actors.gateway.faults.injector import ClientFaults
 
-    return ClientFaults(resources, backend, watches.watch, router)
+    return ClientFaults(resources, backend, watches.watch)
+
+
+def _audit(resources: Resources, reader: Reader, watches: WatchServices) -> Audit | None:
+    if not resources.actor.context.config.audit_log:
+        return None
+    from trouped.actors.gateway.audit.wiring import Audit
+
+    return Audit(resources, reader, watches.watch)
 
 
 def _token_upkeep(

@@ -14,7 +14,7 @@ from typing import Final
 
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.kv.errors import INVALID_CLIENT_API_VERSION, NOT_SUPPORTED_FOR_LEARNER, Status
-from trouped.net.grpc.interceptors import Interceptor
+from trouped.net.grpc.interceptors import HeaderCheck
 from trouped.transport.shm.table import Cell, SharedTable
 
 PAIRS_MAX: Final = 12
@@ -33,7 +33,7 @@ class ClientRequests:
     """A gRPC interceptor that wraps another one and counts calls by client version."""
 
     def __init__(
-        self, shm: SharedTable, name: str, interceptor: Interceptor, streams: Iterable[bytes]
+        self, shm: SharedTable, name: str, interceptor: HeaderCheck, streams: Iterable[bytes]
     ) -> None:
         """`streams` are the paths of the streaming methods."""
         self._intercept = interceptor

@@ -8,28 +8,14 @@ The other methods must work without a quorum, and are checked against the member
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
-from typing import Final
 
 from trouped.api.backend import Backend, View
 from trouped.net.containment import guarded
-from trouped.net.grpc.connection import Call, Method
-
-COMPACT: Final = b"/etcdserverpb.KV/Compact"
-ADMIN_METHODS: Final = (
-    COMPACT,
-    b"/etcdserverpb.Cluster/MemberAdd",
-    b"/etcdserverpb.Cluster/MemberRemove",
-    b"/etcdserverpb.Cluster/MemberUpdate",
-    b"/etcdserverpb.Cluster/MemberPromote",
-    b"/etcdserverpb.Maintenance/Defragment",
-    b"/etcdserverpb.Maintenance/Hash",
-    b"/etcdserverpb.Maintenance/HashKV",
-    b"/etcdserverpb.Maintenance/Snapshot",
-    b"/etcdserverpb.Maintenance/MoveLeader",
-    b"/etcdserverpb.Maintenance/Downgrade",
-)
+from trouped.net.grpc.connection import Call
+from trouped.net.grpc.router import Handler
+from trouped.net.grpc.rpcs import Access, Rpc
 
 
 def as_root(
@@ -44,22 +30,16 @@ def as_root(
     backend.read(call, serve, serializable=serializable)
 
 
-def restrict_admin_methods(backend: Backend, router: Mapping[bytes, Method]) -> None:
-    """Wrap the handler of each method in ADMIN_METHODS with a check for the root role.
+def require_root(backend: Backend, rpc: Rpc, handler: Handler) -> Handler:
+    """The interceptor that checks the root role, if an RPC's access rule asks for it.
 
     Membership changes and downgrades are checked a second time, in their own linearizable read.
     """
-    for path in ADMIN_METHODS:
-        method = router[path]
-        assert method.message is not None
-        method.message = partial(_check_then_handle, backend, method.message, path != COMPACT)
+    if rpc.access not in (Access.ROOT, Access.ROOT_LINEARIZABLE):
+        return handler
+    serializable = rpc.access is Access.ROOT
 
+    def handle(call: Call, data: bytes) -> None:
+        as_root(backend, call, partial(handler, call, data), serializable=serializable)
 
-def _check_then_handle(
-    backend: Backend,
-    handler: Callable[[Call, bytes], None],
-    serializable: bool,
-    call: Call,
-    data: bytes,
-) -> None:
-    as_root(backend, call, partial(handler, call, data), serializable=serializable)
+    return handle

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from functools import partial
+from functools import partial, partialmethod
 from typing import Any, Final, Protocol, TypeVar, cast
 
 from google.protobuf.message import Message
@@ -38,10 +38,9 @@ from trouped.kv.errors import (
     Status,
 )
 from trouped.net.containment import guarded
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
 
 M = TypeVar("M", bound=Message)
-PREFIX: Final = b"/etcdserverpb.Auth/"
 FIRST_RELEASE: Final = 1
 """The value of `MemberStatus.lowest_release` while any member runs trouped's first release.
 
@@ -59,17 +58,6 @@ The change may proceed only after the leader has recorded that every member runs
 that supports authentication.
 """
 AGREEMENT_POLL_SECONDS: Final = 0.02
-CHANGES: Final = {
-    b"AuthEnable": (AuthOp.ENABLE, pb.AuthEnableRequest),
-    b"UserDelete": (AuthOp.USER_DELETE, pb.AuthUserDeleteRequest),
-    b"UserGrantRole": (AuthOp.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest),
-    b"UserRevokeRole": (AuthOp.USER_REVOKE_ROLE, pb.AuthUserRevokeRoleRequest),
-    b"RoleAdd": (AuthOp.ROLE_ADD, pb.AuthRoleAddRequest),
-    b"RoleDelete": (AuthOp.ROLE_DELETE, pb.AuthRoleDeleteRequest),
-    b"RoleGrantPermission": (AuthOp.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest),
-    b"RoleRevokePermission": (AuthOp.ROLE_REVOKE_PERMISSION, pb.AuthRoleRevokePermissionRequest),
-}
-"""The methods whose requests are proposed unchanged, with their operation and request type."""
 PASSWORD_BYTES_MAX: Final = 72
 TOO_LONG: Final = f"bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes"
 
@@ -97,29 +85,25 @@ class AuthService:
         self._authenticator = backend.guard
         self._passwords = passwords
 
-    def methods(self) -> dict[bytes, Method]:
-        """Return the service's handlers, keyed by gRPC method path."""
-        changes = {
-            PREFIX + name: Method.unary(partial(self._change, kind, request))
-            for name, (kind, request) in CHANGES.items()
-        }
-        return changes | {
-            PREFIX + b"Authenticate": Method.unary(self.authenticate),
-            PREFIX + b"AuthDisable": Method.unary(self.disable),
-            PREFIX + b"AuthStatus": Method.unary(self.status),
-            PREFIX + b"UserAdd": Method.unary(self.add_user),
-            PREFIX + b"UserChangePassword": Method.unary(self.change_password),
-            PREFIX + b"UserGet": Method.unary(self.user),
-            PREFIX + b"UserList": Method.unary(self.users),
-            PREFIX + b"RoleGet": Method.unary(self.role),
-            PREFIX + b"RoleList": Method.unary(self.roles),
-        }
-
     # --- changes ----------------------------------------------------------------------------------
 
     def _change(self, kind: AuthOp, request_type: type[Message], call: Call, data: bytes) -> None:
+        """Propose a request unchanged."""
         if parsed(request_type, call, data) is not None:
             self._authorize_change(call, partial(self._propose, kind, data, call))
+
+    auth_enable = partialmethod(_change, AuthOp.ENABLE, pb.AuthEnableRequest)
+    user_delete = partialmethod(_change, AuthOp.USER_DELETE, pb.AuthUserDeleteRequest)
+    user_grant_role = partialmethod(_change, AuthOp.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest)
+    user_revoke_role = partialmethod(_change, AuthOp.USER_REVOKE_ROLE, pb.AuthUserRevokeRoleRequest)
+    role_add = partialmethod(_change, AuthOp.ROLE_ADD, pb.AuthRoleAddRequest)
+    role_delete = partialmethod(_change, AuthOp.ROLE_DELETE, pb.AuthRoleDeleteRequest)
+    role_grant_permission = partialmethod(
+        _change, AuthOp.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest
+    )
+    role_revoke_permission = partialmethod(
+        _change, AuthOp.ROLE_REVOKE_PERMISSION, pb.AuthRoleRevokePermissionRequest
+    )
 
     def _propose(self, kind: AuthOp, data: bytes, call: Call) -> None:
         self._backend.propose(Op.AUTH, bytes((kind,)) + data, call)
@@ -144,7 +128,7 @@ class AuthService:
 
         check()
 
-    def disable(self, call: Call, data: bytes) -> None:
+    def auth_disable(self, call: Call, data: bytes) -> None:
         """Disable authentication. If it was never configured, reply without a Raft proposal."""
         if parsed(pb.AuthDisableRequest, call, data) is None:
             return
@@ -157,7 +141,7 @@ class AuthService:
 
         self._backend.read(call, serve, serializable=False)
 
-    def add_user(self, call: Call, data: bytes) -> None:
+    def user_add(self, call: Call, data: bytes) -> None:
         """Add a user, with a password unless the `no_password` option is set."""
         request = parsed(pb.AuthUserAddRequest, call, data)
         if request is None:
@@ -169,7 +153,7 @@ class AuthService:
         else:
             self._hash_and_propose(call, request, AuthOp.USER_ADD)
 
-    def change_password(self, call: Call, data: bytes) -> None:
+    def user_change_password(self, call: Call, data: bytes) -> None:
         """Change a user's password. The request may carry a hash instead of the password."""
         request = parsed(pb.AuthUserChangePasswordRequest, call, data)
         if request is None:
@@ -215,7 +199,7 @@ class AuthService:
 
         self._backend.read(call, serve, serializable=False)
 
-    def status(self, call: Call, data: bytes) -> None:
+    def auth_status(self, call: Call, data: bytes) -> None:
         """Report whether authentication is enabled. Needs no token, but rejects an invalid one."""
         if parsed(pb.AuthStatusRequest, call, data) is None:
             return
@@ -228,7 +212,7 @@ class AuthService:
 
         self._read(call, answer)
 
-    def users(self, call: Call, data: bytes) -> None:
+    def user_list(self, call: Call, data: bytes) -> None:
         """List the users."""
         if parsed(pb.AuthUserListRequest, call, data) is None:
             return
@@ -241,7 +225,7 @@ class AuthService:
 
         self._read(call, answer)
 
-    def roles(self, call: Call, data: bytes) -> None:
+    def role_list(self, call: Call, data: bytes) -> None:
         """List the roles."""
         if parsed(pb.AuthRoleListRequest, call, data) is None:
             return
@@ -254,7 +238,7 @@ class AuthService:
 
         self._read(call, answer)
 
-    def user(self, call: Call, data: bytes) -> None:
+    def user_get(self, call: Call, data: bytes) -> None:
         """Respond with a user's roles. The caller must be that user or have the root role."""
         request = parsed(pb.AuthUserGetRequest, call, data)
         if request is None:
@@ -270,7 +254,7 @@ class AuthService:
 
         self._read(call, answer)
 
-    def role(self, call: Call, data: bytes) -> None:
+    def role_get(self, call: Call, data: bytes) -> None:
         """Respond with a role's permissions. The caller must have that role or the root role."""
         request = parsed(pb.AuthRoleGetRequest, call, data)
         if request is None:

@@ -12,7 +12,7 @@ from trouped.api.v3.kv import parsed
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.cluster import Kind, Member
 from trouped.kv.errors import MEMBER_BAD_URLS
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
 from trouped.net.urls import URLS_MAX, parse_url
 
 
@@ -21,17 +21,6 @@ class ClusterService:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-
-    def methods(self) -> dict[bytes, Method]:
-        """Return the service's handlers, keyed by gRPC method path."""
-        prefix = b"/etcdserverpb.Cluster/"
-        return {
-            prefix + b"MemberList": Method.unary(self.member_list),
-            prefix + b"MemberAdd": Method.unary(self.member_add),
-            prefix + b"MemberRemove": Method.unary(self.member_remove),
-            prefix + b"MemberUpdate": Method.unary(self.member_update),
-            prefix + b"MemberPromote": Method.unary(self.member_promote),
-        }
 
     def member_list(self, call: Call, data: bytes) -> None:
         """List the members. The read is linearizable if the request's `linearizable` is set."""

@@ -43,7 +43,7 @@ from trouped.etcdpb.election_pb2 import (
 from trouped.etcdpb.kv_pb2 import Event, KeyValue
 from trouped.etcdpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp
 from trouped.kv.errors import Code, EtcdError
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
 
 MISSING_LEADER_KEY: Final = '"leader" field must be provided'
 NOT_LEADER: Final = "election: not leader"
@@ -57,17 +57,6 @@ class ElectionService:
         self._backend = backend
         self._hub = hub
         self._random = random.SystemRandom()
-
-    def methods(self) -> dict[bytes, Method]:
-        """Return the service's handlers, keyed by gRPC method path."""
-        prefix = b"/v3electionpb.Election/"
-        return {
-            prefix + b"Campaign": Method.unary(self.campaign),
-            prefix + b"Proclaim": Method.unary(self.proclaim),
-            prefix + b"Leader": Method.unary(self.leader),
-            prefix + b"Observe": Method.server_stream(self.observe),
-            prefix + b"Resign": Method.unary(self.resign),
-        }
 
     def campaign(self, call: Call, data: bytes) -> None:
         """Wait until the caller wins the election, then respond with its leader key."""

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from trouped.api.v3.kv import parsed
 from trouped.etcdpb.health_pb2 import HealthCheckRequest, HealthCheckResponse, HealthListResponse
 from trouped.kv.errors import Code
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
 
 
 class HealthService:
@@ -16,15 +16,6 @@ class HealthService:
     def __init__(self, is_ready: Callable[[], bool]) -> None:
         self._is_ready = is_ready
         self._watchers: dict[Call, int] = {}  # the status last sent to each watcher
-
-    def methods(self) -> dict[bytes, Method]:
-        """Return the service's handlers, keyed by gRPC method path."""
-        prefix = b"/grpc.health.v1.Health/"
-        return {
-            prefix + b"Check": Method.unary(self.check),
-            prefix + b"List": Method.unary(self.list_all),
-            prefix + b"Watch": Method.server_stream(self.watch),
-        }
 
     def check(self, call: Call, data: bytes) -> None:
         """Respond with SERVING or NOT_SERVING, or fail with NOT_FOUND for a named service."""
@@ -36,7 +27,7 @@ class HealthService:
         else:
             call.reply(self._current_status().SerializeToString())
 
-    def list_all(self, call: Call, data: bytes) -> None:
+    def list(self, call: Call, data: bytes) -> None:
         """Respond with the status of every known service, which is only the whole server."""
         response = HealthListResponse()
         response.statuses[""].CopyFrom(self._current_status())

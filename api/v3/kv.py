@@ -45,7 +45,7 @@ from trouped.kv.errors import (
 from trouped.kv.quota import hides_puts
 from trouped.kv.range import has_filters, is_in_key_order, is_small
 from trouped.kv.txn import CHECKS, is_read_only, is_serializable, is_small_txn
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
 from trouped.net.grpc.frames import MALFORMED_MESSAGE, MALFORMED_REQUEST
 
 M = TypeVar("M", bound=Message)
@@ -81,18 +81,6 @@ class KvService:
         self._status = backend.status()
         self._max_txn_ops = max_txn_ops
         self._max_request_bytes = max_request_bytes
-
-    def methods(self) -> dict[bytes, Method]:
-        """Return the service's handlers, keyed by gRPC method path."""
-        prefix = b"/etcdserverpb.KV/"
-        return {
-            prefix + b"Range": Method.unary(self.range),
-            prefix + b"RangeStream": Method.server_stream(self.range_stream, ends=True),
-            prefix + b"Put": Method.unary(self.put),
-            prefix + b"DeleteRange": Method.unary(self.delete_range),
-            prefix + b"Txn": Method.unary(self.txn),
-            prefix + b"Compact": Method.unary(self.compact),
-        }
 
     def put(self, call: Call, data: bytes) -> None:
         """Put one key."""

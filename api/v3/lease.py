@@ -46,7 +46,7 @@ from trouped.kv.batch import Op
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, Status
 from trouped.net.containment import guarded
 from trouped.net.grpc.call import PREFIX
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
 from trouped.net.grpc.frames import MALFORMED_MESSAGE
 
 IN_FLIGHT_MAX: Final = 4096
@@ -72,18 +72,7 @@ class LeaseService:
         self._min_ttl = min_ttl
         self._random = random.SystemRandom()
 
-    def methods(self) -> dict[bytes, Method]:
-        """Return the service's handlers, keyed by gRPC method path."""
-        prefix = b"/etcdserverpb.Lease/"
-        return {
-            prefix + b"LeaseGrant": Method.unary(self.grant),
-            prefix + b"LeaseRevoke": Method.unary(self.revoke),
-            prefix + b"LeaseKeepAlive": Method.stream(self.keep_alive),
-            prefix + b"LeaseTimeToLive": Method.unary(self.time_to_live),
-            prefix + b"LeaseLeases": Method.unary(self.leases),
-        }
-
-    def grant(self, call: Call, data: bytes) -> None:
+    def lease_grant(self, call: Call, data: bytes) -> None:
         """Grant a lease, with a random ID if the request has none."""
         request = parsed(LeaseGrantRequest, call, data)
         if request is not None:
@@ -100,7 +89,7 @@ class LeaseService:
         request.TTL = max(request.TTL, self._min_ttl)
         self._backend.propose(Op.LEASE_GRANT, request.SerializeToString(), call)
 
-    def revoke(self, call: Call, data: bytes) -> None:
+    def lease_revoke(self, call: Call, data: bytes) -> None:
         """Revoke a lease, deleting its keys."""
         if parsed(LeaseRevokeRequest, call, data) is not None:
             self._require_user(call, partial(self._backend.propose, Op.LEASE_REVOKE, data, call))
@@ -123,11 +112,11 @@ class LeaseService:
 
         self._backend.read(call, serve, serializable=True)
 
-    def keep_alive(self, call: Call) -> KeepAlives:
+    def lease_keep_alive(self, call: Call) -> KeepAlives:
         """Open a stream of keep-alives."""
         return KeepAlives(self._backend, call)
 
-    def time_to_live(self, call: Call, data: bytes) -> None:
+    def lease_time_to_live(self, call: Call, data: bytes) -> None:
         """Respond with a lease's remaining TTL and, if requested, its keys."""
         request = parsed(LeaseTimeToLiveRequest, call, data)
         if request is None:
@@ -149,7 +138,7 @@ class LeaseService:
 
         self._backend.read(call, serve, serializable=False)
 
-    def leases(self, call: Call, data: bytes) -> None:
+    def lease_leases(self, call: Call, data: bytes) -> None:
         """List the leases: by remaining TTL on the leader, and in grant order on other members.
 
         As in etcd, this is a local read that needs no quorum.

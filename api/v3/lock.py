@@ -29,7 +29,7 @@ from trouped.etcdpb.lock_pb2 import LockRequest, LockResponse, UnlockRequest, Un
 from trouped.etcdpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp
 from trouped.kv.batch import Op
 from trouped.kv.errors import EMPTY_KEY, EtcdError
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
 
 SESSION_EXPIRED: Final = "mutex: session is expired"
 
@@ -41,14 +41,6 @@ class LockService:
         self._backend = backend
         self._hub = hub
         self._random = random.SystemRandom()
-
-    def methods(self) -> dict[bytes, Method]:
-        """Return the service's handlers, keyed by gRPC method path."""
-        prefix = b"/v3lockpb.Lock/"
-        return {
-            prefix + b"Lock": Method.unary(self.lock),
-            prefix + b"Unlock": Method.unary(self.unlock),
-        }
 
     def lock(self, call: Call, data: bytes) -> None:
         """Wait until the caller holds the lock, then respond with the key that represents it."""

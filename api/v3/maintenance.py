@@ -38,7 +38,7 @@ from trouped.kv.errors import (
 )
 from trouped.kv.version import VERSION, downgrade_target
 from trouped.net.containment import guarded
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
 
 DOWNGRADE_RELEASE: Final = 2
 """The first `kv.version.RELEASE` whose members can apply a downgrade request."""
@@ -55,20 +55,6 @@ class MaintenanceService:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-
-    def methods(self) -> dict[bytes, Method]:
-        """Return the service's handlers, keyed by gRPC method path."""
-        prefix = b"/etcdserverpb.Maintenance/"
-        return {
-            prefix + b"Status": Method.unary(self.status),
-            prefix + b"Alarm": Method.unary(self.alarm),
-            prefix + b"Hash": Method.unary(self.hash),
-            prefix + b"HashKV": Method.unary(self.hash_kv),
-            prefix + b"Defragment": Method.unary(self.defragment),
-            prefix + b"Downgrade": Method.unary(self.downgrade),
-            prefix + b"MoveLeader": Method.unary(self.move_leader),
-            prefix + b"Snapshot": Method.server_stream(self.snapshot, ends=True),
-        }
 
     def status(self, call: Call, data: bytes) -> None:
         """Respond with this member's version, database size, leader and indexes (a local read)."""

@@ -50,7 +50,7 @@ from trouped.kv.watch import (
 )
 from trouped.net.containment import guarded
 from trouped.net.grpc.call import PREFIX
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
 from trouped.net.grpc.frames import MALFORMED_MESSAGE
 from trouped.raft.varint import varint
 
@@ -114,18 +114,15 @@ class WatchService:
         self.waiting: dict[WatchStream, None] = {}  # streams with a pending progress request
         self.on_denied: Callable[[Call, tuple[bytes, bytes], Status], None] = lambda *_: None
         """Called with the key and range end of a watcher that lacks or loses its permission."""
+        self.new_stream: Callable[[WatchService, Call], WatchStream] = WatchStream
         self._progress_seconds = progress_seconds
         self._due: list[tuple[float, int, weakref.ref[WatchStream]]] = []
         self._serial = 0
         self._now = 0.0
 
-    def methods(self) -> dict[bytes, Method]:
-        """Return the service's handler, keyed by gRPC method path."""
-        return {b"/etcdserverpb.Watch/Watch": Method.stream(self.open)}
-
-    def open(self, call: Call) -> WatchStream:
+    def watch(self, call: Call) -> WatchStream:
         """Create and register the handler for a new watch stream."""
-        stream = WatchStream(self, call)
+        stream = self.new_stream(self, call)
         self.streams[stream] = None
         return stream
 

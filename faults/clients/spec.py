@@ -13,6 +13,7 @@ from typing import Any, Final
 from trouped.base.records import frozen
 from trouped.kv import errors
 from trouped.kv.errors import Code, Status
+from trouped.net.grpc.rpcs import RPCS
 
 SECONDS: Final = 10.0
 SECONDS_MAX: Final = 3600.0
@@ -37,15 +38,8 @@ OPTIONS: Final = {
 }
 """The options that each verb takes. The verbs that take `for` are rules."""
 
-WRITES: Final = (
-    "Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseRevoke",
-    "Lock", "Unlock", "Campaign", "Proclaim", "Resign",
-)  # fmt: skip
-STREAMS: Final = ("RangeStream", "Watch", "LeaseKeepAlive", "Observe")
-DATA_METHODS: Final = (*WRITES, *STREAMS, "Range", "LeaseTimeToLive", "LeaseLeases", "Leader")
-"""The methods that a rule affects unless it names some."""
-METHODS: Final = (*DATA_METHODS, "Status", "MemberList", "Alarm", "Defragment", "Authenticate")
-KEYLESS: Final = ("Compact", "LeaseGrant", "LeaseLeases", *METHODS[len(DATA_METHODS) :])
+METHODS: Final = {rpc.method: rpc for rpc in RPCS.values() if rpc.faults}
+"""The RPCs that a rule may name. A rule that names none affects those that concern data."""
 _METHOD_NAMES: Final = {name.lower(): name for name in METHODS} | {
     "get": "Range",
     "del": "DeleteRange",
@@ -183,9 +177,9 @@ def _methods(verb: str, given: object, *, has_prefix: bool) -> tuple[str, ...]:
         if name is None:
             text = f"unknown method {word!r:.40}; use {', '.join(sorted(METHODS))}"
             raise ClientFaultError("method", text)
-        if verb == "lose-response" and name in STREAMS:
+        if verb == "lose-response" and METHODS[name].signature.streams_responses:
             raise ClientFaultError("method", f"{name} is a stream; use fail-calls for it")
-        if has_prefix and name in KEYLESS:
+        if has_prefix and METHODS[name].keys is None:
             raise ClientFaultError("method", f"{name} names no key, so no prefix can match it")
         found.append(name)
     return tuple(dict.fromkeys(found))

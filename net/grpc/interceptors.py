@@ -42,7 +42,7 @@ class MemberStatusView(Protocol):
         """Whether the member is a learner."""
 
 
-class Interceptor:
+class HeaderCheck:
     """Decides from the member's status and a call's headers whether to reject the call."""
 
     __slots__ = ("_status",)

@@ -5,17 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from trouped.net.grpc.call import Method
+from trouped.net.grpc.call import Call, Method, Payload
 from trouped.net.grpc.rpcs import RPCS, Rpc
 
 Handler = Callable[..., Any]
 """`handler(call, message)`, or `handler(call) -> StreamHandler` if the requests are a stream."""
 Interceptor = Callable[[Rpc, Handler], Handler]
 """Wraps an RPC's handler, once at startup. Returns the same handler for an RPC that it ignores."""
+Observers = tuple[Callable[[Call, Payload], None], Callable[[Call, int, str], None]]
+"""The `on_reply` and `on_finish` of a Method."""
 
 
 def build_router(
-    services: Mapping[str, object], chain: Sequence[Interceptor] = ()
+    services: Mapping[str, object],
+    chain: Sequence[Interceptor] = (),
+    observe: Callable[[Rpc], Observers] | None = None,
 ) -> dict[bytes, Method]:
     """Return the methods of `services` by path. A call passes through `chain` from first to last.
 
@@ -27,7 +31,9 @@ def build_router(
             handler = getattr(services[rpc.service], rpc.handler_name)
             for intercept in reversed(chain):
                 handler = intercept(rpc, handler)
-            router[rpc.path] = method_of(rpc, handler)
+            method = router[rpc.path] = method_of(rpc, handler)
+            if observe is not None:
+                method.on_reply, method.on_finish = observe(rpc)
     return router
 
 

@@ -29,6 +29,7 @@ from trouped.kv.batch import Op, decode_batch, encode_batch
 from trouped.kv.lease_ops import encode_checkpoints, encode_expiry
 from trouped.kv.result_replay import LOST
 from trouped.net.grpc.connection import Method
+from trouped.net.grpc.router import build_router
 from trouped.policy.lease_expiry import SECOND_NS, Lessor
 from trouped.storage.db.leases import load_leases
 
@@ -77,13 +78,14 @@ class PlainPasswords:
 def services(replica: Any) -> dict[bytes, Method]:
     """Return the API's methods by path. A call's user is its `certificate_name`."""
     replica.guard = Authenticator(SimpleTokens(300), by_certificate=True)
-    return {
-        **KvService(replica, max_txn_ops=128, max_request_bytes=3 << 19).methods(),
-        **LeaseService(replica, min_ttl=2).methods(),
-        **AuthService(replica, PlainPasswords()).methods(),
-        **ClusterService(replica).methods(),
-        **MaintenanceService(replica).methods(),
+    by_name = {
+        "KV": KvService(replica, max_txn_ops=128, max_request_bytes=3 << 19),
+        "Lease": LeaseService(replica, min_ttl=2),
+        "Auth": AuthService(replica, PlainPasswords()),
+        "Cluster": ClusterService(replica),
+        "Maintenance": MaintenanceService(replica),
     }
+    return build_router(by_name)
 
 
 def run(choices: Choices, folder: Path) -> None:

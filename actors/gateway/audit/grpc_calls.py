@@ -1,12 +1,11 @@
 """Records how gRPC calls end. JSON and WebSocket requests are gRPC calls too, and so are included.
 
 A call is recorded once, however it ends. A client that disconnects after sending a write therefore
-still gets a line, with the result `unknown`.
+still gets a line, with the result `unknown`. A call that only reads gets one only if it is denied.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
@@ -14,7 +13,7 @@ from google.protobuf.message import DecodeError
 
 from trouped.actors.gateway.audit.lines import Entry, Result, Span
 from trouped.actors.gateway.audit.log import AuditLog
-from trouped.actors.gateway.audit.operations import OPERATIONS, Operation
+from trouped.actors.gateway.audit.operations import description_of
 from trouped.actors.gateway.audit.put_fast_path import PutFastPath
 from trouped.actors.gateway.dispatcher import DROPPED, UNREAD
 from trouped.api.auth.authenticator import Authenticator, Identity
@@ -23,7 +22,9 @@ from trouped.etcdpb.rpc_pb2 import CompactionResponse
 from trouped.kv import errors
 from trouped.kv.errors import Code
 from trouped.net.containment import contain
-from trouped.net.grpc.call import Call, Method, Payload
+from trouped.net.grpc.call import Call, Payload
+from trouped.net.grpc.router import Handler, Observers
+from trouped.net.grpc.rpcs import RPCS, Rpc
 
 # Errors are told apart by their texts, because Lock and Election give them all the code UNKNOWN.
 DENIALS: Final = frozenset(
@@ -42,7 +43,8 @@ UNCERTAIN_TEXTS: Final = frozenset((UNREAD, DROPPED)) | {
     each.text for each in (*errors.TIMEOUTS, errors.STOPPED, errors.RESPONSE_TOO_LARGE)
 }
 UNCERTAIN_CODES: Final = (Code.CANCELED, Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE, Code.INTERNAL)
-PUT: Final = b"/etcdserverpb.KV/Put"
+SNAPSHOT: Final = RPCS["Maintenance/Snapshot"]
+"""Recorded like a write, because it reads every key and password hash."""
 
 
 class CallAudit:
@@ -54,22 +56,18 @@ class CallAudit:
         self._guard = guard
         self._by_certificate = by_certificate
 
-    def observe(self, router: Mapping[bytes, Method]) -> None:
-        """Start to record the calls of all methods in a routing table."""
-        for path, method in router.items():
-            name = path.rpartition(b"/")[2].decode()
-            operation = OPERATIONS.get(name)
-            method.on_finish = partial(self._finished, name, operation)
-            if operation is None:
-                continue
-            assert method.message is not None
-            method.message = partial(_keep_request, method.message)
-            if operation.only_reads is True:
-                method.on_reply = _forget_request
-            else:
-                method.on_reply = partial(self._replied, name, operation)
-        general = partial(self._replied, "Put", OPERATIONS["Put"])
-        router[PUT].on_reply = PutFastPath(self._log, self._user, general).replied
+    def intercept(self, rpc: Rpc, handler: Handler) -> Handler:
+        """The interceptor that keeps a request until its call ends, if its line needs it."""
+        if rpc.signature.streams_requests or not (_may_write(rpc) or description_of(rpc)):
+            return handler
+        return partial(_keep_request, handler)
+
+    def observe(self, rpc: Rpc) -> Observers:
+        """Return the callbacks that record how the calls of an RPC end."""
+        replied = partial(self._replied, rpc) if rpc.writes else _forget_request
+        if rpc.name == "KV/Put":
+            replied = PutFastPath(self._log, self._user, replied).replied
+        return replied, partial(self._finished, rpc)
 
     def watch_denied(self, call: Call, span: Span, status: errors.Status) -> None:
         """Record that a watcher was refused or cancelled. Its stream stays open."""
@@ -77,14 +75,12 @@ class CallAudit:
         entry.spans = (span,)
         self._log.record(entry)
 
-    def _replied(self, name: str, operation: Operation, call: Call, response: Payload) -> None:
+    def _replied(self, rpc: Rpc, call: Call, response: Payload) -> None:
         data = response if isinstance(response, bytes) else b"".join(response)
-        self._record(self._entry(call, name, Result.OK), operation, call, data)
+        self._record(self._entry(call, rpc.method, Result.OK), rpc, call, data)
 
-    def _finished(
-        self, name: str, operation: Operation | None, call: Call, code: int, text: str
-    ) -> None:
-        entry = self._entry(call, name, Result.OK if code == Code.OK else Result.FAILED, text)
+    def _finished(self, rpc: Rpc, call: Call, code: int, text: str) -> None:
+        entry = self._entry(call, rpc.method, Result.FAILED if code else Result.OK, text)
         if code == Code.CANCELED and not text:
             entry.error = "the client has canceled the call or disconnected"
         if text in DENIALS or (text == errors.USER_NOT_FOUND.text and self._is_stranger(entry)):
@@ -93,18 +89,16 @@ class CallAudit:
             code in UNCERTAIN_CODES or text in UNCERTAIN_TEXTS
         ):
             entry.result = Result.UNKNOWN
-        self._record(entry, operation, call, None)
+        self._record(entry, rpc, call, None)
 
     def _is_stranger(self, entry: Entry) -> bool:
         """Return whether the caller itself is not a user, as with an unknown certificate."""
         return self._guard.on and entry.user not in self._guard.state.users
 
-    def _record(
-        self, entry: Entry, operation: Operation | None, call: Call, response: bytes | None
-    ) -> None:
+    def _record(self, entry: Entry, rpc: Rpc, call: Call, response: bytes | None) -> None:
         data, call.request_bytes = call.request_bytes, None
         try:
-            is_write = operation is not None and _describe(entry, operation, data, response)
+            is_write = _describe(entry, rpc, data, response)
             is_failed_login = entry.operation == "Authenticate" and entry.result is not Result.OK
             if is_failed_login and entry.user not in self._guard.state.users:
                 entry.user = ""  # it may be a password or a token in the wrong field
@@ -124,21 +118,23 @@ class CallAudit:
         return call.certificate_name if self._by_certificate else ""
 
 
-def _describe(
-    entry: Entry, operation: Operation, data: bytes | None, response: bytes | None
-) -> bool:
+def _may_write(rpc: Rpc) -> bool:
+    return bool(rpc.writes) or rpc is SNAPSHOT
+
+
+def _describe(entry: Entry, rpc: Rpc, data: bytes | None, response: bytes | None) -> bool:
     """Complete an entry from its request and response, and return whether the request writes."""
-    only_reads = operation.only_reads
     if data is None:  # the call ended before its request had arrived
-        return only_reads is not True
+        return _may_write(rpc)
     try:
-        request = operation.request_type.FromString(data)
+        request = rpc.signature.request.FromString(data)
     except DecodeError:
         entry.result = Result.DENIED if entry.result is Result.DENIED else Result.FAILED
-        return only_reads is not True
-    is_write = not (only_reads(request) if callable(only_reads) else only_reads)
+        return _may_write(rpc)
+    is_write = rpc.is_write(request) or rpc is SNAPSHOT
     if is_write or entry.result is Result.DENIED:
-        operation.describe(entry, request, response)
+        if describe := description_of(rpc):
+            describe(entry, request, response)
         entry.revision = _revision(response or b"")
     return is_write
 
@@ -150,7 +146,7 @@ def _revision(response: bytes) -> int:
     return CompactionResponse.FromString(response[: 2 + response[1]]).header.revision
 
 
-def _keep_request(handler: Callable[[Call, bytes], None], call: Call, data: bytes) -> None:
+def _keep_request(handler: Handler, call: Call, data: bytes) -> None:
     call.request_bytes = data
     handler(call, data)
 

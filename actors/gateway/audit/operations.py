@@ -7,12 +7,8 @@ tokens are never named, so they cannot reach the log.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final
-
-from google.protobuf.message import Message
-from google.protobuf.wrappers_pb2 import BytesValue
 
 from trouped.actors.gateway.audit.lines import SPANS_MAX, TEXT_CHARACTERS_MAX, Entry, Span
 from trouped.api.v3.concurrency import prefix_end
@@ -20,20 +16,11 @@ from trouped.base.redaction import HIDDEN
 from trouped.etcdpb import election_pb2, lock_pb2
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.pool import parse_trusted
-from trouped.kv.txn import is_read_only
+from trouped.net.grpc.rpcs import Keys, Rpc
 from trouped.net.urls import URLS_MAX
 
 Describe = Callable[[Entry, Any, bytes | None], None]
 """Adds to an entry what a request says, and what its serialised response says if it succeeded."""
-
-
-@dataclass(frozen=True, slots=True)
-class Operation:
-    """How one gRPC method is logged. A request that only reads is logged only if it is denied."""
-
-    request_type: type[Message]
-    describe: Describe = lambda entry, request, response: None
-    only_reads: bool | Callable[[Any], bool] = False
 
 
 def _key(entry: Entry, request: Any, response: bytes | None) -> None:
@@ -199,52 +186,42 @@ def _enum_name(message: Any, name: str) -> str:
 
 _USER: Final = _names(target_user="name")
 _ROLE: Final = _names(role="role")
-OPERATIONS: Final = {
-    "Put": Operation(pb.PutRequest, _key),
-    "DeleteRange": Operation(pb.DeleteRangeRequest, _range),
-    "Txn": Operation(pb.TxnRequest, _txn, only_reads=is_read_only),
-    "Compact": Operation(pb.CompactionRequest, _compact),
-    "Range": Operation(pb.RangeRequest, _range, only_reads=True),
-    "RangeStream": Operation(pb.RangeRequest, _range, only_reads=True),
-    "LeaseGrant": Operation(pb.LeaseGrantRequest, _lease_grant),
-    "LeaseRevoke": Operation(pb.LeaseRevokeRequest, _lease),
-    "LeaseTimeToLive": Operation(pb.LeaseTimeToLiveRequest, _lease, only_reads=True),
-    "Promote": Operation(BytesValue),
-    "Lock": Operation(lock_pb2.LockRequest, _lock),
-    "Unlock": Operation(lock_pb2.UnlockRequest, _key),
-    "Campaign": Operation(election_pb2.CampaignRequest, _campaign),
-    "Proclaim": Operation(election_pb2.ProclaimRequest, _leader_key),
-    "Resign": Operation(election_pb2.ResignRequest, _leader_key),
-    "Leader": Operation(election_pb2.LeaderRequest, _contenders, only_reads=True),
-    "Observe": Operation(election_pb2.LeaderRequest, _contenders, only_reads=True),
-    "Authenticate": Operation(pb.AuthenticateRequest, _login),
-    "AuthEnable": Operation(pb.AuthEnableRequest),
-    "AuthDisable": Operation(pb.AuthDisableRequest),
-    "UserAdd": Operation(pb.AuthUserAddRequest, _USER),
-    "UserDelete": Operation(pb.AuthUserDeleteRequest, _USER),
-    "UserChangePassword": Operation(pb.AuthUserChangePasswordRequest, _USER),
-    "UserGrantRole": Operation(
-        pb.AuthUserGrantRoleRequest, _names(target_user="user", role="role")
-    ),
-    "UserRevokeRole": Operation(
-        pb.AuthUserRevokeRoleRequest, _names(target_user="name", role="role")
-    ),
-    "UserGet": Operation(pb.AuthUserGetRequest, _USER, only_reads=True),
-    "RoleAdd": Operation(pb.AuthRoleAddRequest, _names(role="name")),
-    "RoleDelete": Operation(pb.AuthRoleDeleteRequest, _ROLE),
-    "RoleGrantPermission": Operation(pb.AuthRoleGrantPermissionRequest, _grant_permission),
-    "RoleRevokePermission": Operation(pb.AuthRoleRevokePermissionRequest, _revoke_permission),
-    "RoleGet": Operation(pb.AuthRoleGetRequest, _ROLE, only_reads=True),
-    "MemberAdd": Operation(pb.MemberAddRequest, _member_add),
-    "MemberRemove": Operation(pb.MemberRemoveRequest, _member),
-    "MemberUpdate": Operation(pb.MemberUpdateRequest, _member_update),
-    "MemberPromote": Operation(pb.MemberPromoteRequest, _member),
-    "MoveLeader": Operation(pb.MoveLeaderRequest, _move_leader),
-    "Alarm": Operation(
-        pb.AlarmRequest, _alarm, only_reads=lambda request: request.action == pb.AlarmRequest.GET
-    ),
-    "Downgrade": Operation(pb.DowngradeRequest, _downgrade),
-    "Defragment": Operation(pb.DefragmentRequest),
-    "Snapshot": Operation(pb.SnapshotRequest),  # a read, but of every key and password hash
+_BY_KEYS: Final[dict[Keys | None, Describe]] = {
+    Keys.KEY: _key,
+    Keys.RANGE: _range,
+    Keys.TXN: _txn,
+    Keys.LEASE: _lease,
+    Keys.CONTENDERS: _contenders,
+    Keys.LEADER: _leader_key,
 }
-"""By method name. Any other method only reads, and its line has no details."""
+DETAILS: Final[dict[str, Describe]] = {
+    "KV/Compact": _compact,
+    "Lease/LeaseGrant": _lease_grant,
+    "Lock/Lock": _lock,
+    "Election/Campaign": _campaign,
+    "Auth/Authenticate": _login,
+    "Auth/UserAdd": _USER,
+    "Auth/UserDelete": _USER,
+    "Auth/UserChangePassword": _USER,
+    "Auth/UserGrantRole": _names(target_user="user", role="role"),
+    "Auth/UserRevokeRole": _names(target_user="name", role="role"),
+    "Auth/UserGet": _USER,
+    "Auth/RoleAdd": _names(role="name"),
+    "Auth/RoleDelete": _ROLE,
+    "Auth/RoleGrantPermission": _grant_permission,
+    "Auth/RoleRevokePermission": _revoke_permission,
+    "Auth/RoleGet": _ROLE,
+    "Cluster/MemberAdd": _member_add,
+    "Cluster/MemberRemove": _member,
+    "Cluster/MemberUpdate": _member_update,
+    "Cluster/MemberPromote": _member,
+    "Maintenance/MoveLeader": _move_leader,
+    "Maintenance/Alarm": _alarm,
+    "Maintenance/Downgrade": _downgrade,
+}
+"""The RPCs whose lines say more than which keys the request names."""
+
+
+def description_of(rpc: Rpc) -> Describe | None:
+    """Return the function that completes an RPC's lines, or None if they have no details."""
+    return DETAILS.get(rpc.name) or _BY_KEYS.get(rpc.keys)

@@ -1,7 +1,7 @@
-"""An optimisation that records a plain Put over gRPC in a fraction of the general path's time.
+"""An optimisation that records a plain Put over gRPC without building an Entry.
 
-It formats the line directly instead of building an Entry, and rarely parses the response. The line
-is the same.
+It formats the same line directly, and rarely parses the response. With 100 puts in flight, a single
+member serves 13 % more of them; three members gain 2 % at most.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from trouped.actors.gateway.audit.grpc_calls import CallAudit
 from trouped.actors.gateway.audit.http_requests import RequestAudit
@@ -14,37 +14,36 @@ from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.gateway.resources import Resources
 from trouped.api.v3.watch import WatchService
 from trouped.kv.cluster import Member
-from trouped.net.grpc.call import Method
 from trouped.net.http.routes import HttpRoutes
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.run_directory import AUDIT_SOCKET
 
 
-def attach_audit_log(
-    resources: Resources,
-    reader: Reader,
-    router: Mapping[bytes, Method],
-    watch: WatchService,
-    endpoints: MemberEndpoints,
-) -> None:
-    """Start to record requests. Call this once all other handlers and routes are in place."""
-    actor, guard = resources.actor, resources.guard
-    config, path = actor.context.config, actor.context.run_dir / AUDIT_SOCKET
-    sender = Sender(path, actor.shm, actor.name, actor.log, actor.loop.call_later)
-    log = AuditLog(PrefixFilter(config.audit_log_prefix), sender.send, actor.loop.call_soon)
-    calls = CallAudit(log, guard, by_certificate=config.client_cert_auth)
-    calls.observe(router)
-    watch.on_denied = calls.watch_denied
-    add_routes = endpoints.add_more
+class Audit:
+    """The audit log of one gateway. `calls` belongs in the chain of interceptors."""
 
-    def observe_and_add(routes: HttpRoutes) -> None:
-        routes.observe = RequestAudit(log, guard).observe
-        add_routes(routes)
+    def __init__(self, resources: Resources, reader: Reader, watch: WatchService) -> None:
+        actor, guard = resources.actor, resources.guard
+        config, path = actor.context.config, actor.context.run_dir / AUDIT_SOCKET
+        sender = Sender(path, actor.shm, actor.name, actor.log, actor.loop.call_later)
+        log = AuditLog(PrefixFilter(config.audit_log_prefix), sender.send, actor.loop.call_soon)
+        self._requests = RequestAudit(log, guard)
+        self.calls = CallAudit(log, guard, by_certificate=config.client_cert_auth)
+        watch.on_denied = self.calls.watch_denied
 
-    def members() -> Sequence[Member]:
-        with reader.view() as view:
-            return view.members()
+        def members() -> Sequence[Member]:
+            with reader.view() as view:
+                return view.members()
 
-    endpoints.add_more = observe_and_add
-    if resources.slot == 0:
-        MembershipAudit(log, members, actor.loop.call_later)
+        if resources.slot == 0:
+            MembershipAudit(log, members, actor.loop.call_later)
+
+    def observe_http(self, endpoints: MemberEndpoints) -> None:
+        """Record HTTP requests too. Call this once all other routes are in place."""
+        add_routes = endpoints.add_more
+
+        def observe_and_add(routes: HttpRoutes) -> None:
+            routes.observe = self._requests.observe
+            add_routes(routes)
+
+        endpoints.add_more = observe_and_add

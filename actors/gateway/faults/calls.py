@@ -1,8 +1,7 @@
 """Applies the rules that fail or delay calls, or lose their responses.
 
-It wraps the handlers in the gateway's routing table. gRPC, JSON and WebSocket share that table, so
-a rule affects them alike. A rule applies to a unary call, or to one request message of a stream.
-The oldest rule that matches wins.
+gRPC, JSON and WebSocket calls share the chain of interceptors, so a rule affects them alike. A rule
+applies to a unary call, or to one request message of a stream. The oldest rule that matches wins.
 """
 
 from __future__ import annotations
@@ -10,16 +9,18 @@ from __future__ import annotations
 import random
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from trouped.actors.gateway.faults.matching import ClientRequest
 from trouped.faults.clients.rules import Rule, Rules
-from trouped.faults.clients.spec import DATA_METHODS, ERRORS, METHODS
+from trouped.faults.clients.spec import ERRORS
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, Status
 from trouped.net.containment import guarded
-from trouped.net.grpc.call import Call, Method, Payload, StreamHandler
+from trouped.net.grpc.call import Call, Payload, StreamHandler
+from trouped.net.grpc.router import Handler
+from trouped.net.grpc.rpcs import Rpc
 from trouped.storage.read.reader import Reader
 
 HELD_BYTES_MAX: Final = 64 << 20
@@ -41,26 +42,16 @@ class CallFaults:
         self._later = later
         self._held_bytes = 0
 
-    def wrap(self, router: Mapping[bytes, Method]) -> None:
-        """Replace the handlers of all methods that a rule can name."""
-        for path, method in router.items():
-            name = path.rpartition(b"/")[2].decode()
-            if name not in METHODS:
-                continue
-            if method.message is not None:
-                method.message = partial(self._handle, name, method.message)
-            elif method.opened is not None:
-                method.opened = partial(self._open, name, method.opened)
+    def intercept(self, rpc: Rpc, handler: Handler) -> Handler:
+        """The interceptor for the RPCs that a rule can name."""
+        if not rpc.faults:
+            return handler
+        if rpc.signature.streams_requests:
+            return lambda call: _Stream(self, rpc, call, handler(call))
+        return partial(self._handle, rpc, handler)
 
-    def _open(
-        self, name: str, opened: Callable[[Call], StreamHandler], call: Call
-    ) -> StreamHandler:
-        return _Stream(self, name, call, opened(call))
-
-    def _handle(
-        self, name: str, handler: Callable[[Call, bytes], None], call: Call, data: bytes
-    ) -> None:
-        rule = self.choose(name, data)
+    def _handle(self, rpc: Rpc, handler: Handler, call: Call, data: bytes) -> None:
+        rule = self.choose(rpc, data)
         if rule is None:
             handler(call, data)
         elif rule.fault.verb == "lose-response":
@@ -74,13 +65,13 @@ class CallFaults:
         else:
             call.reply(response)
 
-    def choose(self, name: str, data: bytes) -> Rule | None:
+    def choose(self, rpc: Rpc, data: bytes) -> Rule | None:
         """Return the rule that affects a request, if any.
 
         The request counts as one of the rule's hits, except that `lose-response` counts responses.
         """
         for rule in self._rules.active():
-            fault, request = rule.fault, ClientRequest(name, data, self._reader)
+            fault, request = rule.fault, ClientRequest(rpc, data, self._reader)
             if fault.verb == "no-leader":
                 if request.needs_leader and rule.claim():
                     return rule
@@ -122,11 +113,9 @@ class CallFaults:
 def _matches(rule: Rule, request: ClientRequest) -> bool:
     fault = rule.fault
     if fault.methods:
-        is_chosen = request.method in fault.methods
-    elif fault.verb == "lose-response":
-        is_chosen = request.writes
+        is_chosen = request.rpc.method in fault.methods
     else:
-        is_chosen = request.method in DATA_METHODS
+        is_chosen = request.rpc.concerns_data and (fault.verb != "lose-response" or request.writes)
     return (
         is_chosen
         and (fault.prefix is None or request.concerns(fault.prefix))
@@ -186,9 +175,9 @@ class _Stream:
 
     QUEUED_BYTES_MAX: Final = 4 << 20
 
-    def __init__(self, faults: CallFaults, name: str, call: Call, inner: StreamHandler) -> None:
+    def __init__(self, faults: CallFaults, rpc: Rpc, call: Call, inner: StreamHandler) -> None:
         self._faults = faults
-        self._name = name
+        self._rpc = rpc
         self._call = call
         self._inner = inner
         self._is_delayed = False
@@ -201,7 +190,7 @@ class _Stream:
             self._queued_bytes += len(message) + CALL_BYTES
             if self._queued_bytes > self.QUEUED_BYTES_MAX:
                 self._call.cut_off(REQUEST_TOO_MANY_REQUESTS)
-        elif (rule := self._faults.choose(self._name, message)) is None:
+        elif (rule := self._faults.choose(self._rpc, message)) is None:
             self._inner.on_message(message)
         else:
             self._is_delayed = True

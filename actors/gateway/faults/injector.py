@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any, Final
 
@@ -18,7 +18,6 @@ from trouped.faults.clients.injection import QUOTA_GATEWAY
 from trouped.faults.clients.rules import Rules
 from trouped.kv.errors import EtcdError
 from trouped.net.containment import contain
-from trouped.net.grpc.call import Method
 
 TICK_SECONDS: Final = 0.1
 JOBS_KEPT: Final = 256
@@ -26,15 +25,9 @@ Answer = dict[str, Any]
 
 
 class ClientFaults:
-    """The client faults of one gateway. Creating it replaces handlers in `router`."""
+    """The client faults of one gateway."""
 
-    def __init__(
-        self,
-        resources: Resources,
-        backend: GatewayBackend,
-        watch: WatchService,
-        router: Mapping[bytes, Method],
-    ) -> None:
+    def __init__(self, resources: Resources, backend: GatewayBackend, watch: WatchService) -> None:
         actor = self._actor = resources.actor
         self._rules = Rules(actor.context.run_dir)
         self._watches = WatchFaults(self._rules, watch)
@@ -49,8 +42,7 @@ class ClientFaults:
         }
         self._jobs: dict[str, Future[Answer]] = {}  # used by the control thread only
         self._disarming: asyncio.Task[Answer] | None = None
-        router[b"/etcdserverpb.Watch/Watch"].opened = self._watches.open
-        CallFaults(self._rules, backend.reader, actor.later).wrap(router)
+        self.calls = CallFaults(self._rules, backend.reader, actor.later)
         actor.loop.call_later(TICK_SECONDS, self._tick)
 
     def order(self, request: dict[str, Any]) -> Answer:

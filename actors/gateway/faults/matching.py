@@ -4,35 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Any, Final
+from typing import Any
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import DecodeError
 
-from trouped.etcdpb import election_pb2, lock_pb2
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.faults.clients.spec import DATA_METHODS, WRITES
 from trouped.kv.txn import is_read_only, is_serializable
+from trouped.net.grpc.rpcs import Keys, Rpc
 from trouped.storage.read.reader import Reader
-
-_TYPES: Final[dict[str, type[Message]]] = {
-    "Range": pb.RangeRequest,
-    "RangeStream": pb.RangeRequest,
-    "Put": pb.PutRequest,
-    "DeleteRange": pb.DeleteRangeRequest,
-    "Txn": pb.TxnRequest,
-    "Watch": pb.WatchRequest,
-    "LeaseRevoke": pb.LeaseRevokeRequest,
-    "LeaseKeepAlive": pb.LeaseKeepAliveRequest,
-    "LeaseTimeToLive": pb.LeaseTimeToLiveRequest,
-    "Lock": lock_pb2.LockRequest,
-    "Unlock": lock_pb2.UnlockRequest,
-    "Campaign": election_pb2.CampaignRequest,
-    "Proclaim": election_pb2.ProclaimRequest,
-    "Resign": election_pb2.ResignRequest,
-    "Leader": election_pb2.LeaderRequest,
-    "Observe": election_pb2.LeaderRequest,
-}
-_LOCAL: Final = ("Watch", "LeaseLeases")
 
 
 def overlaps(prefix: bytes, begin: bytes, end: bytes | None) -> bool:
@@ -48,10 +27,10 @@ def holds_prefix(view: Any, lease_id: int, prefix: bytes) -> bool:
 
 
 class ClientRequest:
-    """One request message of the RPC `method`. It is parsed only if a rule depends on it."""
+    """One request message of an RPC. It is parsed only if a rule depends on it."""
 
-    def __init__(self, method: str, data: bytes, reader: Reader) -> None:
-        self.method = method
+    def __init__(self, rpc: Rpc, data: bytes, reader: Reader) -> None:
+        self.rpc = rpc
         self._data = data
         self._reader = reader
 
@@ -59,7 +38,7 @@ class ClientRequest:
     def _message(self) -> Any:
         """The parsed request. None if it names no keys, or is malformed and so will be refused."""
         try:
-            return _TYPES[self.method].FromString(self._data) if self.method in _TYPES else None
+            return self.rpc.signature.request.FromString(self._data) if self.rpc.keys else None
         except DecodeError:
             return None
 
@@ -68,7 +47,7 @@ class ClientRequest:
         message = self._message
         if message is None:
             return False
-        if self.method.startswith("Lease"):
+        if self.rpc.keys is Keys.LEASE:
             with self._reader.view() as view:
                 return holds_prefix(view, message.ID, prefix)
         return any(
@@ -79,9 +58,7 @@ class ClientRequest:
     @property
     def writes(self) -> bool:
         """Whether the request may change the store."""
-        if isinstance(self._message, pb.TxnRequest):
-            return not is_read_only(self._message)
-        return self.method in WRITES
+        return bool(self.rpc.writes) if self._message is None else self.rpc.is_write(self._message)
 
     @property
     def needs_leader(self) -> bool:
@@ -91,7 +68,7 @@ class ClientRequest:
             return not message.serializable
         if isinstance(message, pb.TxnRequest):
             return not (is_read_only(message) and is_serializable(message))
-        return self.method in DATA_METHODS and self.method not in _LOCAL
+        return self.rpc.concerns_data and not self.rpc.leaderless
 
 
 def _ranges(message: Any) -> Iterator[tuple[bytes, bytes]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 from trouped.actors.gateway.faults.matching import overlaps
 from trouped.api.v3.watch import WatchService, WatchStream
@@ -14,17 +15,11 @@ from trouped.net.grpc.call import Call
 
 
 class WatchFaults:
-    """Opens the watch streams of one gateway, and injects faults into them."""
+    """Injects faults into the watch streams of one gateway."""
 
     def __init__(self, rules: Rules, service: WatchService) -> None:
-        self._rules = rules
         self._service = service
-
-    def open(self, call: Call) -> WatchStream:
-        """Create and register the handler of a new stream, like `WatchService.open`."""
-        stream = _FaultyStream(self._service, call, self._rules)
-        self._service.streams[stream] = None
-        return stream
+        service.new_stream = partial(_FaultyStream, rules=rules)
 
     def cancel(self, prefix: bytes | None, compacted: int) -> int:
         """Cancel the watchers of a prefix, as compacted at that revision unless it is 0.

@@ -12,7 +12,7 @@ only while there are requests.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from math import log
 from typing import Any, Final, Protocol
 
@@ -20,22 +20,15 @@ from google.protobuf.message import DecodeError
 
 from trouped.api.auth.authenticator import Authenticator
 from trouped.base.key_names import NAME_BYTES_MAX
-from trouped.etcdpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest
-from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.connection import Call
+from trouped.net.grpc.router import Handler
+from trouped.net.grpc.rpcs import Keys, Rpc
 from trouped.observe.hot_counts import Client, HotCounts, Report, txn_keys
 
 SAMPLES_PER_SECOND: Final = 200
 TICK_SECONDS: Final = 0.1
 BURST_SAMPLES: Final = 400
 """When the load jumps, the gaps quadruple each time that this many keys have been counted."""
-REQUEST_TYPES: Final = {
-    b"/etcdserverpb.KV/Put": PutRequest,
-    b"/etcdserverpb.KV/DeleteRange": DeleteRangeRequest,
-    b"/etcdserverpb.KV/Range": RangeRequest,
-    b"/etcdserverpb.KV/RangeStream": RangeRequest,
-    b"/etcdserverpb.KV/Txn": TxnRequest,
-}
-Handler = Callable[[Call, bytes], None]
 _Sample = tuple[Call, int, bool]
 """A call, the number of calls that it stands for, and whether it writes."""
 
@@ -86,9 +79,9 @@ class _Pace:
 
 
 class HotSampler:
-    """Wraps the KV handlers in `router`, and counts a sample of their requests."""
+    """Counts a sample of the KV requests that name keys."""
 
-    def __init__(self, router: Mapping[bytes, Method], guard: Authenticator, loop: Loop) -> None:
+    def __init__(self, guard: Authenticator, loop: Loop) -> None:
         self._guard = guard
         self._loop = loop
         self._counts = HotCounts(loop.time())
@@ -99,19 +92,18 @@ class HotSampler:
         # A client is identified one tick later, by when the call's token has been looked up.
         self._new: list[_Sample] = []
         self._older: list[_Sample] = []
-        for path, request_type in REQUEST_TYPES.items():
-            method = router[path]
-            assert method.message is not None
-            method.message = self._sampling(method.message, request_type)
 
-    def _sampling(self, handler: Handler, request_type: Any) -> Handler:
+    def intercept(self, rpc: Rpc, handler: Handler) -> Handler:
+        """The interceptor that samples requests."""
+        if rpc.service != "KV" or rpc.keys is None:
+            return handler
         pace = _Pace(self._random)
         self._paces.append(pace)
 
         def handle(call: Call, data: bytes) -> None:
             pace.left = left = pace.left - 1
             if not left:
-                self._sample(pace, call, *_keys_of(request_type, data))
+                self._sample(pace, call, *_keys_of(rpc, data))
             handler(call, data)
 
         return handle
@@ -162,12 +154,12 @@ class HotSampler:
         return self._counts.report(self._loop.time())
 
 
-def _keys_of(request_type: Any, data: bytes) -> tuple[list[bytes], list[bytes]]:
+def _keys_of(rpc: Rpc, data: bytes) -> tuple[list[bytes], list[bytes]]:
     """Return the keys that a request writes, and those that it reads."""
     try:
-        request = request_type.FromString(data)
+        request = rpc.signature.request.FromString(data)
     except DecodeError:  # the handler reports it to the client
         return [], []
-    if request_type is TxnRequest:
+    if rpc.keys is Keys.TXN:
         return txn_keys(request)
-    return ([], [request.key]) if request_type is RangeRequest else ([request.key], [])
+    return ([request.key], []) if rpc.writes else ([], [request.key])

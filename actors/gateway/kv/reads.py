@@ -43,13 +43,6 @@ RETRY_SECONDS: Final = 0.5
 SOON_SECONDS: Final = 0.001
 NAMED_MAX: Final = 8
 """The most reads of one ReadIndex batch whose kind (range, txn, ...) the flight recorder notes."""
-OPERATIONS: Final = {
-    b"/etcdserverpb.KV/Range": Operation.RANGE,
-    b"/etcdserverpb.KV/RangeStream": Operation.RANGE,
-    b"/etcdserverpb.KV/Txn": Operation.TXN,
-    b"/etcdserverpb.Lease/LeaseTimeToLive": Operation.LEASE_TIME_TO_LIVE,
-}
-"""The operation that the flight recorder notes for each gRPC method that reads."""
 
 
 @slotted

@@ -12,20 +12,19 @@ from __future__ import annotations
 
 import asyncio
 import json
-from functools import partial
+from functools import partial, partialmethod
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 from google.protobuf.wrappers_pb2 import BytesValue, UInt64Value
 
 from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
-from trouped.actors.source.verification import IDENTIFY
 from trouped.api.auth.admin_only import as_root
 from trouped.api.backend import Backend
 from trouped.kv.errors import MIGRATION_COPYING, MIGRATION_OLD_MEMBERS, Code, EtcdError, by_text
 from trouped.kv.migration.state import OVERTAKEN, Phase, Verb
 from trouped.net.client.errors import CallError
-from trouped.net.grpc.call import Call, Method
+from trouped.net.grpc.call import Call
 from trouped.policy.migration.fences import alarm_problem, own_fences
 from trouped.policy.migration.identity import Position
 
@@ -45,15 +44,8 @@ class MigrationControl:
         self._backend = backend
         self._migration = migration
 
-    def methods(self) -> dict[bytes, Method]:
-        """Return the service's handlers, keyed by gRPC method path."""
-        verbs = {b"Status": None, b"Compare": Verb.COMPARE, b"Promote": Verb.PROMOTE}
-        return {
-            b"/trouped.Follow/" + name: Method.unary(partial(self._handle, verb))
-            for name, verb in verbs.items()
-        } | {IDENTIFY.encode(): Method.unary(self._identify)}
-
-    def _identify(self, call: Call, data: bytes) -> None:
+    def identify(self, call: Call, data: bytes) -> None:
+        """Respond with the migration's ID."""
         migration_id = self._migration.replica.refresh().migration_id
         call.reply(UInt64Value(value=migration_id).SerializeToString())
 
@@ -64,6 +56,10 @@ class MigrationControl:
             return
         work = partial(self._serve, verb, call, *request)
         as_root(self._backend, call, partial(migration.start, call, work))
+
+    status = partialmethod(_handle, None)
+    compare = partialmethod(_handle, Verb.COMPARE)
+    promote = partialmethod(_handle, Verb.PROMOTE)
 
     async def _serve(self, verb: Verb | None, call: Call, number: int, force: bool) -> None:
         migration, relay = self._migration, self._migration.relay

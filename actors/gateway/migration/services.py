@@ -8,14 +8,12 @@ are forwarded with that part, so the source checks them against the client's own
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, cast
 
 from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
-from trouped.api.auth.admin_only import ADMIN_METHODS
 from trouped.api.auth.authenticator import SOURCE_TOKEN_MARK
-from trouped.api.v3.auth import CHANGES
 from trouped.etcdpb.rpc_pb2 import AuthenticateResponse
 from trouped.kv.errors import (
     AUTH_FAILED,
@@ -29,22 +27,14 @@ from trouped.kv.errors import (
 from trouped.kv.migration.state import Phase
 from trouped.net.client.calls import parse
 from trouped.net.client.errors import CallError
-from trouped.net.grpc.call import Call, Method, StreamHandler
-
-Handler = Callable[[Call, bytes], None]
+from trouped.net.grpc.call import Call, StreamHandler
+from trouped.net.grpc.router import Handler
+from trouped.net.grpc.rpcs import Access, Rpc
 
 LOGIN_SECONDS: Final = 2.0
 IMPATIENT_SECONDS: Final = 0.5
 """How long a login waits for a connection, or for new users, while the migration has a problem."""
 USERS_BEHIND: Final = "trouped: the source accepts this password, but it has not been copied yet"
-USER_CHANGES: Final = (
-    *(f"Auth/{name.decode()}" for name in CHANGES),
-    *("Auth/AuthDisable", "Auth/UserAdd", "Auth/UserChangePassword"),
-)
-SOURCE_READS: Final = (
-    *("Lease/LeaseTimeToLive", "Lease/LeaseLeases"),
-    *("Auth/AuthStatus", "Auth/UserGet", "Auth/UserList", "Auth/RoleGet", "Auth/RoleList"),
-)
 
 
 class MigrationServices:
@@ -55,34 +45,27 @@ class MigrationServices:
         self._replica = migration.replica
         self._relay = migration.relay
 
-    def wrap(self, router: Mapping[bytes, Method]) -> None:
-        """Replace handlers in `router`."""
-        wrappers: dict[str, Callable[[Handler, Call, bytes], None]] = {
-            name: partial(self._forward, name) for name in (*USER_CHANGES, *SOURCE_READS)
+    def intercept(self, rpc: Rpc, handler: Handler) -> Handler:
+        """The interceptor of a migration."""
+        special: dict[str, Handler] = {
+            "Auth/Authenticate": self._authenticate,
+            "Maintenance/Snapshot": self._snapshot,
+            "Watch/Watch": self._watch,
         }
-        wrappers["Auth/Authenticate"] = self._authenticate
-        wrappers["Maintenance/Snapshot"] = self._snapshot
-        for name, wrapper in wrappers.items():
-            method = router[f"/etcdserverpb.{name}".encode()]
-            assert method.message is not None
-            method.message = partial(wrapper, method.message)
-        for path in (*ADMIN_METHODS, b"/etcdserverpb.Maintenance/Alarm"):
-            method = router[path]
-            assert method.message is not None
-            method.message = partial(self._once_copied, method.message)
+        if rpc.forwarded:
+            handler = partial(self._forward, rpc, handler)
+        elif rpc.name in special:
+            handler = partial(special[rpc.name], handler)
+        if rpc.access in (Access.ROOT, Access.ROOT_LINEARIZABLE, Access.ROOT_TO_WRITE):
+            handler = partial(self._once_copied, handler)
+        return handler
 
-    def wrap_watch(self, router: Mapping[bytes, Method]) -> None:
-        """Wrap the handler of watches. Call this last, because --enable-faults replaces it."""
-        watch = router[b"/etcdserverpb.Watch/Watch"]
-        assert watch.opened is not None
-        watch.opened = partial(self._watch, watch.opened)
-
-    def _forward(self, name: str, usual: Handler, call: Call, data: bytes) -> None:
-        migration, is_write = self._migration, name in USER_CHANGES
+    def _forward(self, rpc: Rpc, usual: Handler, call: Call, data: bytes) -> None:
+        migration, is_write = self._migration, bool(rpc.writes)
 
         async def work() -> None:
             migration.note_caller(call)
-            response = await self._relay.forward(name, data, call, is_write=is_write)
+            response = await self._relay.forward(rpc.name, data, call, is_write=is_write)
             if response is None or (not is_write and await migration.has_taken_over()):
                 usual(call, data)
                 return

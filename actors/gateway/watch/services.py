@@ -13,7 +13,6 @@ from trouped.api.backend import Backend
 from trouped.api.v3.election import ElectionService
 from trouped.api.v3.lock import LockService
 from trouped.api.v3.watch import WatchService
-from trouped.net.grpc.connection import Method
 from trouped.storage.read.events import EventReader
 from trouped.transport.shm.table import Cell
 
@@ -43,8 +42,8 @@ class WatchServices:
             max_request_bytes=config.max_request_bytes,
             progress_seconds=config.watch_progress_notify_interval_seconds,
         )
-        self._lock = LockService(backend, hub)
-        self._election = ElectionService(backend, hub)
+        self.lock = LockService(backend, hub)
+        self.election = ElectionService(backend, hub)
         backend.guard.changed = self.watch.recheck_permissions
 
     def _answer_progress_requests(self) -> None:
@@ -52,10 +51,6 @@ class WatchServices:
 
     def _hold_pruning(self, revision: int) -> None:
         self._shared.unread_revision = revision
-
-    def methods(self) -> dict[bytes, Method]:
-        """Return the gRPC methods of the three services, by path."""
-        return self.watch.methods() | self._lock.methods() | self._election.methods()
 
     def tick(self, now: float) -> None:
         """Poll shared memory for new revisions, send due progress notifications, update metrics."""

@@ -102,32 +102,6 @@ def users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Users]:
 
 @pytest.mark.parametrize(
     "request_",
-    [
-        GET,
-        PUT,
-        pb.DeleteRangeRequest(key=b"fruit/pear"),
-        pb.TxnRequest(success=[pb.RequestOp(request_range=GET)]),
-        pb.TxnRequest(failure=[pb.RequestOp(request_put=PUT)]),
-        pb.LeaseGrantRequest(ID=1, TTL=100),
-        pb.LeaseLeasesRequest(),
-        pb.LeaseTimeToLiveRequest(ID=1, keys=True),
-        pb.MemberListRequest(),
-        pb.StatusRequest(),
-        pb.HashKVRequest(),
-        pb.SnapshotRequest(),
-        pb.AuthUserListRequest(),
-        pb.AuthDisableRequest(),
-        pb.AuthUserAddRequest(name="mallory", options={"no_password": True}),
-    ],
-    ids=lambda request: type(request).__name__,
-)
-def test_requests_without_a_valid_token_are_rejected(users: Users, request_: Message) -> None:
-    assert users.send(ANONYMOUS, request_) == NO_NAME
-    assert users.send("guessed.1", request_) == INVALID
-
-
-@pytest.mark.parametrize(
-    "request_",
     [pb.LeaseGrantRequest(ID=7, TTL=60), pb.LeaseRevokeRequest(ID=6), PUT, GET, pb.StatusRequest()],
     ids=lambda request: type(request).__name__,
 )

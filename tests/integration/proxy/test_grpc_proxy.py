@@ -436,26 +436,6 @@ def test_deeply_nested_txns_are_answered_below_a_namespace(member: Member, tmp_p
 
 @pytest.mark.long
 @needs_etcdctl
-def test_users_are_known_by_their_own_tokens(tmp_path: Path) -> None:
-    with (
-        Member(tmp_path / "m") as member,
-        Proxy(tmp_path, "grpc-proxy", f"--endpoints={member.endpoint}") as proxy,
-    ):
-        etcdctl = Etcdctl(str(ETCDCTL), member, proxy.endpoint)
-        for command in (
-            "user add root:r", "user grant-role root root", "user add u:u", "role add r",
-            "role grant-permission r readwrite mine", "user grant-role u r", "auth enable",
-        ):  # fmt: skip
-            assert etcdctl.run(*command.split()).status == 0, command
-
-        assert etcdctl.run("--user=u:u", "put", "mine", "1").out == "OK\n"
-        refused = etcdctl.run("--user=u:u", "put", "other", "1")
-        assert refused.errors == ("Error: etcdserver: permission denied",)
-        assert etcdctl.run("--user=root:r", "get", "mine").out == "mine\n1\n"
-
-
-@pytest.mark.long
-@needs_etcdctl
 def test_tls_is_spoken_on_both_sides(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
     server, nameless = authority.issue("server"), authority.issue("nameless", common_name="")

@@ -20,11 +20,11 @@ from benchmarks.servers import procfs
 from tests.support.member.backup import TROUPECTL
 from tests.support.space import expected_figures, figures, troupectl
 from tests.support.timing import timing_checks
-from trouped.actors.gateway.kv.hot_sampler import REQUEST_TYPES, HotSampler
+from trouped.actors.gateway.kv.hot_sampler import HotSampler
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.token_factory import tokens_of
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.net.grpc.connection import Method
+from trouped.net.grpc.rpcs import RPCS
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 
@@ -106,14 +106,14 @@ def test_usage_of_a_million_keys_is_exact_quick_and_small(tmp_path: Path, patter
         assert writes.result.max < 250
 
 
-def tracking_seconds(method: bytes, data: bytes, rate: float) -> float:
+def tracking_seconds(method: str, data: bytes, rate: float) -> float:
     """Return the CPU time that the sampler adds to a request, at `rate` requests a second."""
     loop = uvloop.new_event_loop()
-    router = {path: Method.unary(lambda call, data: None) for path in REQUEST_TYPES}
-    plain: Any = router[method].message
-    HotSampler(router, Authenticator(tokens_of("simple", 300)), loop)
+    plain: Any = lambda call, data: None  # noqa: E731
+    sampler = HotSampler(Authenticator(tokens_of("simple", 300)), loop)
+    sampled = sampler.intercept(RPCS[method], plain)
     call, count = type("Call", (), {"peer": "127.0.0.1:1"}), int(rate / 10)
-    spent = {plain: 0.0, router[method].message: 0.0}
+    spent = {plain: 0.0, sampled: 0.0}
 
     def burst(handler: Any) -> None:
         began = time.thread_time()
@@ -145,7 +145,7 @@ def test_counting_hot_keys_takes_under_2_percent(tmp_path: Path, op: str, in_fli
         result = load(member.endpoint, Options(op=op, in_flight=in_flight, seconds=3))
         per_request = (procfs.cpu_seconds(gateway) - before) / result.all_ops
     key = b"/registry/pods/default/web-0"
-    method = b"/etcdserverpb.KV/Put" if op == "put" else b"/etcdserverpb.KV/Range"
+    method = "KV/Put" if op == "put" else "KV/Range"
     request = pb.PutRequest(key=key, value=bytes(256)) if op == "put" else pb.RangeRequest(key=key)
 
     added = tracking_seconds(method, request.SerializeToString(), result.ops_per_second)

@@ -41,7 +41,7 @@ from trouped.actors.shared.slots import Slot, cell_of
 from trouped.kv.batch import Op
 from trouped.kv.errors import NO_LEADER, NOT_SUPPORTED_FOR_LEARNER, Code
 from trouped.net.grpc.connection import Method
-from trouped.net.grpc.interceptors import Interceptor
+from trouped.net.grpc.interceptors import HeaderCheck
 from trouped.transport.shm.table import Cell, SharedTable
 
 PUT, RANGE = b"/etcdserverpb.KV/Put", b"/etcdserverpb.KV/Range"
@@ -107,7 +107,7 @@ def filled(shm: SharedTable) -> None:
     times.begins(bytes((Op.PUT,)))
     times.took(1000, b"")
     times.count()
-    ClientRequests(shm, "gateway-0", Interceptor(SharedMemberStatus(shm, 0)), [])
+    ClientRequests(shm, "gateway-0", HeaderCheck(SharedMemberStatus(shm, 0)), [])
     types, ranges, _ = gateway_timings(shm, "gateway-0")
     types.observe(2, 0.001)
     ranges.observe(1, 0.001)
@@ -304,7 +304,7 @@ def test_requests_are_counted_by_the_clients_version_in_all_gateways(member: Mem
     watch, status = b"/etcdserverpb.Watch/Watch", member.status
     told = {b"client-api-version": b"3.7"}
     counting = [
-        ClientRequests(member.shm, f"gateway-{slot}", Interceptor(status), [watch])
+        ClientRequests(member.shm, f"gateway-{slot}", HeaderCheck(status), [watch])
         for slot in (0, 1, 0)  # the last one is the first gateway, restarted
     ]
     for requests in counting:
@@ -332,7 +332,7 @@ def test_requests_are_counted_by_the_clients_version_in_all_gateways(member: Mem
 
 def test_cached_acceptance_is_rechecked_when_the_call_needs_it(member: Member) -> None:
     told = {b"client-api-version": b"3.5.1"}
-    requests = ClientRequests(member.shm, "gateway-0", Interceptor(member.status), [])
+    requests = ClientRequests(member.shm, "gateway-0", HeaderCheck(member.status), [])
     assert requests(PUT, told) is None
     assert requests(PUT, told) is None
 

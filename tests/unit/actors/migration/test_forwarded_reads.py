@@ -10,6 +10,7 @@ from trouped.actors.gateway import dispatcher
 from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
 from trouped.actors.gateway.migration.services import MigrationServices
 from trouped.net.grpc.connection import Limits
+from trouped.net.grpc.rpcs import RPCS
 
 PIECE = 50_000
 
@@ -42,7 +43,7 @@ def test_forwarded_reads_count_towards_the_limit_on_unread_responses(monkeypatch
     for _ in range(50):
         wire.call(LATER, b"")
         call, _ = wire.service.waiting.pop()
-        services._forward("Lease/LeaseTimeToLive", None, call, b"")
+        services._forward(RPCS["Lease/LeaseTimeToLive"], None, call, b"")
         wire.exchange()
 
     assert wire.server.http2.queued_body_size() < 24 * PIECE

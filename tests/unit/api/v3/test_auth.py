@@ -25,6 +25,7 @@ from trouped.kv.errors import (
     PASSWORD_CHECKED_EARLY,
     Code,
 )
+from trouped.net.grpc.rpcs import RPCS
 
 
 class Passwords:
@@ -55,8 +56,7 @@ class Harness:
 
     def ask(self, method: str, request: Any = None) -> Any:
         """Call a method, and return its response or None if there is none yet."""
-        path = b"/etcdserverpb.Auth/" + method.encode()
-        handler: Any = self.service.methods()[path].message
+        handler = getattr(self.service, RPCS[f"Auth/{method}"].handler_name)
         handler(self.caller, b"" if request is None else request.SerializeToString())
         self.backend.serve()
         return self.caller.outcomes[-1] if self.caller.outcomes else None

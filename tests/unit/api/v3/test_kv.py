@@ -37,6 +37,7 @@ from trouped.kv.errors import (
     Status,
 )
 from trouped.kv.txn import is_serializable
+from trouped.net.grpc.router import build_router
 
 LARGEST = 1000
 MAX_OPS = 3
@@ -76,7 +77,7 @@ class Harness:
         self.backend = Backend(View())
         backend: Any = self.backend
         service = KvService(backend, max_txn_ops=MAX_OPS, max_request_bytes=LARGEST)
-        self._methods = service.methods()
+        self._methods = build_router({"KV": service})
 
     def ask(self, method: str, request: Message | bytes) -> Caller:
         data = request if isinstance(request, bytes) else request.SerializeToString()

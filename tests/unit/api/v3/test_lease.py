@@ -110,13 +110,13 @@ def granted(backend: Backend) -> LeaseGrantRequest:
 def test_a_grant_is_proposed_with_the_minimum_ttl_applied(
     service: LeaseService, backend: Backend, ttl: int, proposed_value: int
 ) -> None:
-    service.grant(Caller(), LeaseGrantRequest(ID=8, TTL=ttl).SerializeToString())  # type: ignore[arg-type]
+    service.lease_grant(Caller(), LeaseGrantRequest(ID=8, TTL=ttl).SerializeToString())  # type: ignore[arg-type]
 
     assert granted(backend) == LeaseGrantRequest(ID=8, TTL=proposed_value)
 
 
 def test_a_grant_without_an_id_gets_a_positive_one(service: LeaseService, backend: Backend) -> None:
-    service.grant(Caller(), LeaseGrantRequest(TTL=60).SerializeToString())  # type: ignore[arg-type]
+    service.lease_grant(Caller(), LeaseGrantRequest(TTL=60).SerializeToString())  # type: ignore[arg-type]
 
     assert granted(backend).ID > 0
 
@@ -124,7 +124,7 @@ def test_a_grant_without_an_id_gets_a_positive_one(service: LeaseService, backen
 def test_a_grant_with_too_large_a_ttl_is_refused(service: LeaseService, backend: Backend) -> None:
     call: Any = Caller()
 
-    service.grant(call, LeaseGrantRequest(TTL=TTL_MAX + 1).SerializeToString())
+    service.lease_grant(call, LeaseGrantRequest(TTL=TTL_MAX + 1).SerializeToString())
 
     assert call.outcomes == [(Code.OUT_OF_RANGE, LEASE_TTL_TOO_LARGE.text)]
     assert backend.proposed == []
@@ -133,7 +133,7 @@ def test_a_grant_with_too_large_a_ttl_is_refused(service: LeaseService, backend:
 def test_a_revocation_is_proposed_unchanged(service: LeaseService, backend: Backend) -> None:
     data = LeaseRevokeRequest(ID=8).SerializeToString()
 
-    service.revoke(Caller(), data)  # type: ignore[arg-type]
+    service.lease_revoke(Caller(), data)  # type: ignore[arg-type]
 
     assert [(op, proposed_value) for op, proposed_value, _ in backend.proposed] == [
         (Op.LEASE_REVOKE, data)
@@ -143,7 +143,7 @@ def test_a_revocation_is_proposed_unchanged(service: LeaseService, backend: Back
 def test_leases_are_listed_from_the_database(service: LeaseService, backend: Backend) -> None:
     call: Any = Caller()
 
-    service.leases(call, LeaseLeasesRequest().SerializeToString())
+    service.lease_leases(call, LeaseLeasesRequest().SerializeToString())
     backend.serve()
 
     response = LeaseLeasesResponse.FromString(call.outcomes[0])
@@ -156,7 +156,7 @@ def test_leases_are_listed_by_remaining_ttl(service: LeaseService, backend: Back
     call: Any = Caller()
     backend.expiries = {5: 100, 7: 900}
 
-    service.leases(call, LeaseLeasesRequest().SerializeToString())
+    service.lease_leases(call, LeaseLeasesRequest().SerializeToString())
     backend.serve()
 
     response = LeaseLeasesResponse.FromString(call.outcomes[0])
@@ -174,7 +174,7 @@ def drain_and_serve(call: Any, backend: Backend) -> None:
 def test_leases_are_listed_when_the_client_reads(service: LeaseService, backend: Backend) -> None:
     call: Any = Caller()
     call.reads = False
-    service.leases(call, LeaseLeasesRequest().SerializeToString())
+    service.lease_leases(call, LeaseLeasesRequest().SerializeToString())
     backend.serve()
     early = list(call.outcomes)
 
@@ -190,7 +190,9 @@ def test_leases_are_listed_when_the_client_reads(service: LeaseService, backend:
 
 def time_to_live(service: LeaseService, backend: Backend, lease: int, *, keys: bool) -> Any:
     call: Any = Caller()
-    service.time_to_live(call, LeaseTimeToLiveRequest(ID=lease, keys=keys).SerializeToString())
+    service.lease_time_to_live(
+        call, LeaseTimeToLiveRequest(ID=lease, keys=keys).SerializeToString()
+    )
     backend.serve()
     return call
 
@@ -282,7 +284,7 @@ def test_keep_alives_are_answered_in_order_when_they_can_be(
     service: LeaseService, backend: Backend
 ) -> None:
     call: Any = Stream()
-    stream = service.keep_alive(call)
+    stream = service.lease_keep_alive(call)
     for lease in (1, 2, 3):
         stream.on_message(keep_alive(lease))
     first, second, third = (token for _, _, _, token in backend.asked)
@@ -302,7 +304,7 @@ def test_keep_alives_are_answered_in_order_when_they_can_be(
 
 def test_the_header_revision_predates_the_renewal(service: LeaseService, backend: Backend) -> None:
     call: Any = Stream()
-    stream = service.keep_alive(call)
+    stream = service.lease_keep_alive(call)
     stream.on_message(keep_alive(1))
     backend.member_status.revision = 99
     try:
@@ -320,7 +322,7 @@ def test_a_renewal_is_authorized_as_soon_as_auth_is_enabled(
     call: Any = Stream()
     backend.member_status.auth_enabled = True  # the Authenticator's cache does not know yet
     try:
-        service.keep_alive(call).on_message(keep_alive(1))
+        service.lease_keep_alive(call).on_message(keep_alive(1))
     finally:
         del backend.member_status.auth_enabled
 
@@ -332,7 +334,7 @@ def test_a_stream_ends_with_its_last_answer_after_the_client_has_closed_its_side
     service: LeaseService, backend: Backend
 ) -> None:
     call: Any = Stream()
-    stream = service.keep_alive(call)
+    stream = service.lease_keep_alive(call)
     stream.on_message(keep_alive(1))
     stream.on_half_close()
     assert call.outcomes == []
@@ -348,7 +350,7 @@ def test_a_keep_alive_that_fails_ends_the_stream_after_what_was_answered(
     service: LeaseService, backend: Backend
 ) -> None:
     call: Any = Stream()
-    stream = service.keep_alive(call)
+    stream = service.lease_keep_alive(call)
     for lease in (1, 2):
         stream.on_message(keep_alive(lease))
 
@@ -365,7 +367,7 @@ def test_a_flood_is_queued_and_eventually_fails_its_stream(
     monkeypatch.setattr(lease_module, "IN_FLIGHT_MAX", 2)
     monkeypatch.setattr(lease_module, "QUEUED_MAX", 3)
     call: Any = Stream()
-    stream = service.keep_alive(call)
+    stream = service.lease_keep_alive(call)
     for lease in range(1, 6):
         stream.on_message(keep_alive(lease))
     assert len(backend.asked) == 2
@@ -384,7 +386,7 @@ def test_renewals_pause_while_the_client_is_not_reading(
 ) -> None:
     monkeypatch.setattr(lease_module, "IN_FLIGHT_MAX", 1)
     call: Any = Stream()
-    stream = service.keep_alive(call)
+    stream = service.lease_keep_alive(call)
     for lease in (1, 2):
         stream.on_message(keep_alive(lease))
     call.writable = False
@@ -418,7 +420,7 @@ def test_a_renewal_needs_write_permission_on_all_of_the_leases_keys(
     call: Any = Stream()
     call.identity = backend.guard.identify({b"token": b"t"})
     call.identity.packed, call.identity.caller = 11, ("anna", 5)
-    stream = service.keep_alive(call)
+    stream = service.lease_keep_alive(call)
 
     stream.on_message(keep_alive(5))
     backend.serve()
@@ -435,7 +437,7 @@ def test_a_renewal_needs_write_permission_on_all_of_the_leases_keys(
 def test_a_malformed_keep_alive_ends_the_stream(service: LeaseService) -> None:
     call: Any = Stream()
 
-    service.keep_alive(call).on_message(b"\xff")
+    service.lease_keep_alive(call).on_message(b"\xff")
 
     assert call.outcomes[0][0] == Code.INTERNAL
 

@@ -44,6 +44,7 @@ from trouped.kv.errors import (
 )
 from trouped.kv.version import CLUSTER_VERSION, VERSION
 from trouped.net.grpc.connection import Method
+from trouped.net.grpc.router import build_router
 from trouped.raft.varint import varint
 
 SERVING, NOT_SERVING = HealthCheckResponse.SERVING, HealthCheckResponse.NOT_SERVING
@@ -106,7 +107,9 @@ class Harness:
         self.member = Status()
         self.backend = Backend(View(), self.member)
         backend: Any = self.backend
-        self._methods = MaintenanceService(backend).methods() | ClusterService(backend).methods()
+        self._methods = build_router(
+            {"Maintenance": MaintenanceService(backend), "Cluster": ClusterService(backend)}
+        )
 
     def ask(self, path: str, data: bytes) -> Caller:
         caller = call(self._methods, path, data)
@@ -344,7 +347,7 @@ class Health:
     def ask(self, method: str, service: str = "") -> Caller:
         request = HealthCheckRequest(service=service)
         path = f"/grpc.health.v1.Health/{method}"
-        return call(self.service.methods(), path, request.SerializeToString())
+        return call(build_router({"Health": self.service}), path, request.SerializeToString())
 
 
 @pytest.fixture

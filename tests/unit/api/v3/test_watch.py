@@ -82,7 +82,7 @@ class Harness:
 
     def open(self, **headers: str) -> tuple[StreamCall, WatchStream]:
         call: Any = StreamCall({k.encode(): v.encode() for k, v in headers.items()})
-        return call, self.service.open(call)
+        return call, self.service.watch(call)
 
     def send(self, **union: Any) -> None:
         self.stream.on_message(pb.WatchRequest(**union).SerializeToString())

@@ -12,7 +12,7 @@ from trouped.kv.errors import (
     NOT_SUPPORTED_FOR_LEARNER,
     Status,
 )
-from trouped.net.grpc.interceptors import Interceptor
+from trouped.net.grpc.interceptors import HeaderCheck
 
 PUT, RANGE = b"/etcdserverpb.KV/Put", b"/etcdserverpb.KV/Range"
 
@@ -27,7 +27,7 @@ class Member:
 
 def asked(member: Member, path: bytes = PUT, **headers: bytes) -> Status | None:
     fields = {name.replace("_", "-").encode(): value for name, value in headers.items()}
-    return Interceptor(member)(path, fields)
+    return HeaderCheck(member)(path, fields)
 
 
 def test_a_call_that_wants_a_leader_is_refused_at_once_without_one() -> None:

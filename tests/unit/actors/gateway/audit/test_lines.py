@@ -8,7 +8,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from google.protobuf.wrappers_pb2 import BytesValue
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,36 +19,23 @@ from trouped.actors.gateway.audit.lines import (
     line_of,
 )
 from trouped.actors.gateway.audit.log import AuditLog
-from trouped.actors.gateway.audit.operations import OPERATIONS
+from trouped.actors.gateway.audit.operations import DETAILS, description_of
 from trouped.actors.gateway.audit.put_fast_path import PutFastPath
 from trouped.api.header import HeaderWriter
-from trouped.etcdpb import election_pb2, lock_pb2
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.grpc.call import Call, Method
+from trouped.net.grpc.rpcs import RPCS
 from trouped.supervisor.logs.audit_writer import READ_BYTES
 from trouped.supervisor.logs.outlet import BUFFER_BYTES_MAX
 
-READS_WITHOUT_DETAILS = {
-    "AuthStatus", "Hash", "HashKV", "LeaseKeepAlive", "LeaseLeases", "MemberList", "RoleList",
-    "Status", "UserList", "Watch",
-}  # fmt: skip
 
-
-def test_every_method_is_described_or_known_to_be_a_read() -> None:
-    methods = {
-        method.name: method.input_type
-        for module in (pb, lock_pb2, election_pb2)
-        for service in module.DESCRIPTOR.services_by_name.values()
-        for method in service.methods
-    } | {"Promote": BytesValue.DESCRIPTOR}  # of `troupectl follow`
-
-    assert methods.keys() - OPERATIONS.keys() == READS_WITHOUT_DETAILS
-    for name, operation in OPERATIONS.items():
-        assert operation.request_type.DESCRIPTOR is methods[name]
+def test_every_description_fits_its_rpc() -> None:
+    assert DETAILS.keys() <= RPCS.keys()
+    for rpc in filter(description_of, RPCS.values()):
         for response in (None, b""):
-            entry = Entry("", "", "grpc", name, Result.OK)
-            operation.describe(entry, operation.request_type(), response)
-            assert json.loads(line_of(entry, "now"))["operation"] == name
+            entry = Entry("", "", "grpc", rpc.method, Result.OK)
+            description_of(rpc)(entry, rpc.signature.request(), response)
+            assert json.loads(line_of(entry, "now"))["operation"] == rpc.method
 
 
 @given(st.binary(), st.binary(), st.binary().map(lambda data: data.decode(errors="replace")))
@@ -92,7 +78,7 @@ def test_the_longest_line_is_marked_as_truncated_and_fits_the_writers_buffer() -
 def test_describing_a_huge_txn_is_bounded() -> None:
     entry = Entry("", "", "grpc", "Txn", Result.FAILED)
 
-    OPERATIONS["Txn"].describe(entry, pb.TxnRequest(success=[{"request_txn": {}}] * 5000), None)
+    description_of(RPCS["KV/Txn"])(entry, pb.TxnRequest(success=[{"request_txn": {}}] * 5000), None)
 
     assert len(entry.spans) == SPANS_MAX + 1
 
@@ -100,7 +86,7 @@ def test_describing_a_huge_txn_is_bounded() -> None:
 def test_credentials_in_a_peer_url_are_hidden() -> None:
     entry = Entry("", "", "grpc", "MemberAdd", Result.FAILED)
 
-    OPERATIONS["MemberAdd"].describe(entry, pb.MemberAddRequest(peerURLs=["http://a:b@c:1"]), None)
+    DETAILS["Cluster/MemberAdd"](entry, pb.MemberAddRequest(peerURLs=["http://a:b@c:1"]), None)
 
     assert entry.details["peer_urls"] == ["http://***@c:1"]
 

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.gateway.kv.hot_sampler import REQUEST_TYPES, TICK_SECONDS, HotSampler
+from trouped.actors.gateway.kv.hot_sampler import TICK_SECONDS, HotSampler
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.token_factory import tokens_of
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.net.grpc.connection import Method
+from trouped.net.grpc.rpcs import RPCS
 from trouped.observe.hot_counts import Report, merged
 
 
@@ -23,9 +23,9 @@ class Gateway:
     def __init__(self) -> None:
         self.now, self.handled = 0.0, 0
         self.timers: list[Callable[[], None]] = []
-        self.router = {path: Method.unary(self._handle) for path in REQUEST_TYPES}
-        self.sampler = HotSampler(self.router, Authenticator(tokens_of("simple", 300)), self)
+        self.sampler = HotSampler(Authenticator(tokens_of("simple", 300)), self)
         self.sampler._random.seed(1)
+        self.handlers = {n: self.sampler.intercept(rpc, self._handle) for n, rpc in RPCS.items()}
 
     def _handle(self, call: Any, data: bytes) -> None:
         self.handled += 1
@@ -44,8 +44,7 @@ class Gateway:
                 timer()
 
     def send(self, method: str, data: bytes, peer: str = "10.0.0.1:5000") -> None:
-        handler: Any = self.router[f"/etcdserverpb.KV/{method}".encode()].message
-        handler(SimpleNamespace(peer=peer), data)
+        self.handlers[f"KV/{method}"](SimpleNamespace(peer=peer), data)
 
     def put(self, key: bytes, peer: str = "10.0.0.1:5000") -> None:
         self.send("Put", pb.PutRequest(key=key).SerializeToString(), peer)
