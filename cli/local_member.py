@@ -42,9 +42,8 @@ def _refusal(arguments: Arguments) -> CommandError:
     name = arguments.command.name + (" --follow" if arguments.flags.get("follow") else "")
     if typed := arguments.typed & CONNECTING:
         return CommandError(f"{name} does not take --{min(typed)}: {LOCAL_MEMBER.reason}")
-    error = CommandError(f"{name} cannot use ETCDCTL_ENDPOINTS: {LOCAL_MEMBER.reason}")
-    error.add_note("Select that member with --local or --data-dir.")
-    return error
+    variable = "ETCDCTL_DISCOVERY_SRV" if arguments.flags["discovery-srv"] else "ETCDCTL_ENDPOINTS"
+    return CommandError(f"{name} cannot use {variable}: {LOCAL_MEMBER.reason}")
 
 
 def member_at_endpoints(arguments: Arguments) -> MemberView | None:

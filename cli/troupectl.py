@@ -13,7 +13,7 @@ from importlib import import_module
 from io import TextIOWrapper
 
 from trouped import __version__
-from trouped.cli.command import MEMBER, UNIX_CODES, Arguments
+from trouped.cli.command import LOCAL_MEMBER, MEMBER, UNIX_CODES, Arguments
 from trouped.cli.command_line import Parser
 from trouped.cli.etcdctl.errors import BAD_ARGUMENTS, FAILED, CommandError
 from trouped.cli.output import warn
@@ -61,11 +61,12 @@ def _execute(parser: Parser, argv: Sequence[str]) -> int:
     try:
         return _call_handler(arguments)
     except CommandError as error:
-        if arguments.command.target is MEMBER and not arguments.typed & CONNECTING:
-            if arguments.is_remote:
-                error.add_note("ETCDCTL_* variables chose the member; --local overrides them.")
-            elif isinstance(error.__cause__, RunDirectoryError):
-                error.add_note("For a member on another machine, use --endpoints.")
+        target = arguments.command.target
+        if target is MEMBER and isinstance(error.__cause__, RunDirectoryError):
+            error.add_note("For a member on another machine, use --endpoints.")
+        is_by_variable = arguments.is_remote and not arguments.typed & CONNECTING
+        if is_by_variable and target in (MEMBER, LOCAL_MEMBER):
+            error.add_note("ETCDCTL_* variables chose the member; --local overrides them.")
         raise
 
 
