@@ -270,7 +270,7 @@ def test_no_command_ignores_a_named_endpoint_or_its_tls_settings(
     """With a local member at hand, each command fails on what was named, or says why it cannot."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("ETCD_RUN_DIR", str(member.run_dir.parent))
-    monkeypatch.setenv("ETCDCTL_COMMAND_TIMEOUT", "10ms")
+    monkeypatch.setenv("ETCDCTL_DIAL_TIMEOUT", "10ms")
     words = {"ACTOR": "applier", "VERB": "heal", "KEY": "k", "FILE": "f", "[VALUE]": "v"}
     for settings in ({"endpoints": "unix:absent"}, {"endpoints": "unixs:x", "cacert": "absent"}):
         for name, value in settings.items() if by_variable else ():
