@@ -1,1 +1,1 @@
-"""The parts of `troupectl` that stand in for etcdctl: flags, client and key commands."""
+"""The parts of `troupectl` that stand in for etcdctl: connection settings, errors, key commands."""

@@ -1,1 +1,1 @@
-"""The `troupectl` commands that need no running local member: snapshot, defrag and isolate."""
+"""The handlers of the `troupectl` commands for backups, space, administration and testing."""
