@@ -25,24 +25,16 @@ from trouped.actors import messages
 from trouped.actors.wire import WIRE
 from trouped.base.records import field_names
 from trouped.base.redaction import redact_urls
-from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.pool import TYPE_BYTES
 from trouped.kv.batch import Batch, BatchDecodeError, Op, decode_batch, encode_batch
+from trouped.net.grpc.rpcs import BY_OP
 from trouped.raft.state import EntryType
 
 CLASSES: Final[dict[str, type[Any]]] = {cls.__name__: cls for cls in WIRE.values()}
 _HINTS: Final[dict[type[Any], dict[str, Any]]] = {}
 STREAM_MESSAGES: Final = frozenset({"Hello", "Welcome"})
 """The handshake messages that open a stream between two actors. Scripts may not send them."""
-SHOWN: Final[dict[int, type[Any]]] = {
-    Op.PUT: pb.PutRequest,
-    Op.DELETE_RANGE: pb.DeleteRangeRequest,
-    Op.TXN: pb.TxnRequest,
-    Op.COMPACT: pb.CompactionRequest,
-    Op.ALARM: pb.AlarmRequest,
-    Op.LEASE_GRANT: pb.LeaseGrantRequest,
-    Op.LEASE_REVOKE: pb.LeaseRevokeRequest,
-}
+SHOWN: Final = {op: rpc.signature.request for op, rpc in BY_OP.items()}
 """The protobuf class of each request type whose fields are written out in the JSON form."""
 PACKED: Final = frozenset({Op.OPEN_SESSION, Op.MEMBER_ATTRIBUTES})
 """The requests that are encoded as msgpack lists."""

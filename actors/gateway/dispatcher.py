@@ -44,6 +44,7 @@ from trouped.kv.errors import (
 from trouped.kv.quota import TAKES_SPACE
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
+from trouped.net.grpc.rpcs import BY_OP, Access
 from trouped.storage.read.reader import Reader, View
 from trouped.transport.peers.frame import MembershipStatus
 
@@ -55,9 +56,9 @@ UNREAD_BYTES_MAX: Final = 256 << 20
 Beyond this limit the client's writes are still applied, but a write's response that is larger than
 SMALL_RESPONSE_BYTES is replaced by an error, to bound the gateway's memory.
 """
-NEEDS_CALLER: Final = frozenset(
-    (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.LEASE_GRANT, Op.LEASE_REVOKE, Op.AUTH)
-)
+NEEDS_CALLER: Final = {Op.AUTH} | {
+    op for op, rpc in BY_OP.items() if rpc.access in (Access.USER, Access.KEYS)
+}
 """The operations for which the state machine needs to know the authenticated user."""
 UNREAD: Final = (
     "trouped: request was applied, but its response was dropped "

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from trouped.actors.metrics.histograms import doubling, timings
 from trouped.actors.metrics.layout import ApplierMetric, Timings
 from trouped.kv.batch import Op
+from trouped.net.grpc.rpcs import BY_OP
 from trouped.transport.shm.table import SharedTable
 
 if TYPE_CHECKING:
@@ -18,14 +19,7 @@ if TYPE_CHECKING:
 
 BOUNDS: Final = doubling(0.0001, 20)
 SLOTS: Final = 24
-NAMES: Final = {
-    Op.PUT: "Put",
-    Op.DELETE_RANGE: "DeleteRange",
-    Op.TXN: "Txn",
-    Op.COMPACT: "Compaction",
-    Op.ALARM: "Alarm",
-    Op.LEASE_GRANT: "LeaseGrant",
-    Op.LEASE_REVOKE: "LeaseRevoke",
+NAMES: Final = {op: rpc.type_label for op, rpc in BY_OP.items()} | {
     Op.LEASE_CHECKPOINT: "LeaseCheckpoint",
     Op.CLUSTER_VERSION: "ClusterVersionSet",
     Op.MEMBER_ATTRIBUTES: "ClusterMemberAttrSet",

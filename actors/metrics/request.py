@@ -22,7 +22,7 @@ from trouped.base.records import frozen
 from trouped.kv.errors import Code
 from trouped.kv.operations import operations_of
 from trouped.net.grpc.connection import Method
-from trouped.net.grpc.rpcs import RPCS
+from trouped.net.grpc.rpcs import BY_OP, RPCS
 from trouped.transport.shm.latency import Durations, Latency, read
 from trouped.transport.shm.table import SharedTable
 
@@ -50,7 +50,7 @@ UNANSWERED: Final = frozenset(
 """Codes of writes that may not have been applied. A write rejected at apply counts as a success."""
 _FAILURES: Final = frozenset(Code) - {Code.OK}
 RANGE, TXN = RPCS["KV/Range"], RPCS["KV/Txn"]
-TYPES: Final = (RANGE, *(rpc for rpc in RPCS.values() if rpc.op))
+TYPES: Final = (RANGE, *BY_OP.values())
 """The RPCs that are values of the `type` label of etcd_server_request_duration_seconds."""
 
 
@@ -215,8 +215,8 @@ def gateway_timings(shm: SharedTable, name: str) -> tuple[Timings, Timings, Timi
 
 def _type(what: int) -> tuple[str, str]:
     position = what // 2 - 1
-    name = TYPES[position].signature.request.__name__ if position < len(TYPES) else "ReadonlyTxn"
-    return ("true" if what % 2 else "false"), name.removesuffix("Request")
+    name = TYPES[position].type_label if position < len(TYPES) else "ReadonlyTxn"
+    return ("true" if what % 2 else "false"), name
 
 
 def request_families(

@@ -86,8 +86,8 @@ class Rpc:
 
     - `writes`: whether a call may change something, or a function that tells it from the request.
     - `json`: the JSON gateway's paths after /v3/, separated by spaces.
-    - `op`: the opcode under which the request message is proposed. The RPC then has a type in
-      etcd's request metrics.
+    - `op`: the opcode under which the request message is proposed. Metrics then count its type, and
+      debug tools show its fields, which must hold no secret.
     - `reads`: how the flight recorder labels the RPC's linearizable reads.
     - `ends`: a response stream finishes by itself, so a graceful shutdown waits for it.
     - `learner`: a learner serves it.
@@ -126,6 +126,11 @@ class Rpc:
     def handler_name(self) -> str:
         """The name of the method that serves the RPC in its service's class: `hash_kv`."""
         return re.sub("(?<=[a-z])(?=[A-Z])", "_", self.method).lower()
+
+    @property
+    def type_label(self) -> str:
+        """The request's type in etcd's metrics, such as `Compaction`."""
+        return str(self.signature.request.__name__).removesuffix("Request")
 
     @cached_property
     def signature(self) -> Signature:
@@ -235,3 +240,4 @@ RPCS: Final = {rpc.name: rpc for rpc in (
     Rpc("Follow/Identify", Access.ANYONE, READ),
 )}
 # fmt: on
+BY_OP: Final[dict[int, Rpc]] = {rpc.op: rpc for rpc in RPCS.values() if rpc.op}

@@ -22,8 +22,8 @@ from trouped.net.client.upstream import Upstream
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
 from trouped.net.grpc.connection import Call
 from trouped.net.grpc.frames import MALFORMED_MESSAGE
+from trouped.net.grpc.rpcs import RPCS
 
-PATH: Final = b"/etcdserverpb.Lease/LeaseKeepAlive"
 RETRY_SECONDS: Final = 0.1
 UNANSWERED_MAX: Final = 65_536
 """The limit on one stream's unanswered keepalives. A stream that exceeds it is ended."""
@@ -143,7 +143,7 @@ class SharedStream:
         if connection is None:
             self._fail_all(Code.UNAVAILABLE, self._upstream.error)
         elif self.clients:
-            self._call = connection.call(PATH, self, self.headers)
+            self._call = connection.call(RPCS["Lease/LeaseKeepAlive"].path, self, self.headers)
             for lease in self._in_flight:
                 self._call.send(LeaseKeepAliveRequest(ID=lease).SerializeToString())
 

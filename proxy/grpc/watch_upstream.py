@@ -36,9 +36,9 @@ from trouped.kv.errors import NO_LEADER, Code
 from trouped.net.client.upstream import Upstream
 from trouped.net.grpc.call import Call
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
+from trouped.net.grpc.rpcs import RPCS
 from trouped.raft.varint import varint
 
-PATH: Final = b"/etcdserverpb.Watch/Watch"
 WHOLE_STREAM: Final = -1
 RETRY_SECONDS: Final = 0.1
 ASK_AGAIN_SECONDS: Final = 1.0
@@ -225,7 +225,7 @@ class Source:
         if connection is None:
             asyncio.get_running_loop().call_later(RETRY_SECONDS, self._connect)
             return
-        self._call = connection.call(PATH, self, self._headers)
+        self._call = connection.call(RPCS["Watch/Watch"].path, self, self._headers)
         for feed in self.feeds.values():
             self._create(feed)
 

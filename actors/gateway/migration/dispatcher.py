@@ -40,6 +40,7 @@ from trouped.kv.errors import (
 from trouped.kv.migration.state import MigrationState, Phase, Step, Verb, encode_step, has_ended
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
+from trouped.net.grpc.rpcs import BY_OP, RPCS
 from trouped.storage.read.reader import View
 
 IN_FLIGHT_MAX: Final = 10_000
@@ -47,20 +48,8 @@ IN_FLIGHT_BYTES_MAX: Final = 64 << 20
 POLL_SECONDS: Final = 1.0
 RESERVE: Final = 0.25
 """The extra share of those limits for LOCAL_PATHS, so that an operator can always promote."""
-FORWARDED: Final[dict[int, str]] = {
-    Op.PUT: "KV/Put",
-    Op.DELETE_RANGE: "KV/DeleteRange",
-    Op.TXN: "KV/Txn",
-    Op.COMPACT: "KV/Compact",
-    Op.LEASE_GRANT: "Lease/LeaseGrant",
-    Op.LEASE_REVOKE: "Lease/LeaseRevoke",
-}
-LOCAL_PATHS: Final = (
-    b"/etcdserverpb.Cluster/",
-    b"/etcdserverpb.Maintenance/",
-    b"/etcdserverpb.Auth/Authenticate",
-    b"/trouped.Follow/",
-)
+FORWARDED: Final = {op: rpc.name for op, rpc in BY_OP.items() if rpc.concerns_data}
+LOCAL_PATHS: Final = {rpc.path for rpc in RPCS.values() if not (rpc.concerns_data or rpc.forwarded)}
 """The methods that concern this cluster itself, and so must work without the source."""
 
 
@@ -105,7 +94,7 @@ class MigrationDispatcher:
 
     def start(self, answer: Waiter, work: Callable[[], Awaitable[None]], size: int = 0) -> None:
         """Run `work()` for a request of `size` bytes; fail `answer` on an error or a timeout."""
-        share = 1 + RESERVE if getattr(answer, "path", b"").startswith(LOCAL_PATHS) else 1
+        share = 1 + RESERVE if getattr(answer, "path", b"") in LOCAL_PATHS else 1
         if len(self._tasks) >= share * IN_FLIGHT_MAX or self._bytes > share * IN_FLIGHT_BYTES_MAX:
             answer.fail(REQUEST_TOO_MANY_REQUESTS)
             return
@@ -212,7 +201,7 @@ class MigrationDispatcher:
         self, call: W, serve: Serve[W], *, serializable: bool, found: Found | None = None
     ) -> None:
         """Queue a read. A linearizable one first catches up with the source."""
-        if self.replica.is_promoted or getattr(call, "path", b"").startswith(LOCAL_PATHS):
+        if self.replica.is_promoted or getattr(call, "path", b"") in LOCAL_PATHS:
             self.local.read(call, serve, serializable=serializable, found=found)
         elif not serializable:
             self._read_after_source(self.local.read, call, serve)

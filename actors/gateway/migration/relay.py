@@ -24,6 +24,7 @@ from trouped.kv import errors
 from trouped.kv.errors import Code, EtcdError
 from trouped.kv.migration.state import ENDED, MIGRATION_RELEASE, OVERTAKEN, Phase
 from trouped.net.client.errors import CallError
+from trouped.net.grpc.rpcs import RPCS
 from trouped.policy.migration import fences
 from trouped.policy.migration.identity import first_put, shows_put
 
@@ -31,8 +32,6 @@ RETRY_SECONDS: Final = 0.05
 PROBE_SECONDS: Final = 2.0
 HELD_BYTES_MAX: Final = 128 << 20
 """While this many bytes of responses wait for the copy, further large ones are dropped."""
-FENCED_METHODS: Final = ("KV/", "Lease/LeaseGrant", "Lease/LeaseRevoke")
-"""The forwarded methods that a fenced source refuses by itself."""
 
 
 class Relay:
@@ -217,7 +216,7 @@ class Relay:
         replica, revision = self._replica, response.header.revision
         response.ClearField("header")
         body = response.SerializeToString()
-        if not method.startswith(FENCED_METHODS):
+        if RPCS[method].op is None:  # a fenced source refuses the others by itself
             await self._ask_source()  # the answer counts only if no other cluster has taken over
         if is_write:
             await self._hold(len(body), revision)
