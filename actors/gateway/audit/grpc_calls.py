@@ -135,7 +135,8 @@ def _describe(entry: Entry, rpc: Rpc, data: bytes | None, response: bytes | None
     if is_write or entry.result is Result.DENIED:
         if describe := description_of(rpc):
             describe(entry, request, response)
-        entry.revision = _revision(response or b"")
+        if rpc.is_etcd:  # other responses have no header
+            entry.revision = _revision(response or b"")
     return is_write
 
 

@@ -8,9 +8,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from google.protobuf.wrappers_pb2 import BytesValue
 from hypothesis import given
 from hypothesis import strategies as st
 
+from trouped.actors.gateway.audit.grpc_calls import CallAudit
 from trouped.actors.gateway.audit.lines import (
     SPANS_MAX,
     Entry,
@@ -64,6 +66,17 @@ def test_the_fast_path_for_puts_writes_the_same_lines() -> None:
         assert log.lines.pop() == line_of(entry, log.time)
     path.replied(call, header(2**40) + pb.PutResponse(prev_kv={"key": key}).SerializeToString())
     assert (len(general), log.lines) == (1, [])
+
+
+def test_a_promotion_is_recorded_although_its_response_has_no_header() -> None:
+    log = AuditLog(PrefixFilter([]), lambda lines: None, lambda flush: None)
+    replied, _ = CallAudit(log, None, by_certificate=False).observe(RPCS["Follow/Promote"])
+    call = Call(SimpleNamespace(peer="a:1"), 1, Method.unary(print), b"", None)
+    call.request_bytes = b""
+
+    replied(call, BytesValue(value=b"{}" * 200).SerializeToString())
+
+    assert [json.loads(line)["operation"] for line in log.lines] == ["Promote"]
 
 
 def test_the_longest_line_is_marked_as_truncated_and_fits_the_writers_buffer() -> None:
