@@ -16,6 +16,7 @@ from tests.support.proxy.bad_responses import field
 from tests.support.proxy.process import Proxy
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.containment import LOG_MESSAGE
+from trouped.net.grpc.rpcs import RPCS
 from trouped.proxy.grpc.namespace import Namespace
 
 GARBAGE = b"\x0a\xff"
@@ -32,7 +33,7 @@ def nested_response(depth: int, key: bytes) -> bytes:
 
 
 def test_a_namespace_is_removed_at_every_level_of_a_deep_response() -> None:
-    _, after = Namespace(b"ns/").changes()[b"/etcdserverpb.KV/Txn"]
+    _, after = Namespace(b"ns/").changes(RPCS["KV/Txn"])
 
     for depth in (0, 48, 49, 50, 51):
         assert after(nested_response(depth, b"ns/k")) == nested_response(depth, b"k")
