@@ -22,8 +22,6 @@ from trouped.net.client.errors import CallError
 from trouped.net.client.session import Session
 from trouped.policy.migration.identity import is_same_answer, samples
 
-IDENTIFY: Final = "/trouped.Follow/Identify"
-"""The method with which a copy tells its `MigrationState.migration_id`."""
 LOOP: Final = "--follow leads back to this cluster; set it to the addresses of the source"
 START_AGAIN: Final = "move the clients back, and start this cluster again without its data"
 VALUE_BYTES_MAX: Final = 4096
