@@ -1,7 +1,7 @@
 """Builds the components of a gateway once its database is open, and starts the listeners.
 
-This module only connects objects to each other. `_router` lists the services and the chain of
-interceptors.
+This module only connects objects to each other. `_services` lists the gRPC services, and `_router`
+the chain of interceptors.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ UNCOUNTED: Final = (INVALID_CLIENT_API_VERSION, NOT_SUPPORTED_FOR_LEARNER)
 
 
 class ClientRequests:
-    """A gRPC interceptor that wraps another one and counts calls by client version."""
+    """Runs the header check of each gRPC call, and counts the calls by client version."""
 
     def __init__(
         self, shm: SharedTable, name: str, interceptor: HeaderCheck, streams: Iterable[bytes]

@@ -134,7 +134,7 @@ class JsonGateway:
     def begin(self, request: Request, rpc: Rpc) -> JsonCall | None:
         """Create the gRPC call for an HTTP request, or send an error and return None.
 
-        A request is rejected for the same reasons as over gRPC. The interceptor and the
+        A request is rejected for the same reasons as over gRPC. The header check and the
         authenticator see the same metadata that etcd's JSON gateway forwards.
         """
         method = self._router.get(rpc.path)

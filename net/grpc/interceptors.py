@@ -1,4 +1,4 @@
-"""Checks that reject a gRPC call before its handler runs, as etcd's server interceptors do.
+"""Checks that reject a gRPC call by its headers, before it enters the chain of interceptors.
 
 1. A learner serves only the RPCs whose descriptors say so. This module lets every Range through to
    api/v3/kv.py, which parses the request and checks that it is serializable.
@@ -31,7 +31,7 @@ def requires_leader(value: bytes | None) -> bool:
 
 
 class MemberStatusView(Protocol):
-    """The parts of the member's status that the interceptor reads."""
+    """The parts of the member's status that the header check reads."""
 
     @property
     def leader(self) -> int:

@@ -1,4 +1,4 @@
-"""The interceptor rejects calls based on their headers and the member's status."""
+"""The header check rejects calls based on their headers and the member's status."""
 
 from __future__ import annotations
 
