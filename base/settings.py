@@ -6,7 +6,7 @@ declares `--backup-interval`, the variable `ETCD_BACKUP_INTERVAL`, the key of th
 file, the entries in `--help` and docs/flags.md, and `config.backup_interval_seconds` in the
 supervisor and in every actor. flag.py lists the types and the options of `flag`.
 """
-# ruff: noqa: PIE794 - `flag` is bound anew for each section
+# ruff: noqa: PIE794 - `flag` is bound again for each section
 
 from collections.abc import Mapping
 from typing import Final, Generic

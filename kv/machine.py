@@ -11,7 +11,7 @@ Invariants:
 - Some changes are buffered in memory until `flush` writes them into the store's transaction. After
   a rollback, the caller must call `reload` to discard the buffered changes too.
 - The revision grows by one for each request that changes a key, and not otherwise. While the
-  cluster is a copy, only the source's revisions are applied (follow/).
+  cluster is a copy, only the source's revisions are applied (migration/).
 """
 
 from __future__ import annotations

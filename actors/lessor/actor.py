@@ -1,12 +1,14 @@
 """The lessor actor: tracks lease expiry and, on the leader, serves the cluster's keep-alives.
 
-Owns      the lease clocks (policy.lease_expiry), which hold each lease's expiry time and are
-mirrored to a           file in the run directory. Receives  Grant (the leader lease) from the raft
-node; LeaseFacts (committed lease changes) from the           applier; LeaseAsk from gateways;
-PeerReceived (requests and responses of other lessors)           from the transport; Flush, Tick.
+Owns      the lease clocks (policy/lease_expiry.py), which hold each lease's expiry time and are
+          mirrored to a file in the run directory.
+Receives  Grant (the leader lease) from the raft node; LeaseFacts (committed lease changes) from the
+          applier; LeaseAsk from gateways; PeerReceived (requests and responses of other lessors)
+          from the transport; Flush, Tick.
 Sends     Propose (expiries and checkpoints) to the raft node; LeaseTold to gateways; PeerMessages
-to the transport. Crashes   on a message of any other type. The restarted lessor reads the leases
-from the database           and, if the term is unchanged, their clocks from the file.
+          to the transport.
+Crashes   on a message of any other type. The restarted lessor reads the leases from the database
+          and, if the term is unchanged, their clocks from the file.
 
 The *leader lease* is a short period in which this member is known to be the leader. It is unrelated
 to clients' leases. The lessor is *primary* while its leader lease is valid, and only for that
