@@ -2,10 +2,10 @@
 
 1. Flags may appear anywhere, even before the command's name.
 2. A variable stands in for a shared flag that the command obeys. Commands on files read none.
-3. A command of target MEMBER connects if a connection flag is given. It also does if a variable
-   names endpoints, unless a flag selects a member on this machine.
-4. A shared flag that the command does not obey is never ignored silently. It is an error if it says
-   which member to reach or how, and a warning otherwise.
+3. A command of target MEMBER connects if a connection flag is given or a variable names endpoints,
+   unless a flag selects a member on this machine.
+4. A shared flag that the command does not obey is never ignored silently. It is an error if it
+   could mean another member, and a warning otherwise.
 """
 
 from __future__ import annotations
@@ -112,12 +112,14 @@ def _resolve(
     is_remote = bool(target.flags)
     if target in (MEMBER, LOCAL_MEMBER):
         selects_local = any(values.get(name) for name in shared.SELECTING)
-        is_remote = bool(typed_shared & shared.CONNECTING) or (
-            not selects_local and any(environ.get(variable(name)) for name in command.connects_if)
+        if target is MEMBER and selects_local and (addresses := typed_shared & shared.ADDRESSES):
+            raise CommandError(
+                f"give either --{min(addresses)}, or --data-dir, --run-dir or --local"
+            )
+        is_remote = not selects_local and (
+            bool(typed_shared & shared.CONNECTING)
+            or any(environ.get(variable(name)) for name in command.connects_if)
         )
-        if target is MEMBER and is_remote and selects_local:
-            flag = min(typed_shared & shared.CONNECTING)
-            raise CommandError(f"give either --{flag}, or --data-dir, --run-dir or --local")
         target = target if is_remote else LOCAL_MEMBER
     _report_unused(command, target, typed_shared)
     if values.get("json") and command.formats:
@@ -125,7 +127,8 @@ def _resolve(
     overridden = {*values, *(shared.ADDRESSES if typed & shared.ADDRESSES else ())}
     readable = (*command.output_flags, *target.flags) if command.target.flags else ()
     readable += shared.CONNECTION if is_remote else ()  # a LOCAL_MEMBER is compared with them
-    values |= _variables((flag for flag in readable if flag.name not in overridden), environ)
+    unset = (flag for flag in readable if flag.name not in overridden)
+    values |= _variables(unset, environ, is_strict=is_remote)
     defaults = {one.name: one.default for group in (*shared.GROUPS, command.flags) for one in group}
     flags = defaults | values
     if command.formats and flags["write-out"] not in command.formats:
@@ -135,8 +138,9 @@ def _resolve(
 
 def _report_unused(command: Command, target: Target, typed: frozenset[str]) -> None:
     obeyed = {flag.name for flag in (*command.output_flags, *target.flags, shared.DEBUG)}
+    is_strict = not target.tolerates_others and (command.target, target) != (MEMBER, LOCAL_MEMBER)
     for name in sorted(typed - obeyed):
-        if name in shared.CONNECTING | shared.SELECTING and not target.tolerates_others:
+        if is_strict and name in shared.CONNECTING | shared.SELECTING:
             raise OptionError(f"{command.name} does not take --{name}: {target.reason}")
         reason = target.reason
         if name == shared.HEX.name:
@@ -156,7 +160,10 @@ def _report_format(command: Command, name: str, *, is_typed: bool) -> None:
     warn(f"Warning: ETCDCTL_WRITE_OUT has no effect: {hint}")
 
 
-def _variables(flags: Iterable[Option], environ: Mapping[str, str]) -> dict[str, Any]:
+def _variables(
+    flags: Iterable[Option], environ: Mapping[str, str], *, is_strict: bool
+) -> dict[str, Any]:
+    """Read the flags' variables. A mistake in one must not fail a local health check."""
     values = {}
     for flag in flags:
         name = variable(flag.name)
@@ -164,7 +171,10 @@ def _variables(flags: Iterable[Option], environ: Mapping[str, str]) -> dict[str,
             try:
                 values[flag.name] = flag.read(text, None)
             except ValueError as error:
-                raise OptionError(f"invalid value {quote(text)} for {name}: {error}") from None
+                problem = f"invalid value {quote(text)} for {name}: {error}"
+                if is_strict:
+                    raise OptionError(problem) from None
+                warn(f"Warning: {problem}")
     return values
 
 

@@ -56,7 +56,9 @@ def _of_endpoints(arguments: Arguments, timeout: float | None) -> dict[str, dict
     client = DebugClient(client_config(arguments._replace(flags=flags)), flags)
     check = partial(_check, timeout=timeout, serializable=arguments.flags["serializable"])
     return {
-        one.text: check(one.text, one.authority, partial(client.connect, one))
+        one.text: check(
+            one.text if one.is_unix else one.url, one.authority, partial(client.connect, one)
+        )
         for one in client.endpoints
     }
 

@@ -40,20 +40,31 @@ def _client(arguments: Arguments) -> DebugClient:
     return DebugClient(client_config(arguments), arguments.flags)
 
 
+def _remote_client(arguments: Arguments) -> DebugClient | None:
+    """Return a client for the endpoints, or None if the command concerns the local member.
+
+    The run directory is preferred even if ETCDCTL_ENDPOINTS names that member, because it needs
+    neither a login nor a working gateway.
+    """
+    if not arguments.is_remote:
+        return None
+    client = _client(arguments)  # first, because opening a local member drops root's privileges
+    return None if member_at_endpoints(arguments) else client
+
+
 def _fetch(arguments: Arguments, route: str, read: Callable[[MemberView], Any]) -> Any:
     """Return the JSON at a debug route of --endpoints, or what `read` finds in a local member."""
-    if arguments.is_remote:
-        return _client(arguments).get_from_any(route)
+    if client := _remote_client(arguments):
+        return client.get_from_any(route)
     with local_member(arguments) as view:
         return read(view)
 
 
 def _fetch_of_actor(arguments: Arguments, read: Callable[[MemberView, str], Any]) -> Any:
     """The same for the actor that the arguments name. The route has the command's name."""
-    if not arguments.is_remote:
+    if (client := _remote_client(arguments)) is None:
         with local_member(arguments) as view:
             return read(view, _actor(arguments, list(view.actors())))
-    client = _client(arguments)
     actors = [child["name"] for child in client.get_from_any("tree.json")["children"]]
     return client.get_from_any(f"{arguments.command.name}/{_actor(arguments, actors)}.json")
 

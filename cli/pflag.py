@@ -54,7 +54,10 @@ class Option(NamedTuple):
             except ValueError:
                 raise ValueError(duration_error(text)) from None
         if self.kind == "strings":
-            found = tuple(next(csv.reader([text]), ())) if text else ()
+            try:
+                found = tuple(next(csv.reader([text]), ()))
+            except csv.Error:
+                raise ValueError("expected a list on one line, separated by commas") from None
             return found if before is None else (*before, *found)
         if self.kind == "string":
             return text

@@ -68,6 +68,10 @@ def _usage_of_files(arguments: Arguments, query: Query, progress: Progress) -> R
 
     with failing_on(BoltError, DatabaseError):
         if not arguments.positional:
+            if "command-timeout" in arguments.typed:
+                warn(
+                    "Warning: --command-timeout has no effect on usage: it reads the database file"
+                )
             with local_member(arguments) as view:
                 return database_usage(Path(view.info["data_dir"], "member", "db"), query, progress)
         path = Path(arguments.positional[0])

@@ -20,6 +20,7 @@ from trouped.cli.troupectl import run
 from trouped.observe import edges, peek, top, tree
 from trouped.observe.member_view import MemberView, ObserveError, exit_words, pss_bytes
 from trouped.pytest_trouped.member import freeze_all
+from trouped.transport.local.run_directory import INFO_FILE
 from trouped.transport.shm.table import Cell, Edge, State
 
 pytestmark = [pytest.mark.e2e, pytest.mark.usefixtures("patient")]
@@ -283,6 +284,19 @@ def test_no_command_ignores_a_named_endpoint_or_its_tls_settings(
                 said = "".join(capsys.readouterr())
                 assert code, command.name
                 assert "absent" in said or command.target.reason in said, (command.name, said)
+
+
+def test_variable_that_names_the_local_member_needs_no_gateway(monkeypatch, capsys) -> None:
+    with ToyMember("applier") as member:
+        member.until_up()
+        path = member.run_dir / INFO_FILE
+        info = json.loads(path.read_text()) | {"client_urls": ["http://127.0.0.1:1"]}
+        path.write_text(json.dumps(info))
+        monkeypatch.setenv("ETCD_RUN_DIR", str(member.run_dir.parent))
+        monkeypatch.setenv("ETCDCTL_ENDPOINTS", "localhost:1")
+
+        assert [run(line.split()) for line in ("tree", "peek applier", "crash list")] == [0, 0, 0]
+        assert "applier" in capsys.readouterr().out
 
 
 def test_no_member_is_exit_code_1_with_a_reason(

@@ -83,6 +83,9 @@ def test_a_bad_variable_is_named_only_where_it_applies() -> None:
 
     with pytest.raises(OptionError, match='invalid value "3" for ETCDCTL_DIAL_TIMEOUT: time: '):
         parse("get k", **environ)
+    with pytest.raises(OptionError, match="expected a list on one line"):
+        parse("get k", ETCDCTL_ENDPOINTS="a\nb")
+    environ["ETCDCTL_COMMAND_TIMEOUT"] = "30"
     for line in ("health --local", "tree --run-dir r", "snapshot status f", "defrag --data-dir d"):
         assert not parse(line, **environ).is_remote
 
@@ -97,7 +100,9 @@ def test_a_bad_variable_is_named_only_where_it_applies() -> None:
         ("peek", 2, "peek takes ACTOR, but was given 0"),
         ("tree --limit 1", 2, "unknown flag: --limit"),
         ("defrag --data-dir d --endpoints a", 1, "defrag does not take --endpoints: it does not"),
-        ("tree --user root --local", 1, "give either --user, or --data-dir"),
+        ("tree --endpoints a --local", 1, "give either --endpoints, or --data-dir"),
+        ("tree --user root --run-dir absent", 1, "Warning: --user has no effect on tree"),
+        ("fault heal --endpoints a --local", 2, "fault does not take --endpoints"),
         ("snapshot version --endpoints a", 0, "--endpoints has no effect on snapshot version"),
     ],
 )
