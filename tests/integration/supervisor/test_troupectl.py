@@ -270,7 +270,7 @@ def test_no_command_ignores_a_named_endpoint_or_its_tls_settings(
 ) -> None:
     """With a local member at hand, each command fails on what was named, or says why it cannot."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("ETCD_RUN_DIR", str(member.run_dir.parent))
+    monkeypatch.setattr("trouped.cli.local_member.enter_run_directory", lambda *_: member.run_dir)
     monkeypatch.setenv("ETCDCTL_DIAL_TIMEOUT", "10ms")
     words = {"ACTOR": "applier", "VERB": "heal", "KEY": "k", "FILE": "f", "[VALUE]": "v"}
     for settings in ({"endpoints": "unix:absent"}, {"endpoints": "unixs:x", "cacert": "absent"}):
@@ -292,7 +292,9 @@ def test_variable_that_names_the_local_member_needs_no_gateway(monkeypatch, caps
         path = member.run_dir / INFO_FILE
         info = json.loads(path.read_text()) | {"client_urls": ["http://127.0.0.1:1"]}
         path.write_text(json.dumps(info))
-        monkeypatch.setenv("ETCD_RUN_DIR", str(member.run_dir.parent))
+        monkeypatch.setattr(
+            "trouped.cli.local_member.enter_run_directory", lambda *_: member.run_dir
+        )
         monkeypatch.setenv("ETCDCTL_ENDPOINTS", "localhost:1")
 
         assert [run(line.split()) for line in ("tree", "peek applier", "crash list")] == [0, 0, 0]
