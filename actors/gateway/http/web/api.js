@@ -65,7 +65,7 @@ async function readEvents(body, listeners, resetIdleTimer) {
     }
   }
 }
-export function follow(path, listeners) {
+export function subscribe(path, listeners) {
   let attempt, timer;
   const { CONNECTING, OPEN, CLOSED } = EventSource;
   const stream = { readyState: CONNECTING, close() { stream.readyState = CLOSED; attempt.abort(); } };

@@ -1,6 +1,6 @@
 // The sections that name keys: space by prefix as a treemap, and the busiest keys and clients.
 
-import { TIMEOUT_MAX_MS, ask, every, follow, onSignOut } from "./api.js";
+import { TIMEOUT_MAX_MS, ask, every, onSignOut, subscribe } from "./api.js";
 import { $, make, update } from "./dom.js";
 import { squarify } from "./treemap.js";
 import { bytes, counted, number } from "./units.js";
@@ -95,7 +95,7 @@ function measured(report) {
 function measure() {
   hasMeasured = true;
   $("measure").disabled = true; $("space-progress").hidden = false; $("space-progress").value = 0;
-  measuring = follow("usage?depth=6&limit=1000", {
+  measuring = subscribe("usage?depth=6&limit=1000", {
     message({ data }) {
       const line = JSON.parse(data);
       if (line.usage) measured(line.usage);

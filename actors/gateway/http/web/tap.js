@@ -1,6 +1,6 @@
 // A live list of an actor's messages, which scrolls in its own box and follows the newest line.
 
-import { TIMEOUT_MAX_MS, ask, follow, parseJson, sleep } from "./api.js";
+import { TIMEOUT_MAX_MS, ask, parseJson, sleep, subscribe } from "./api.js";
 import { at } from "./cluster.js";
 import { make, soft } from "./dom.js";
 import { clock, counted } from "./units.js";
@@ -11,7 +11,7 @@ const line = one => `${clock(one.ts, true)} ${one.direction === "in" ? "◀" : "
   one.sequence}  ${counted(one.items, "item")}, ${counted(one.bytes, "byte")}  ${JSON.stringify(one.fields)}`;
 
 function stream(actor, add, note) {
-  return follow(`tap/${encodeURIComponent(actor)}?stream`, {
+  return subscribe(`tap/${encodeURIComponent(actor)}?stream`, {
     message: message => add([parseJson(message.data)]),
     missed: message => note(`${JSON.parse(message.data).messages} messages were skipped because the tap fell behind.`),
     failed: message => note(JSON.parse(message.data).error),
