@@ -7,15 +7,16 @@ the fields that it does not know.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from itertools import chain
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, count, repeat
 from operator import attrgetter
 from typing import Any, Final
 
 import msgpack
 
-from trouped.raft.conf_change_codec import ConfChangeDecodeError, decode
+from trouped.raft.conf_change_codec import decode
 from trouped.raft.messages import (
+    PEER_MESSAGES,
     MsgApp,
     MsgAppResp,
     MsgHeartbeat,
@@ -33,7 +34,6 @@ from trouped.raft.messages import (
     PeerMessage,
 )
 from trouped.raft.state import ConfState, Entry, EntryType, Snapshot, SnapshotMetadata
-from trouped.transport.local.codec import Codec
 from trouped.transport.peers.lanes import Lane
 
 _PROP: Final = 1
@@ -52,95 +52,58 @@ _PLAIN: Final[dict[int, type]] = {
     13: MsgReadIndex,
     14: MsgReadIndexResp,
 }
-_codec: Final = Codec(_PLAIN)
-_pack: Final[Callable[[tuple[Any, ...]], bytes]] = msgpack.Packer().pack
+"""The tags of the messages whose fields are all numbers, booleans or bytes."""
+LANES: Final[dict[type, int]] = {
+    cls: int(Lane.APPEND if cls in (MsgApp, MsgProp) else Lane.CONTROL) for cls in PEER_MESSAGES
+}
+"""The lane (traffic class) of each message type. Small messages never queue behind entries."""
+_FORWARDED: Final = frozenset({MsgProp, MsgReadIndex, MsgTransferLeader})
+_WITHOUT_TERM: Final = frozenset({MsgProp, MsgReadIndex})
 _TYPES: Final[dict[str, type]] = {"int": int, "bool": bool, "bytes": bytes}
-_HINTS: Final = {
-    cls: {name: _TYPES[text] for name, text in cls.__annotations__.items()}
-    for cls in _PLAIN.values()
-}
-_FIELDS: Final = {cls: (attrgetter(*hints), (*hints.values(),)) for cls, hints in _HINTS.items()}
-_NUMBERS: Final = {
-    cls: attrgetter(*[name for name, kind in hints.items() if kind is int])
-    for cls, hints in _HINTS.items()
-}
 _KINDS: Final = frozenset(int(kind) for kind in EntryType)
 _ONLY_INT: Final = frozenset({int})
-_BULKY: Final = frozenset({MsgApp, MsgProp})
-_APPEND: Final = int(Lane.APPEND)
-_CONTROL: Final = int(Lane.CONTROL)
+_ONLY_BYTES: Final = frozenset({bytes})
+_MALFORMED: Final = (ValueError, TypeError, LookupError, msgpack.UnpackException)
+_pack: Final[Callable[[tuple[Any, ...]], bytes]] = msgpack.Packer().pack
+_term, _kind, _data = attrgetter("term"), attrgetter("type"), attrgetter("data")
+_app_numbers: Final = attrgetter("to", "from_", "term", "log_term", "index", "commit")
 
 
 class PeerMessageError(ValueError):
     """A payload from a peer is not a valid Raft message."""
 
 
-def lane_of(message: PeerMessage) -> int:
-    """Return the lane (traffic class) on which to send a Raft message.
-
-    Messages with Raft log entries have their own lane, so that small messages never queue behind
-    them.
-    """
-    return _APPEND if type(message) in _BULKY else _CONTROL
-
-
 def encode_peer(message: PeerMessage) -> bytes:
     """Serialise a Raft message."""
-    if type(message) in _FIELDS:
-        return _codec.encode(message)
-    if isinstance(message, MsgApp):
-        m = message
-        numbers = (_APP, m.to, m.from_, m.term, m.log_term, m.index, m.commit)
-        return _pack((*numbers, *columns(m.entries)))
-    if isinstance(message, MsgProp):
-        head = (_PROP, message.to, message.from_, message.term)
-        return _pack((*head, *columns(message.entries)))
-    assert isinstance(message, MsgSnap)
+    if type(message) is MsgApp:
+        return _pack((_APP, *_app_numbers(message), *columns(message.entries)))
+    if type(message) is MsgProp:
+        return _pack((_PROP, message.to, message.from_, message.term, *columns(message.entries)))
+    tag, fields_of = _ENCODERS[type(message)]
+    return _pack((tag, *fields_of(message)))
+
+
+def columns(entries: Sequence[Entry]) -> tuple[list[int], list[int], list[bytes]]:
+    """Return the terms, types and data of entries as three parallel lists."""
+    if not entries:
+        return [], [], []
+    return [*map(_term, entries)], [*map(_kind, entries)], [*map(_data, entries)]
+
+
+def _snap_fields(message: MsgSnap) -> tuple[Any, ...]:
     metadata, conf = message.snapshot.metadata, message.snapshot.metadata.conf_state
-    head = (_SNAP, message.to, message.from_, message.term)
-    configuration = (
-        conf.voters,
-        conf.learners,
-        conf.voters_outgoing,
-        conf.learners_next,
-        conf.auto_leave,
-    )
-    snapshot = (message.snapshot.data, metadata.index, metadata.term, configuration)
-    return _pack((*head, *snapshot))
+    members = (conf.voters, conf.learners, conf.voters_outgoing, conf.learners_next)
+    snapshot = (message.snapshot.data, metadata.index, metadata.term, (*members, conf.auto_leave))
+    return message.to, message.from_, message.term, *snapshot
 
 
 def decode_peer(data: bytes) -> PeerMessage:
     """Decode and type-check a Raft message. Raises PeerMessageError."""
     try:
         fields = msgpack.unpackb(data, use_list=False)
-        tag = fields[0]
-        if tag == _APP:
-            _check_numbers(fields[1:7])
-            to, from_, term, log_term, index, commit, terms, kinds, datas = fields[1:10]
-            entries = _entries(terms, kinds, datas, index + 1)
-            return MsgApp(to, from_, term, log_term, index, entries, commit)
-        if tag == _PROP:
-            _check_numbers(fields[1:4])
-            to, from_, term, terms, kinds, datas = fields[1:7]
-            return MsgProp(to, from_, term, _entries(terms, kinds, datas, 0))
-        if tag == _SNAP:
-            to, from_, term, held, index, snapshot_term, conf = fields[1:8]
-            conf_state = ConfState(*conf[:5])
-            _check_types((held, *conf[:5]), (bytes, tuple, tuple, tuple, tuple, bool))
-            _check_numbers((to, from_, term, index, snapshot_term, *chain(*conf[:4])))
-            metadata = SnapshotMetadata(index, snapshot_term, conf_state)
-            return MsgSnap(to, from_, term, Snapshot(held, metadata))
-        message: PeerMessage = _codec.rebuilt(fields)
-        fields_of, types = _FIELDS[type(message)]
-        _check_types(fields_of(message), types)
-        _check_numbers(_NUMBERS[type(message)](message))
-    except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
+        return _DECODERS[fields[0]](fields)
+    except _MALFORMED as error:
         raise PeerMessageError(f"invalid Raft message: {error}") from error
-    return message
-
-
-_FORWARDED: Final = frozenset({MsgProp, MsgReadIndex, MsgTransferLeader})
-_WITHOUT_TERM: Final = frozenset({MsgProp, MsgReadIndex})
 
 
 def read_peer(sender: int, receiver: int, data: bytes) -> PeerMessage | None:
@@ -151,43 +114,69 @@ def read_peer(sender: int, receiver: int, data: bytes) -> PeerMessage | None:
     their originator's name, and MsgTransferLeader names the transferee.
     """
     try:
-        received = decode_peer(data)
-    except PeerMessageError:
+        fields = msgpack.unpackb(data, use_list=False)
+        message = _READERS[fields[0]](fields)
+    except _MALFORMED:
         return None
-    kind = type(received)
-    if received.to != receiver or kind is MsgSnap:
-        return None
-    if received.from_ != sender and kind not in _FORWARDED:
-        return None
-    if kind is MsgProp:
-        proposed = received.entries  # type: ignore[union-attr]
-        return received if proposed and all(map(_may_be_proposed, proposed)) else None
-    return received if received.term or kind in _WITHOUT_TERM else None
+    if (
+        message.to == receiver
+        and (message.from_ == sender or type(message) in _FORWARDED)
+        and (message.term or type(message) in _WITHOUT_TERM)
+    ):
+        return message
+    return None
 
 
-def _may_be_proposed(entry: Entry) -> bool:
-    """Return False for a configuration change entry whose data cannot be decoded."""
-    if entry.type != EntryType.NORMAL:
-        try:
-            decode(entry.type, entry.data)
-        except ConfChangeDecodeError:
-            return False
-    return True
+# Each decoder takes the unpacked array, and raises one of _MALFORMED.
+_Decoder = Callable[[Any], PeerMessage]
 
 
-def columns(entries: Sequence[Entry]) -> tuple[list[int], list[int], list[bytes]]:
-    """Return the terms, types and data of entries as three parallel lists."""
-    terms, kinds, datas = [], [], []
-    for entry in entries:
-        terms.append(entry.term)
-        kinds.append(int(entry.type))
-        datas.append(entry.data)
-    return terms, kinds, datas
+def _plain_decoder(cls: type) -> _Decoder:
+    """Return the decoder of a class in _PLAIN, which checks the fields against its annotations."""
+    hints = {name: _TYPES[text] for name, text in cls.__annotations__.items()}
+    known, types, values_of = slice(1, 1 + len(hints)), [*hints.values()], attrgetter(*hints)
+    numbers_of = attrgetter(*[name for name, kind in hints.items() if kind is int])
+
+    def decode_plain(fields: Any) -> PeerMessage:
+        message: PeerMessage = cls(*fields[known])
+        if [*map(type, values_of(message))] != types or min(numbers_of(message)) < 0:
+            raise PeerMessageError(f"a field of {cls.__name__} is negative or of the wrong type")
+        return message
+
+    return decode_plain
 
 
-def _check_types(values: Sequence[object], kinds: tuple[type, ...]) -> None:
-    if tuple(map(type, values)) != kinds:
-        raise PeerMessageError(f"fields {tuple(map(type, values))} instead of {kinds}")
+def _decode_app(fields: Any) -> MsgApp:
+    _, to, from_, term, log_term, index, commit, terms, kinds, datas = fields[:10]
+    _check_numbers(fields[1:7])
+    entries = _entries(terms, kinds, datas, count(index + 1))
+    return MsgApp(to, from_, term, log_term, index, entries, commit)
+
+
+def _decode_prop(fields: Any) -> MsgProp:
+    _, to, from_, term, terms, kinds, datas = fields[:7]
+    _check_numbers(fields[1:4])
+    return MsgProp(to, from_, term, _entries(terms, kinds, datas, repeat(0)))
+
+
+def _read_prop(fields: Any) -> MsgProp:
+    """Decode a proposal, which must have entries, and only decodable configuration changes."""
+    message = _decode_prop(fields)
+    if not message.entries:
+        raise PeerMessageError("a proposal has no entries")
+    for entry in filter(_kind, message.entries):  # EntryType.NORMAL is 0
+        decode(entry.type, entry.data)  # its error is a ValueError
+    return message
+
+
+def _decode_snap(fields: Any) -> MsgSnap:
+    _, to, from_, term, held, index, snapshot_term, conf = fields[:8]
+    types = [*map(type, (held, *conf[:5]))]
+    if types != [bytes, tuple, tuple, tuple, tuple, bool]:
+        raise PeerMessageError(f"a snapshot has fields of the types {types}")
+    _check_numbers((to, from_, term, index, snapshot_term, *chain(*conf[:4])))
+    metadata = SnapshotMetadata(index, snapshot_term, ConfState(*conf[:5]))
+    return MsgSnap(to, from_, term, Snapshot(held, metadata))
 
 
 def _check_numbers(values: Sequence[Any]) -> None:
@@ -196,17 +185,26 @@ def _check_numbers(values: Sequence[Any]) -> None:
         raise PeerMessageError(f"{values!r:.200} are not all valid indexes, terms or ids")
 
 
-def _entries(
-    terms: Sequence[int], kinds: Sequence[int], datas: Sequence[bytes], first_index: int
-) -> tuple[Entry, ...]:
-    """Build entries from parallel lists. `first_index` is 0 for proposals, which have no index."""
-    entries = []
-    index, step = first_index, 1 if first_index else 0
-    for term, kind, data in zip(terms, kinds, datas, strict=True):
-        if type(term) is not int or term < 0 or type(data) is not bytes:
-            raise PeerMessageError("an entry has an invalid term or invalid data")
-        if type(kind) is not int or kind not in _KINDS:
-            raise PeerMessageError(f"an entry has the unknown type {kind!r:.40}")
-        entries.append(Entry(term, index, data, kind))
-        index += step
-    return tuple(entries)
+def _entries(terms: Any, kinds: Any, datas: Any, indexes: Iterator[int]) -> tuple[Entry, ...]:
+    """Build entries from parallel arrays. Proposals have no indexes, and use 0."""
+    if terms == kinds == datas == ():
+        return ()
+    if not (len(terms) == len(kinds) == len(datas) and _ONLY_BYTES.issuperset(map(type, datas))):
+        raise PeerMessageError("the entries have invalid data, or arrays of different lengths")
+    _check_numbers(terms + kinds)
+    if not _KINDS.issuperset(kinds):
+        raise PeerMessageError(f"an entry has an unknown type: {kinds!r:.40}")
+    return (*map(Entry, terms, indexes, datas, kinds),)
+
+
+_ENCODERS: Final[dict[type, tuple[int, Callable[[Any], tuple[Any, ...]]]]] = {
+    **{cls: (tag, attrgetter(*cls.__annotations__)) for tag, cls in _PLAIN.items()},
+    MsgSnap: (_SNAP, _snap_fields),
+}
+_COMMON: Final[dict[int, _Decoder]] = {
+    **{tag: _plain_decoder(cls) for tag, cls in _PLAIN.items()},
+    _APP: _decode_app,
+}
+_DECODERS: Final[dict[int, _Decoder]] = {**_COMMON, _PROP: _decode_prop, _SNAP: _decode_snap}
+_READERS: Final[dict[int, _Decoder]] = {**_COMMON, _PROP: _read_prop}
+"""The decoders of `read_peer`."""

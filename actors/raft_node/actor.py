@@ -20,9 +20,9 @@ from __future__ import annotations
 
 import random
 import time
-from functools import cache, partial
+from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import pykka
 from pykka._envelope import Envelope
@@ -31,7 +31,6 @@ from trouped.actors.messages import (
     AppliedTo,
     Durable,
     PeerLinks,
-    PeerMessages,
     PeerPlaces,
     PeerReceived,
     Propose,
@@ -44,7 +43,7 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.layout import Histogram, RaftMetric
 from trouped.actors.peering.admission import Admission
-from trouped.actors.peering.codec import decode_peer, read_peer
+from trouped.actors.peering.codec import decode_peer
 from trouped.actors.raft_node.applied import AppliedProgress
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.batching.client_activity import CONTEXT, ClientActivity
@@ -56,6 +55,7 @@ from trouped.actors.raft_node.elections import Elections, Leave
 from trouped.actors.raft_node.leadership import Leadership
 from trouped.actors.raft_node.log import BACKLOG_BYTES_MAX, RaftLog, SyncHistogram
 from trouped.actors.raft_node.log_writer import LogWriter
+from trouped.actors.raft_node.peer_receiver import PeerReceiver
 from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.ready import ReadyProcessor
 from trouped.actors.raft_node.recovery import Recovered, check_not_rolled_back, recover
@@ -71,7 +71,6 @@ from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState
-from trouped.base.actor_config import ActorConfig
 from trouped.raft.election_timer import ElectionTimer
 from trouped.raft.errors import InvariantError, ProposalDroppedError, StepPeerNotFoundError
 from trouped.raft.messages import (
@@ -81,17 +80,12 @@ from trouped.raft.messages import (
     MsgHeartbeatResp,
     MsgProp,
     MsgReadIndex,
+    PeerMessage,
 )
 from trouped.raft.state import Entry, EntryType
 from trouped.transport.local.context import ActorContext
-from trouped.transport.local.log import Logger
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.local.streams import Welcome
-from trouped.transport.peers.tcp.connection import PeerAddress
-from trouped.transport.peers.timing import Timing
-
-if TYPE_CHECKING:
-    from trouped.transport.peers.security import Security
 
 ADMISSION_SECONDS: Final = 0.02
 """How often a starting member checks whether its peers have admitted it."""
@@ -194,7 +188,8 @@ class RaftNode(Actor):
             self._storage, partial(self.send, "applier"), lambda: self.links.is_open("applier")
         )
         apply_queue.may_apply = recovered.applied_index
-        self._sender = sender = PeerSender(self, node)
+        self._receiver = PeerReceiver(self, self._id, self._reject_log, self._step_peer_messages)
+        self._sender = sender = PeerSender(self, node, (self._cluster_id, self._id), self._receiver)
         self._snapshot_sends = SnapshotSends(node, self._send_snapshot, self.log)
         self._leadership = Leadership(self, node, self._tick_length, self._election_timeout)
         self._speculation = Speculation(self, node, apply_queue, sole_voter)
@@ -228,7 +223,7 @@ class RaftNode(Actor):
             log=log,
             writer=self._writer,
             apply_queue=apply_queue,
-            outbox=sender.outbox,
+            outbox=self._writer.outbox,
             snapshot_sends=self._snapshot_sends,
             reads=self._batcher.reads,
             clients=self._clients,
@@ -305,23 +300,23 @@ class RaftNode(Actor):
 
     @handles(PeerReceived)
     def peer_received(self, message: PeerReceived) -> None:
-        """Step the core with messages from peers. Invalid payloads are counted and dropped."""
+        """Decode the messages that the transport has received from peers."""
+        self._receiver.relayed(message)
+
+    def _step_peer_messages(self, messages: list[PeerMessage]) -> None:
         if not self._admission.granted():
             return
-        for sender, payload in zip(message.senders, message.payloads, strict=True):
-            received = read_peer(sender, self._id, payload)
-            if received is None:
-                self._reject_log.note(sender, "not a Raft message, or wrong sender or receiver")
-            elif type(received) is MsgProp:
+        for received in messages:
+            if type(received) is MsgProp:
                 self._batcher.forwarded_proposal(received)
             elif type(received) is MsgReadIndex:
                 self._batcher.forwarded_read(received, time.monotonic())
             elif not (self._refuses_entries and type(received) is MsgApp):
                 self._step(received)
                 if type(received) is MsgAppResp:
-                    self._replicator.acknowledged_entries(sender, time.monotonic())
+                    self._replicator.acknowledged_entries(received.from_, time.monotonic())
                 elif type(received) is MsgHeartbeatResp:
-                    self._replicator.acknowledged_reads(sender, time.monotonic())
+                    self._replicator.acknowledged_reads(received.from_, time.monotonic())
 
     def _step(self, received: Message) -> None:
         try:
@@ -337,48 +332,7 @@ class RaftNode(Actor):
     @handles(PeerPlaces)
     def peer_places(self, message: PeerPlaces) -> None:
         """Update the addresses at which peers can be dialled directly."""
-        # Imported late, because a single-member cluster never needs it.
-        from trouped.actors.raft_node.peer_connections import PeerConnections
-
-        if self._sender.connections is None:
-            self._sender.connections = PeerConnections(
-                self,
-                self.actor_inbox,
-                self.shm,
-                self.context.run_dir,
-                (self._cluster_id, self._id),
-                Timing(self._tick_length, self._election_timeout),
-                cache(partial(_security, self.context.config, self.log)),
-            )
-        columns = (message.members, message.hosts, message.addresses, message.ports)
-        addresses = map(PeerAddress, *columns, message.are_secure)
-        self._sender.connections.set_addresses(addresses, time.monotonic())
-
-    def may_be_direct(self) -> bool:
-        """Return False while a fault is injected that only the transport can simulate."""
-        return self.links.faults is None and not self._transport.faults
-
-    def received(self, sender: int, lane: int, payloads: list[bytes], size: int) -> None:
-        """Handle Raft messages that arrived on a direct TCP connection from a peer.
-
-        The messages are handled and recorded as if the transport actor had delivered them.
-        """
-        count = len(payloads)
-        body = PeerReceived([sender] * count, [lane] * count, payloads)
-        self.links.taken = ("transport", body, count, time.monotonic_ns(), 0, size)
-        self.on_receive(body)
-
-    def sent(self, messages: PeerMessages) -> None:
-        """Record messages for peers as if they had been sent through the transport actor."""
-        self.links.note_sent("transport", messages, len(messages.to))
-
-    def broken(self, member: int) -> None:
-        """Report to the core that messages for a peer were lost."""
-        self._node.report_unreachable(member)
-
-    def knows(self, member: int) -> bool:
-        """Return whether `member` is in the Raft configuration that has been applied."""
-        return member in self._node.raft.tracker.progress
+        self._sender.set_places(message, time.monotonic())
 
     @handles(PeerLinks)
     def peer_links(self, message: PeerLinks) -> None:
@@ -439,8 +393,7 @@ class RaftNode(Actor):
         self._log.prepare()
         self._snapshot_sends.tick(now)
         self._reject_log.flush(now)
-        if self._sender.connections is not None:
-            self._sender.connections.tick(now)
+        self._sender.tick(now)
 
     def _ask_stop(self) -> dict[str, Any]:
         self.actor_inbox.put(Envelope(Leave()))
@@ -476,7 +429,7 @@ class RaftNode(Actor):
                 self.log.info("campaigning at once: led this term a moment ago", term=term)
         self._advance_raft()
         self._speculation.announce_commit(log.sync_ns)
-        self._sender.flush()
+        self._writer.send_queued()
         self._send_committed_entries()
         if not log.settled and log.wake_when_synced(wanted=self._writer.is_sync_awaited()):
             self.actor_inbox.wake_at(time.monotonic())
@@ -534,13 +487,6 @@ class RaftNode(Actor):
             "outstanding_bytes": self._apply_queue.outstanding_bytes,
             "copies_dropped": self._batcher.copies.dropped,
         }
-
-
-def _security(config: ActorConfig, log: Logger) -> Security:
-    """Return the TLS settings for peer connections. Runs on the threads that dial."""
-    from trouped.actors.peering.tls import PeerTls
-
-    return PeerTls(config, log)
 
 
 def main(context: ActorContext) -> None:

@@ -25,7 +25,7 @@ from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.raft_node.speculation import Speculation
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.raft.messages import AfterAppend, MsgStorageAppend
+from trouped.raft.messages import AfterAppend, MsgStorageAppend, PeerMessage
 from trouped.raft.raw_node import RawNode
 from trouped.raft.size import payload_size
 from trouped.raft.state import Entry, EntryType, Snapshot
@@ -54,6 +54,14 @@ class LogWriter:
         self._sole_voter = sole_voter
         self._speculation = speculation
         self._shared = RaftStateWriter(actor.shm)
+        self.outbox: list[PeerMessage] = []
+        """The messages for peers that may leave before the next sync."""
+
+    def send_queued(self) -> None:
+        """Send the messages in the outbox."""
+        if self.outbox:
+            self._sender.send(self.outbox)
+            self.outbox.clear()
 
     def store(self, append: MsgStorageAppend, *, must_sync: bool) -> None:
         """Write a snapshot record, entries and hard state, and sync them if `must_sync`."""
@@ -90,7 +98,7 @@ class LogWriter:
         if self._node.is_leader:
             # Send before syncing, because replication takes longer than the local sync. Entries may
             # be sent as soon as they are written.
-            self._sender.flush()
+            self.send_queued()
         self._speculation.send_if_single_client(append.entries)
         # Start the sync last. Had it started earlier, its thread would only have waited for the
         # GIL.
@@ -103,7 +111,7 @@ class LogWriter:
             self._log.sync()
             self._speculation.sole_voter_synced(append.entries)
         else:
-            self._sender.flush()
+            self.send_queued()
             self._log.sync()
         self.release(append.responses)
 
@@ -133,7 +141,7 @@ class LogWriter:
             if response.to == self._id:
                 self._node.step(response)
             else:
-                self._sender.outbox.append(response)  # type: ignore[arg-type]
+                self.outbox.append(response)  # type: ignore[arg-type]
 
     def _install(self, snapshot: Snapshot) -> None:
         self._log.install(snapshot)

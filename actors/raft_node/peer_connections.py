@@ -16,14 +16,14 @@ and message taps) see it as a message from the transport.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
 import zmq
 
-from trouped.actors.messages import PeerMessages
 from trouped.actors.metrics.layout import PEER_SLOTS, DirectMetric, RaftMetric
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.base.records import slotted
@@ -39,6 +39,8 @@ from trouped.transport.shm.table import Cell, SharedTable
 if TYPE_CHECKING:
     from trouped.transport.peers.security import Security
 
+Frames = dict[tuple[int, int], list[bytes]]
+"""The payloads for each (peer, lane), which are sent as one frame."""
 LANES: Final = (Lane.CONTROL, Lane.APPEND)
 PAUSE_SECONDS_MIN: Final = 0.1
 PAUSE_SECONDS_MAX: Final = 2.0
@@ -51,7 +53,6 @@ MALFORMED: Final = "malformed: not a frame of a raft node, or out of its order"
 _CLOSED: Final = int(zmq.POLLIN)
 _WRITABLE_OR_CLOSED: Final = int(zmq.POLLIN | zmq.POLLOUT)
 # Plain ints, which are faster than enum members on the per-message path.
-_ROW: Final = len(DirectMetric)
 _SENT: Final = int(DirectMetric.SENT)
 _SENT_ITEMS: Final = int(DirectMetric.SENT_ITEMS)
 _SENT_BYTES: Final = int(DirectMetric.SENT_BYTES)
@@ -73,19 +74,55 @@ class _LaneState:
     pause: float = PAUSE_SECONDS_MIN
 
 
+class _Counters(dict[int, memoryview]):
+    """Maps each peer to its row of traffic counters (DirectMetric) in shared memory.
+
+    There are PEER_SLOTS rows. A new peer takes a row that is unused or belongs to a former member,
+    or else the last row. The row is zeroed first.
+    """
+
+    def __init__(self, shm: SharedTable, knows: Callable[[int], bool]) -> None:
+        first, size = shm.block("raft-node") + Cell.METRICS + RaftMetric.DIRECT, len(DirectMetric)
+        starts = range(first, first + PEER_SLOTS * size, size)
+        self._rows = [shm.slots[start : start + size] for start in starts]
+        self._knows = knows
+        self._shared = RaftStateWriter(shm)
+        self.heard: dict[int, memoryview] = {}
+        """For each peer that has a row, the one slot that holds the time of its last frame."""
+        for row in self._rows:  # clear the counts left by the previous incarnation
+            row[DirectMetric.OUTBOUND] = row[DirectMetric.INBOUND] = 0
+
+    def __missing__(self, member: int) -> memoryview:
+        holders = [row[DirectMetric.ID] for row in self._rows]
+        if member in holders:
+            number = holders.index(member)
+        else:
+            free = (number for number, holder in enumerate(holders) if not self._knows(holder))
+            number = next(free, PEER_SLOTS - 1)
+            self.pop(holders[number], None)
+            self.heard.pop(holders[number], None)
+            for metric in range(len(DirectMetric)):
+                self._rows[number][metric] = 0
+            self._rows[number][DirectMetric.ID] = member
+        self.heard[member] = self._shared.heard_slot(number, member)
+        self[member] = self._rows[number]
+        return self[member]
+
+
 class Owner(Protocol):
     """The callbacks that the connections need from the raft node."""
 
     log: Logger
+    faults_enabled: bool
+    """Whether faults can be injected at all. If not, `may_be_direct` is always true."""
+    received: Callable[[int, int, list[bytes], int], None]
+    """Handles (sender, lane, payloads, bytes read)."""
 
     def may_be_direct(self) -> bool:
         """Return False while a fault is injected that only the transport can simulate."""
 
-    def received(self, sender: int, lane: int, payloads: list[bytes], size: int) -> None:
-        """Handle payloads received from a peer."""
-
-    def sent(self, messages: PeerMessages) -> None:
-        """Record messages that were sent on direct connections."""
+    def sent(self, member: int, lane: int, payloads: list[bytes]) -> None:
+        """Record payloads that were sent on a direct connection."""
 
     def broken(self, member: int) -> None:
         """Report that messages for a peer were lost."""
@@ -114,81 +151,53 @@ class PeerConnections:
         self._owner = owner
         self._poll = poll
         self._identity = identity
-        self._shm_slots = shm.slots
-        self._first = shm.block("raft-node") + Cell.METRICS + RaftMetric.DIRECT
-        self._shared = RaftStateWriter(shm)
-        self._slots: dict[int, int] = {}
+        self._counters = _Counters(shm, owner.knows)
         self._addresses: tuple[PeerAddress, ...] = ()
-        self._lanes: dict[int, list[_LaneState]] = {}
+        self._lanes: dict[int, list[_LaneState]] = defaultdict(
+            lambda: [_LaneState() for _ in LANES]
+        )
         self._inbound: list[Inbound] = []
         self._handshakes = Handshakes(identity, run_dir, timing, security)
         self._poll.watch(self._handshakes.descriptor, self._handshakes_finished)
         self._poll.watch(self._handshakes.inbox, self._accept_handed_over)
-        for slot in range(PEER_SLOTS):  # clear the counts left by the previous incarnation
-            cell = self._first + slot * len(DirectMetric)
-            self._shm_slots[cell + DirectMetric.OUTBOUND] = 0
-            self._shm_slots[cell + DirectMetric.INBOUND] = 0
 
     # ---- sending ----
 
     def reaches(self, member: int) -> bool:
         """Return whether a peer has direct connections for both appends and control messages."""
-        states = self._lanes.get(member)
-        return states is not None and all(state.outbound is not None for state in states)
+        return all(state.outbound is not None for state in self._lanes[member])
 
-    def send(self, outgoing: PeerMessages) -> PeerMessages | None:
-        """Send those messages whose peer has a direct connection. Return the others, if any."""
-        if not self._owner.may_be_direct():
+    def send(self, frames: Frames) -> Frames:
+        """Send the frames whose peer has a direct connection, and return the others."""
+        if self._owner.faults_enabled and not self._owner.may_be_direct():
             self.close_all()
-            return outgoing
-        if len(outgoing.to) == 1:  # the usual case under light load
-            if not self._send_to(outgoing.to[0], outgoing.lanes[0], outgoing.payloads):
-                return outgoing
-            self._owner.sent(outgoing)
-            return None
-        sent, rest = PeerMessages([], [], []), PeerMessages([], [], [])
-        batches: dict[tuple[int, int], list[bytes]] = {}
-        for member, lane, payload in zip(
-            outgoing.to, outgoing.lanes, outgoing.payloads, strict=True
-        ):
-            batches.setdefault((member, lane), []).append(payload)
-        for (member, lane), payloads in batches.items():
-            part = sent if self._send_to(member, lane, payloads) else rest
-            part.to.extend([member] * len(payloads))
-            part.lanes.extend([lane] * len(payloads))
-            part.payloads.extend(payloads)
-        if sent.to:
-            self._owner.sent(sent)
-        return rest if rest.to else None
+        rest = {}
+        for (member, lane), payloads in frames.items():
+            outbound = self._lanes[member][lane].outbound
+            if outbound is None:
+                rest[member, lane] = payloads
+                continue
+            counters = self._counters[member]
+            if outbound.unsent:
+                self._dropped(member, outbound.queue(time.monotonic(), payloads))
+            else:
+                try:
+                    counters[_SENT_BYTES] += outbound.send(payloads)
+                except OSError:
+                    self._lose(member, outbound)
+                    rest[member, lane] = payloads
+                    continue
+                if outbound.unsent:
+                    self._poll.unwatch(outbound.socket.fileno())
+                    self._watch(member, outbound, _WRITABLE_OR_CLOSED)
+            counters[_SENT] += 1
+            counters[_SENT_ITEMS] += len(payloads)
+            self._owner.sent(member, lane, payloads)
+        return rest
 
-    def _send_to(self, member: int, lane: int, payloads: Sequence[bytes]) -> bool:
-        """Send payloads to a peer. Return False if there is no connection, or it has failed."""
-        states = self._lanes.get(member)
-        outbound = states[lane].outbound if states is not None else None
-        if outbound is None:
-            return False
-        was_full = outbound.is_full
-        try:
-            size, dropped = outbound.send(time.monotonic(), payloads)
-        except OSError:
-            self._lose(member, outbound)
-            return False
-        cells, slot = self._shm_slots, self._slot(member)
-        cells[slot + _SENT_BYTES] += size
-        cells[slot + _SENT] += 1
-        cells[slot + _SENT_ITEMS] += len(payloads)
-        if dropped:
-            self._count(member, 0, dropped)
-        if outbound.is_full and not was_full:
-            self._poll.unwatch(outbound.socket.fileno())
-            self._watch(member, outbound, _WRITABLE_OR_CLOSED)
-        return True
-
-    def _count(self, member: int, size: int, dropped: int) -> None:
-        slot = self._slot(member)
-        self._shm_slots[slot + DirectMetric.SENT_BYTES] += size
-        if dropped:
-            self._shm_slots[slot + DirectMetric.DROPPED] += dropped
+    def _dropped(self, member: int, count: int) -> None:
+        if count:
+            self._counters[member][DirectMetric.DROPPED] += count
             self._owner.broken(member)
 
     def _watch(self, member: int, outbound: Outbound, events: int) -> None:
@@ -197,16 +206,18 @@ class PeerConnections:
 
     def _outbound_ready(self, member: int, outbound: Outbound) -> None:
         """Handle an outbound socket that is writable again, or that the peer has closed."""
-        was_full = outbound.is_full
+        was_full = bool(outbound.unsent)
         try:
             if outbound.is_closed():
                 raise ConnectionResetError
             if was_full:
-                self._count(member, *outbound.resume(time.monotonic()))
+                size, dropped = outbound.resume(time.monotonic())
+                self._counters[member][_SENT_BYTES] += size
+                self._dropped(member, dropped)
         except OSError:
             self._lose(member, outbound)
             return
-        if was_full and not outbound.is_full:
+        if was_full and not outbound.unsent:
             self._poll.unwatch(outbound.socket.fileno())
             self._watch(member, outbound, _CLOSED)
 
@@ -222,7 +233,7 @@ class PeerConnections:
         state.outbound = None
         state.next_try = time.monotonic() + state.pause
         state.pause = min(2 * state.pause, PAUSE_SECONDS_MAX)
-        self._shm_slots[self._slot(member) + DirectMetric.FAILURES] += 1
+        self._counters[member][DirectMetric.FAILURES] += 1
         self._count_connections(member)
         self._owner.broken(member)
         other = states[Lane.APPEND].outbound
@@ -252,11 +263,11 @@ class PeerConnections:
                     continue
                 if now >= state.next_try:
                     state.pause = PAUSE_SECONDS_MIN
-                if state.outbound.is_full:
-                    self._count(member, 0, state.outbound.expire(now))
+                if state.outbound.unsent:
+                    self._dropped(member, state.outbound.expire(now))
         for peer_address in self._addresses:
             if self._owner.knows(peer_address.member):
-                states = self._lanes.setdefault(peer_address.member, [_LaneState() for _ in LANES])
+                states = self._lanes[peer_address.member]
                 for lane, state in zip(LANES, states, strict=True):
                     if state.outbound is None and not state.is_dialling and now >= state.next_try:
                         state.is_dialling = True
@@ -303,25 +314,21 @@ class PeerConnections:
         return (cluster_id, receiver) == self._identity and self._owner.knows(sender)
 
     def _inbound_ready(self, inbound: Inbound) -> None:
-        if not self._owner.may_be_direct():
+        if self._owner.faults_enabled and not self._owner.may_be_direct():
             self.close_all()
             if inbound in self._inbound:  # it has not identified itself yet
                 self._forget(inbound)
             return
-        is_new = not inbound.sender
+        was_identified = inbound.sender
         payloads, size, is_open = inbound.read(self._is_for_us)
-        sender = inbound.sender
-        if sender:
-            cells, slot = self._shm_slots, self._slot(sender)
-            cells[slot + _RECEIVED_BYTES] += size
-            self._shared.set_heard((slot - self._first) // _ROW, sender, time.monotonic_ns())
-            cells[slot + _HANDLED] += 1
-            cells[slot + _HANDLED_ITEMS] += len(payloads)
-            if is_new:
-                self._count_connections(sender)
-                of_sender = [each for each in self._inbound if each.sender == sender]
-                if len(of_sender) > PER_MEMBER_MAX:
-                    self._forget(of_sender[0])
+        if sender := inbound.sender:
+            counters = self._counters[sender]
+            counters[_RECEIVED_BYTES] += size
+            counters[_HANDLED] += 1
+            counters[_HANDLED_ITEMS] += len(payloads)
+            self._counters.heard[sender][0] = time.monotonic_ns()
+            if not was_identified:
+                self._identified(sender)
         if not is_open:
             if inbound.is_malformed:
                 self._handshakes.refusals.note(
@@ -330,6 +337,12 @@ class PeerConnections:
             self._forget(inbound)
         if payloads:
             self._owner.received(sender, inbound.lane, payloads, size)
+
+    def _identified(self, sender: int) -> None:
+        self._count_connections(sender)
+        of_sender = [each for each in self._inbound if each.sender == sender]
+        if len(of_sender) > PER_MEMBER_MAX:
+            self._forget(of_sender[0])
 
     def _forget(self, inbound: Inbound) -> None:
         self._inbound.remove(inbound)
@@ -340,37 +353,13 @@ class PeerConnections:
     # ---- both directions ----
 
     def _count_connections(self, member: int) -> None:
-        slot = self._slot(member)
-        up = [state for state in self._lanes.get(member, ()) if state.outbound is not None]
-        self._shm_slots[slot + DirectMetric.OUTBOUND] = len(up)
-        connections = [inbound for inbound in self._inbound if inbound.sender == member]
-        self._shm_slots[slot + DirectMetric.INBOUND] = len(connections)
+        counters, states = self._counters[member], self._lanes.get(member, ())
+        counters[DirectMetric.OUTBOUND] = sum(state.outbound is not None for state in states)
+        counters[DirectMetric.INBOUND] = sum(each.sender == member for each in self._inbound)
 
     def _close(self, end: Outbound | Inbound) -> None:
         self._poll.unwatch(end.socket.fileno())
         end.socket.close()
-
-    def _slot(self, member: int) -> int:
-        """Return where a peer's traffic counters start in shared memory, allocating them if needed.
-
-        Shared memory has a table with PEER_SLOTS rows. Each row holds a member id and that peer's
-        counters (DirectMetric). A new peer takes a row that is unused or belongs to a former
-        member, or else the last row. The row is zeroed first.
-        """
-        found = self._slots.get(member)
-        if found is None:
-            size, cells = len(DirectMetric), self._shm_slots
-            slots = range(self._first, self._first + PEER_SLOTS * size, size)
-            found = next((slot for slot in slots if cells[slot] == member), 0)
-            if not found:
-                free = (slot for slot in slots if not self._owner.knows(cells[slot]))
-                found = next(free, slots[-1])
-                self._slots.pop(cells[found], None)
-                for cell in range(found, found + size):
-                    cells[cell] = 0
-                cells[found] = member
-            self._slots[member] = found
-        return found
 
     def close_all(self) -> None:
         """Close all direct connections. `tick` dials again once no injected fault forbids it."""

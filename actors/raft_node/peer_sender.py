@@ -2,57 +2,77 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
-from trouped.actors.messages import PeerMessages, PeersChanged
-from trouped.actors.peering.codec import encode_peer, lane_of
+from trouped.actors.messages import PeerMessages, PeerPlaces, PeersChanged
+from trouped.actors.peering.codec import LANES, encode_peer
+from trouped.actors.raft_node.peer_receiver import PeerReceiver
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor
+from trouped.actors.shared.transport_state import TransportState
+from trouped.base.actor_config import ActorConfig
 from trouped.raft.messages import MsgApp, MsgHeartbeat, PeerMessage
 from trouped.raft.raw_node import RawNode
+from trouped.transport.local.log import Logger
+from trouped.transport.peers.tcp.connection import PeerAddress
+from trouped.transport.peers.timing import Timing
 
 if TYPE_CHECKING:
     from trouped.actors.raft_node.peer_connections import PeerConnections
+    from trouped.transport.peers.security import Security
 
 _LEADER_MESSAGES: Final = frozenset({MsgApp, MsgHeartbeat})
 
 
 class PeerSender:
-    """Queues outgoing Raft messages, and routes each of them when they are flushed.
+    """Routes Raft messages to peers, and owns the direct connections.
 
     A message takes a direct connection to its peer if there is one, and the transport otherwise.
     """
 
-    def __init__(self, actor: Actor, node: RawNode) -> None:
+    def __init__(
+        self, actor: Actor, node: RawNode, identity: tuple[int, int], receiver: PeerReceiver
+    ) -> None:
+        """`identity` is (cluster id, own id). `receiver` gets what the connections receive."""
         self._actor = actor
         self._node = node
-        self.outbox: list[PeerMessage] = []
-        """The messages for the next flush."""
-        self.connections: PeerConnections | None = None
+        self._identity = identity
+        self._transport = TransportState(actor.shm)
+        self._connections: PeerConnections | None = None
         """The direct connections. None until the transport has sent the peers' addresses."""
+        self.log = actor.log
+        self.faults_enabled = actor.context.config.enable_faults
+        self.received = receiver.direct
 
-    def flush(self) -> None:
-        """Send the queued messages. A peer whose messages are dropped is reported to Raft."""
-        outbox = self.outbox
-        if not outbox:
-            return
-        leads = not _LEADER_MESSAGES.isdisjoint(map(type, outbox))
-        batch = PeerMessages(
-            [message.to for message in outbox],
-            [*map(lane_of, outbox)],
-            [*map(encode_peer, outbox)],
-        )
-        outbox.clear()
-        failpoints.hit("raftBeforeLeaderSend" if leads else "raftBeforeFollowerSend")
-        rest = batch if self.connections is None else self.connections.send(batch)
-        if rest is not None and not self._send_to_transport(rest, len(rest.to)):
-            for member in dict.fromkeys(rest.to):
+    def send(self, messages: Sequence[PeerMessage]) -> None:
+        """Send one or more messages. A peer whose messages are dropped is reported to Raft."""
+        if self.faults_enabled:
+            leads = not _LEADER_MESSAGES.isdisjoint(map(type, messages))
+            failpoints.hit("raftBeforeLeaderSend" if leads else "raftBeforeFollowerSend")
+        frames: dict[tuple[int, int], list[bytes]] = {}
+        for message in messages:
+            frames.setdefault((message.to, LANES[type(message)]), []).append(encode_peer(message))
+        if self._connections is not None:
+            frames = self._connections.send(frames)
+        if frames:
+            self._relay(frames)
+
+    def _relay(self, frames: dict[tuple[int, int], list[bytes]]) -> None:
+        batch = PeerMessages([], [], [])
+        for (member, lane), payloads in frames.items():
+            batch.to.extend([member] * len(payloads))
+            batch.lanes.extend([lane] * len(payloads))
+            batch.payloads.extend(payloads)
+        if not self._send_to_transport(batch, len(batch.to)):
+            for member in dict.fromkeys(batch.to):
                 self.transport_failed(member)
 
     def transport_failed(self, member: int) -> None:
         """Report a peer to Raft as unreachable, unless direct connections still reach it."""
-        if self.connections is None or not self.connections.reaches(member):
-            self._node.report_unreachable(member)
+        if self._connections is None or not self._connections.reaches(member):
+            self.broken(member)
 
     def membership_changed(self, index: int) -> None:
         """Notify the transport that the set of peers changed at `index`."""
@@ -61,3 +81,54 @@ class PeerSender:
     def _send_to_transport(self, message: PeerMessages | PeersChanged, items: int) -> bool:
         actor = self._actor
         return actor.links.is_open("transport") and actor.send("transport", message, items)
+
+    # --- direct connections, and their callbacks (peer_connections.Owner) -------------------------
+
+    def set_places(self, places: PeerPlaces, now: float) -> None:
+        """Update the addresses at which peers can be dialled directly."""
+        # Imported late, because a single-member cluster never needs it.
+        from trouped.actors.raft_node.peer_connections import PeerConnections
+
+        if self._connections is None:
+            actor, config = self._actor, self._actor.context.config
+            self._connections = PeerConnections(
+                self,
+                actor.actor_inbox,
+                actor.shm,
+                actor.context.run_dir,
+                self._identity,
+                Timing(config.heartbeat_interval_ms / 1000, config.election_timeout_ms / 1000),
+                cache(partial(_security, config, self.log)),
+            )
+        columns = (places.members, places.hosts, places.addresses, places.ports, places.are_secure)
+        self._connections.set_addresses(map(PeerAddress, *columns), now)
+
+    def tick(self, now: float) -> None:
+        """Dial missing connections and drop expired messages. Call once per heartbeat interval."""
+        if self._connections is not None:
+            self._connections.tick(now)
+
+    def may_be_direct(self) -> bool:
+        """Return False while a fault is injected that only the transport can simulate."""
+        return self._actor.links.faults is None and not self._transport.faults
+
+    def sent(self, member: int, lane: int, payloads: list[bytes]) -> None:
+        """Record payloads for a peer as if they had been sent through the transport."""
+        count = len(payloads)
+        body = PeerMessages([member] * count, [lane] * count, payloads)
+        self._actor.links.note_sent("transport", body, count)
+
+    def broken(self, member: int) -> None:
+        """Report to the core that messages for a peer were lost."""
+        self._node.report_unreachable(member)
+
+    def knows(self, member: int) -> bool:
+        """Return whether `member` is in the Raft configuration that has been applied."""
+        return member in self._node.raft.tracker.progress
+
+
+def _security(config: ActorConfig, log: Logger) -> Security:
+    """Return the TLS settings for peer connections. Runs on the threads that dial."""
+    from trouped.actors.peering.tls import PeerTls
+
+    return PeerTls(config, log)

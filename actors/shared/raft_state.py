@@ -184,8 +184,10 @@ class RaftState(SharedState):
 class RaftStateWriter(RaftState, Writer):
     """Writable view of the raft node's shared-memory values. Only the raft node may create one."""
 
-    def set_heard(self, row: int, member: int, time_ns: int) -> None:
-        """Store a peer's ID and the time of its last frame in entry `row` of HEARD_ROWS."""
+    def heard_slot(self, row: int, member: int) -> memoryview:
+        """Give entry `row` of HEARD_ROWS to a peer; return a view of the slot for its time."""
         first = HEARD_ROWS[row]
-        self.cells[first] = member
-        self.cells[first + 1] = time_ns
+        if self.cells[first] != member:
+            self.cells[first + 1] = 0
+            self.cells[first] = member
+        return self.cells[first + 1 : first + 2]

@@ -6,7 +6,6 @@ from typing import Any
 
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.log_writer import LogWriter
-from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.raft.messages import MsgStorageAppend, PeerMessage
 from trouped.raft.raw_node import RawNode
 from trouped.raft.state import Snapshot
@@ -37,18 +36,14 @@ class _CheckedOutbox(list):
         super().append(message)
 
 
-class SimPeerSender(PeerSender):
-    """A PeerSender that checks the invariants on every message that is queued for a peer."""
-
-    def __init__(self, actor: SimRaftNode, node: RawNode) -> None:
-        super().__init__(actor, node)
-        self.outbox = _CheckedOutbox(actor)
-
-
 class SimLogWriter(LogWriter):
-    """A LogWriter that checks the invariants before every append."""
+    """A LogWriter that checks the invariants on every append, and every message for a peer."""
 
     _actor: SimRaftNode
+
+    def __init__(self, actor: SimRaftNode, **parts: Any) -> None:
+        super().__init__(actor, **parts)
+        self.outbox = _CheckedOutbox(actor)
 
     def store(self, append: MsgStorageAppend, *, must_sync: bool) -> None:
         """Check the append, and then store it."""

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from tests.sim.connections import SimHandshakes
 from tests.sim.database import SimReader
-from tests.sim.node import SimLogWriter, SimPeerSender
+from tests.sim.node import SimLogWriter
 from tests.sim.world import InvariantBrokenError
 from tests.support.actors.config import actor_config
 from trouped.actors.applier import actor as applier
@@ -575,7 +575,6 @@ def installed() -> Iterator[None]:
         (elections, "random", chance),
         (reads, "random", chance),
         (raft_node, "LogWriter", SimLogWriter),
-        (raft_node, "PeerSender", SimPeerSender),
         (raft_log, "SyncThread", SimSyncer),
         (
             peer_connections,

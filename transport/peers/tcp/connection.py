@@ -23,7 +23,7 @@ Rules:
 from __future__ import annotations
 
 import socket
-import time
+import struct
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -32,12 +32,12 @@ from typing import Final
 from trouped.base.records import frozen
 from trouped.transport.peers.frame import (
     HEADER,
+    MAGIC,
     PROTOCOL_VERSION,
-    decode_header,
     decode_payloads,
     encode_frame,
 )
-from trouped.transport.peers.lanes import CHANNELS, Channel
+from trouped.transport.peers.lanes import CHANNELS, Channel, Lane
 from trouped.transport.peers.outbox import Outbox
 
 TAKEN: Final = b"\x01"
@@ -54,7 +54,17 @@ RECORD_BYTES: Final = 16 << 10
 READS_PER_POLL: Final = 16
 FRAME_BYTES_MAX: Final = 512 << 20
 _LENGTH_BYTES: Final = 4
-_ROUTE: Final = slice(8, 40)
+_READS: Final = range(READS_PER_POLL)
+_FIXED_BYTES: Final = 40  # a frame's header without its counter
+_SINGLE: Final = struct.Struct(f"<I{_FIXED_BYTES}sQI")
+"""What precedes the payload in a frame that has exactly one, as nearly all frames do.
+
+The fields are the frame's length, the header bytes that all such frames of a connection share, the
+counter, and the payload's length. The receiver can therefore predict these bytes, and checks them
+with one comparison (*header prediction*, as in TCP).
+"""
+_SINGLE_BYTES: Final = _SINGLE.size
+_SINGLE_FRAME_BYTES: Final = _SINGLE_BYTES - _LENGTH_BYTES
 _PLAIN: Final = (BlockingIOError,)
 
 
@@ -85,6 +95,11 @@ def _would_block(connection: socket.socket) -> tuple[type[OSError], ...]:
     return ssl.SSLWantReadError, ssl.SSLWantWriteError
 
 
+def _fixed_header(lane: int, route: tuple[int, int, int, int]) -> bytes:
+    """Return the header bytes that a connection's frames with one payload have in common."""
+    return encode_frame(lane, route, 0, [b""])[:_FIXED_BYTES]
+
+
 def inbox_path(run_dir: Path) -> Path:
     """Return the path of the Unix socket on which the raft node receives inbound connections."""
     return run_dir / SOCKET_NAME
@@ -110,14 +125,8 @@ class Outbound:
     """
 
     __slots__ = (
-        "_channel",
-        "_counter",
-        "_outbox",
-        "_route",
-        "_unsent",
-        "_would_block",
-        "lane",
-        "socket",
+        *("_channel", "_counter", "_fixed", "_outbox", "_route", "_would_block"),
+        *("lane", "socket", "unsent"),
     )
 
     def __init__(
@@ -134,36 +143,47 @@ class Outbound:
         """
         self.socket = connection
         self.lane = lane
+        self.unsent: bytes | memoryview = b""
+        """The part of a frame that is waiting for space in the socket buffer."""
         self._route = route
+        self._fixed = _fixed_header(lane, route)
         self._channel: Channel = CHANNELS[lane]
         self._outbox = Outbox(self._channel.outbox_bytes, max_wait_seconds)
         self._counter = 0
-        self._unsent: bytes | memoryview = b""
         self._would_block = _would_block(connection)
 
     def begin(self) -> None:
         """Identify this member and block until the peer accepts the connection. Raises OSError."""
-        self.send(time.monotonic(), [])
+        self.send([])
         if self.socket.recv(len(TAKEN)) != TAKEN:
             raise ConnectionRefusedError("the peer's raft node did not accept the connection")
         self.socket.setblocking(False)
 
-    @property
-    def is_full(self) -> bool:
-        """Whether part of a frame is waiting for space in the socket buffer."""
-        return bool(self._unsent)
-
-    def send(self, now: float, payloads: Sequence[bytes]) -> tuple[int, int]:
-        """Send or queue payloads; return (bytes of frames sent, number of payloads dropped).
+    def send(self, payloads: Sequence[bytes]) -> int:
+        """Send payloads as one frame, and return its size. Nothing may be `unsent`.
 
         Raises OSError if the connection is broken.
         """
-        if not self._unsent:
-            return self._send_frame(payloads), 0
-        dropped = 0
-        for payload in payloads:
-            dropped += len(self._outbox.put(now, self.lane, payload))
-        return 0, dropped
+        self._counter += 1
+        if len(payloads) == 1:
+            length = len(payloads[0])
+            size = _SINGLE_FRAME_BYTES + length
+            data = _SINGLE.pack(size, self._fixed, self._counter, length) + payloads[0]
+        else:
+            frame = encode_frame(self.lane, self._route, self._counter, payloads)
+            size = len(frame)
+            data = size.to_bytes(_LENGTH_BYTES, "little") + frame
+        try:
+            sent = self.socket.send(data)
+        except self._would_block:
+            sent = 0
+        if sent < _LENGTH_BYTES + size:
+            self._write(memoryview(data)[sent:])
+        return size
+
+    def queue(self, now: float, payloads: Sequence[bytes]) -> int:
+        """Queue payloads behind what is `unsent`; return how many older ones were dropped."""
+        return sum(len(self._outbox.put(now, self.lane, payload)) for payload in payloads)
 
     def resume(self, now: float) -> tuple[int, int]:
         """Send queued data now that the socket is writable again.
@@ -171,39 +191,25 @@ class Outbound:
         Returns (bytes of frames sent, number of payloads dropped). Raises OSError if the connection
         is broken.
         """
-        self._write(self._unsent)
+        self._write(memoryview(self.unsent))
         size, dropped = 0, len(self._outbox.expire(now))
-        while not self._unsent:
+        while not self.unsent:
             _, payloads = self._outbox.head(now, self._channel.frame_bytes)
             if not payloads:
                 break
             self._outbox.remove(payloads)
-            size += self._send_frame(payloads)
+            size += self.send(payloads)
         return size, dropped
 
     def expire(self, now: float) -> int:
         """Drop the payloads that have waited too long, and return their number."""
         return len(self._outbox.expire(now))
 
-    def _send_frame(self, payloads: Sequence[bytes]) -> int:
-        self._counter += 1
-        frame = encode_frame(self.lane, self._route, self._counter, payloads)
-        self._write(len(frame).to_bytes(_LENGTH_BYTES, "little") + frame)
-        return len(frame)
-
-    def _write(self, data: bytes | memoryview) -> None:
-        rest = data
-        try:
-            sent = self.socket.send(data)
-            if sent == len(data):
-                self._unsent = b""
-                return
-            rest = memoryview(data)[sent:]
-            while rest:
+    def _write(self, rest: memoryview) -> None:
+        with suppress(*self._would_block):
+            while rest:  # a TLS socket accepts one record at a time
                 rest = rest[self.socket.send(rest) :]
-        except self._would_block:
-            pass
-        self._unsent = rest
+        self.unsent = rest or b""
 
     def is_closed(self) -> bool:
         """Return whether the peer has closed the connection. The peer never sends data on it."""
@@ -219,16 +225,8 @@ class Inbound:
     """The receiving end of a direct connection from a peer's raft node, for one traffic class."""
 
     __slots__ = (
-        *(
-            "_buffer",
-            "_counter",
-            "_is_unknown_sender",
-            "_is_rejected",
-            "_needed",
-            "_would_block",
-            "_route",
-        ),
-        *("lane", "sender", "socket"),
+        *("_buffer", "_counter", "_fixed", "_route", "_would_block"),
+        *("is_malformed", "lane", "sender", "socket"),
     )
 
     def __init__(self, connection: socket.socket) -> None:
@@ -237,22 +235,13 @@ class Inbound:
         self.sender = 0
         """The peer's member id; 0 until the first frame has arrived."""
         self.lane = 0
-        self._route = b""
-        self._counter = 0
+        self.is_malformed = False
+        """Whether the sender has violated the wire protocol. Being unknown is no violation."""
+        self._route: tuple[int, int, int, int] | None = None
+        self._fixed: bytes | None = None
+        self._counter = 1  # of the next frame
         self._buffer = bytearray()
-        self._needed = _LENGTH_BYTES
-        self._is_rejected = False
-        """Whether a frame was rejected, which ends the connection."""
-        self._is_unknown_sender = False
         self._would_block = _would_block(connection)
-
-    @property
-    def is_malformed(self) -> bool:
-        """Whether the sender has violated the wire protocol.
-
-        A connection that was rejected only because its sender is unknown is not malformed.
-        """
-        return self._is_rejected and not self._is_unknown_sender
 
     def read(self, admits: Callable[[int, int, int], bool]) -> tuple[list[bytes], int, bool]:
         """Read what has arrived; return (payloads, bytes read, whether the connection is open).
@@ -260,76 +249,68 @@ class Inbound:
         `admits(cluster, sender, receiver)` is called once, to authorise the first frame.
         """
         payloads: list[bytes] = []
-        size = 0
-        for _ in range(READS_PER_POLL):
+        total = 0
+        for _ in _READS:
             try:
                 data = self.socket.recv(READ_BYTES)
             except self._would_block:
                 break
             except OSError:
-                return payloads, size, False
-            if not data:
-                return payloads, size, False
-            size += len(data)
-            if self._buffer:
-                self._buffer += data
-                if len(self._buffer) >= self._needed:
-                    used = self._parse(self._buffer, payloads, admits)
-                    del self._buffer[:used]
-            else:  # the common case: whole frames, parsed without buffering
-                used = self._parse(data, payloads, admits)
-                if used < len(data):
-                    self._buffer += data[used:]
-            if self._is_rejected:
-                return payloads, size, False
-            if len(data) < (READ_BYTES if self._would_block is _PLAIN else RECORD_BYTES):
+                return payloads, total, False
+            size = len(data)
+            total += size
+            if size >= _SINGLE_BYTES and not self._buffer:
+                predicted = (size - _LENGTH_BYTES, self._fixed, self._counter, size - _SINGLE_BYTES)
+                if _SINGLE.unpack_from(data) == predicted:
+                    self._counter += 1
+                    payloads.append(data[_SINGLE_BYTES:])
+                    break
+            self._buffer += data
+            if not (data and self._parse(payloads, admits)):
+                return payloads, total, False
+            if size < (READ_BYTES if self._would_block is _PLAIN else RECORD_BYTES):
                 break  # probably drained; asking epoll is cheaper than a BlockingIOError
-        return payloads, size, True
+        return payloads, total, True
 
-    def _parse(
-        self,
-        buffer: bytes | bytearray,
-        payloads: list[bytes],
-        admits: Callable[[int, int, int], bool],
-    ) -> int:
-        """Append the payloads of all complete frames to `payloads`; return the bytes consumed."""
-        at = 0
-        while True:
-            self._needed = _LENGTH_BYTES
-            if len(buffer) - at < _LENGTH_BYTES:
-                break
-            length = int.from_bytes(buffer[at : at + _LENGTH_BYTES], "little")
+    def _parse(self, payloads: list[bytes], admits: Callable[[int, int, int], bool]) -> bool:
+        """Move the payloads of all complete frames to `payloads`; return False on a bad frame."""
+        buffer = self._buffer
+        while len(buffer) >= _LENGTH_BYTES:
+            length = int.from_bytes(buffer[:_LENGTH_BYTES], "little")
             if not HEADER.size <= length <= (FRAME_BYTES_MAX if self._route else HEADER.size):
-                self._is_rejected = True
+                return self._refuse()
+            end = _LENGTH_BYTES + length
+            if len(buffer) < end:
                 break
-            self._needed += length
-            if len(buffer) - at < self._needed:
-                break
-            frame = bytes(buffer[at + _LENGTH_BYTES : at + self._needed])
-            at += self._needed
-            found = self._decode(frame, admits)
-            if found is None:
-                self._is_rejected = True
-                break
-            payloads += found
-        return at
+            frame = bytes(buffer[_LENGTH_BYTES:end])
+            del buffer[:end]
+            if not self._accept(frame, payloads, admits):
+                return False
+        return True
 
-    def _decode(self, frame: bytes, admits: Callable[[int, int, int], bool]) -> list[bytes] | None:
-        header = decode_header(frame)
-        if header is None or header.version != PROTOCOL_VERSION:
-            return None
+    def _accept(
+        self, frame: bytes, payloads: list[bytes], admits: Callable[[int, int, int], bool]
+    ) -> bool:
+        magic, version, lane, count, cluster, sender, receiver, session, counter = (
+            HEADER.unpack_from(frame)
+        )
+        if magic != MAGIC or version != PROTOCOL_VERSION or counter != self._counter:
+            return self._refuse()
         self._counter += 1
-        if header.counter != self._counter:
-            return None
-        if not self._route:
-            if header.lane not in (0, 1):
-                return None
-            if not admits(header.cluster_id, header.sender, header.receiver):
-                self._is_unknown_sender = True
-                return None
-            self._route, self.lane, self.sender = frame[_ROUTE], header.lane, header.sender
+        route = (cluster, sender, receiver, session)
+        if self._route is None and lane in (Lane.CONTROL, Lane.APPEND):
+            if not admits(cluster, sender, receiver):
+                return False
+            self._route, self._fixed = route, _fixed_header(lane, route)
+            self.lane, self.sender = lane, sender
             with suppress(OSError):  # the next read detects the broken connection
                 self.socket.send(TAKEN)
-        elif frame[_ROUTE] != self._route or header.lane != self.lane:
-            return None
-        return decode_payloads(frame, header.payload_count)
+        found = decode_payloads(frame, count)
+        if found is None or route != self._route or lane != self.lane:
+            return self._refuse()
+        payloads += found
+        return True
+
+    def _refuse(self) -> bool:
+        self.is_malformed = True
+        return False

@@ -6,10 +6,10 @@ import msgpack
 import pytest
 
 from trouped.actors.peering.codec import (
+    LANES,
     PeerMessageError,
     decode_peer,
     encode_peer,
-    lane_of,
     read_peer,
 )
 from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
@@ -109,10 +109,10 @@ def test_malformed_snapshot_message_is_rejected(fields: tuple[object, ...]) -> N
 
 
 def test_heartbeats_and_votes_use_a_separate_lane_from_entries() -> None:
-    assert lane_of(MsgApp(1, 2, 3)) == Lane.APPEND
-    assert lane_of(MsgProp(1, 2, 3)) == Lane.APPEND
-    assert lane_of(MsgHeartbeat(1, 2, 3)) == Lane.CONTROL
-    assert lane_of(MsgVote(1, 2, 3)) == Lane.CONTROL
+    assert LANES[MsgApp] == Lane.APPEND
+    assert LANES[MsgProp] == Lane.APPEND
+    assert LANES[MsgHeartbeat] == Lane.CONTROL
+    assert LANES[MsgVote] == Lane.CONTROL
 
 
 def test_only_forwarded_messages_may_name_another_sender() -> None:

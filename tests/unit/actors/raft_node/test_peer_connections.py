@@ -13,8 +13,7 @@ from typing import Any
 import pytest
 
 from tests.support.actors.shm import make_shm
-from trouped.actors.messages import PeerMessages
-from trouped.actors.metrics.layout import PEER_SLOTS
+from trouped.actors.metrics.layout import PEER_SLOTS, DirectMetric
 from trouped.actors.raft_node.peer_connections import PeerConnections
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.frame import GREETING
@@ -35,6 +34,7 @@ class Node:
         self.folder = folder
         self.member = member
         self.members = {1, 2}
+        self.faults_enabled = True
         self.faulty = False
         self.log = Logger(sys.stderr.fileno(), "raft-node")
         self.got: list[tuple[int, int, list[bytes]]] = []
@@ -67,8 +67,8 @@ class Node:
         assert size > sum(map(len, payloads))
         self.got.append((sender, lane, payloads))
 
-    def sent(self, messages: PeerMessages) -> None:
-        self.last_sent = messages
+    def sent(self, member: int, lane: int, payloads: list[bytes]) -> None:
+        self.last_sent = member, lane, payloads
 
     def broken(self, member: int) -> None:
         self.lost.append(member)
@@ -113,14 +113,14 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
 
 def test_what_cannot_go_directly_is_left_to_the_transport(pair: Pair) -> None:
     first, second = pair.nodes
-    order = PeerMessages([2, 3], [Lane.APPEND, Lane.CONTROL], [b"entries", b"vote"])
+    order = {(2, Lane.APPEND): [b"entries"], (3, Lane.CONTROL): [b"vote"]}
     assert first.direct.send(order) == order
     pair.join()
 
     rest = first.direct.send(order)
 
-    assert first.last_sent == PeerMessages([2], [Lane.APPEND], [b"entries"])
-    assert rest == PeerMessages([3], [Lane.CONTROL], [b"vote"])
+    assert first.last_sent == (2, Lane.APPEND, [b"entries"])
+    assert rest == {(3, Lane.CONTROL): [b"vote"]}
     pair.run(lambda: second.got)
     assert second.got == [(1, Lane.APPEND, [b"entries"])]
 
@@ -128,7 +128,7 @@ def test_what_cannot_go_directly_is_left_to_the_transport(pair: Pair) -> None:
 def test_all_messages_use_the_transport_while_a_fault_is_set(pair: Pair) -> None:
     first, second = pair.nodes
     pair.join()
-    order = PeerMessages([1], [Lane.CONTROL], [b"vote"])
+    order = {(1, Lane.CONTROL): [b"vote"]}
 
     first.faulty = True
 
@@ -172,8 +172,8 @@ def test_counter_rows_of_former_members_are_reused(pair: Pair) -> None:
     pair.join()
     for member in range(3, 3 + 2 * PEER_SLOTS):
         first.members = {1, 2, member}
-        first.direct._slot(member)
+        assert first.direct._counters[member][DirectMetric.ID] == member
 
-    assert list(first.direct._slots) == [2, member]
+    assert list(first.direct._counters) == [2, member]
     first.members = {1}
     first.direct.tick(time.monotonic())  # connections of who has no figures any more end, too

@@ -59,8 +59,11 @@ def test_payloads_of_all_sizes_arrive_in_order(ends: tuple[socket.socket, socket
     got: list[bytes] = []
 
     for payload in sent:
-        outbound.send(time.monotonic(), [payload])
-    assert outbound.is_full  # the payloads exceed the socket buffer
+        if outbound.unsent:
+            outbound.queue(time.monotonic(), [payload])
+        else:
+            outbound.send([payload])
+    assert outbound.unsent  # the payloads exceed the socket buffer
     while len(got) < len(sent):
         payloads, _, is_open = inbound.read(admits)
         assert is_open
@@ -69,7 +72,7 @@ def test_payloads_of_all_sizes_arrive_in_order(ends: tuple[socket.socket, socket
 
     assert got == sent
     assert (inbound.sender, inbound.lane) == (1, Lane.APPEND)
-    assert not outbound.is_full
+    assert not outbound.unsent
 
 
 def test_unread_tls_data_keeps_the_socket_readable(
@@ -88,7 +91,7 @@ def test_unread_tls_data_keeps_the_socket_readable(
         outbound, inbound = joined(near, far)
         sent = [b"a", b"b", bytes(40_000), b"c"]
         for payload in sent:
-            outbound.send(time.monotonic(), [payload])
+            outbound.send([payload])
 
         got: list[bytes] = []
         while select.select([far], [], [], 0)[0]:
@@ -100,9 +103,9 @@ def test_unread_tls_data_keeps_the_socket_readable(
 def test_queued_payloads_expire(ends: tuple[socket.socket, socket.socket]) -> None:
     outbound, _ = joined(*ends)
     now = time.monotonic()
-    outbound.send(now, [LONG])
+    outbound.send([LONG])
 
-    assert outbound.send(now, [b"late", b"later"]) == (0, 0)
+    assert outbound.queue(now, [b"late", b"later"]) == 0
     assert outbound.expire(now + 30.0) == 0
     assert outbound.expire(now + 90.0) == 2
 
@@ -115,7 +118,7 @@ def test_sender_detects_a_closed_connection(ends: tuple[socket.socket, socket.so
 
     assert outbound.is_closed()
     with pytest.raises(OSError, match="Broken pipe"):
-        outbound.send(time.monotonic(), [b"lost"])
+        outbound.send([b"lost"])
     assert inbound.sender == 1
 
 
