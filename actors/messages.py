@@ -10,6 +10,7 @@ instead of one object per request. Raft's own messages travel as opaque bytes in
 
 from __future__ import annotations
 
+from dataclasses import field
 from enum import IntEnum
 from typing import Any, Final
 
@@ -122,6 +123,10 @@ class Applied:
     proposed. A result is a revision, [revision, body], or a negative error number from kv.errors.
     The message also prompts the gateway to serve the reads and watchers that wait for new entries.
 
+    `rows` holds all history rows that the commit wrote (kv.store.HistoryRow), or none. They spare a
+    gateway with watchers a read of the database. `auth` is the auth state after the commit
+    (AuthState.packed), and is needed only with rows.
+
     The field `ahead` is unused and always 0. It is kept so that existing scripts that name it still
     work.
     """
@@ -130,6 +135,8 @@ class Applied:
     revision: int
     batches: list[list[Any]]
     ahead: int = 0
+    rows: list[Any] = field(default_factory=list)
+    auth: int = 0
 
 
 @message

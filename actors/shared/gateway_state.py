@@ -69,17 +69,19 @@ class GatewayState(SharedState):
 
     unread_revision = Slot(
         Cell.SHARED + 3,
-        readers="compactor",
+        readers="compactor, applier",
         ordering=Ordering.DATABASE,
         if_stale=(
             "Pruning waits longer, or a watcher is cancelled as compacted: the gateway checks what "
-            "was pruned in the transaction that reads the events."
+            "was pruned in the transaction that reads the events. Or an Applied message lacks its "
+            "rows, and the gateway reads them from the database."
         ),
         why_shared="Changes with every revision, and must hold while the gateway is frozen.",
     )
     """The first revision that this gateway's watchers have yet to read, or 0 if there is none.
 
-    Deletion of compacted history waits until the watchers have read that revision.
+    Deletion of compacted history waits until the watchers have read that revision. The applier
+    sends new history rows only to a gateway whose watchers keep up.
     """
 
     defrag_awaited = Slot(

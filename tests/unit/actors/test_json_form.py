@@ -35,6 +35,7 @@ SAMPLES: dict[Any, list[Any]] = {
     list[str]: [["::1", "m1.example.com"]],
     list[bool]: [[True, False]],
     list[list[Any]]: [[[9, 1, [2, [3, b"body"], -5]]]],
+    list[Any]: [[], [[2 << 24, b"key", 0, 2, 1, 0, b"\xff"]]],
 }
 NAMES = sorted(CLASSES.keys() - STREAM_MESSAGES)
 PUT = {"put": {"key": "colour", "value": "blue"}}
