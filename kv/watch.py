@@ -29,9 +29,10 @@ EMPTY_RANGE: Final = "mvcc: watcher range is empty"
 DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 
 _EVENTS_TAG: Final = b"\x5a"  # WatchResponse.events
-_KV_TAG: Final = b"\x12"  # Event.kv
 _PREV_TAG: Final = b"\x1a"  # Event.prev_kv
-_DELETE: Final = b"\x08\x01"  # Event.type = DELETE
+# For each type of event: the bytes before its pair, and the filter that excludes it.
+_PUT: Final = b"\x12", NO_PUT  # the tag of Event.kv
+_DELETE: Final = b"\x08\x01\x12", NO_DELETE  # Event.type = DELETE, and the same tag
 
 
 class EmptyRangeError(Exception):
@@ -55,53 +56,47 @@ def watched_range(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
     return begin, range_end
 
 
+def encode_pair(row: HistoryRow) -> bytes:
+    """Encode a history row as a KeyValue with its length. A tombstone has only key and revision."""
+    identity, key, _, create_revision, version, lease, value = row
+    if version:
+        kv = KeyValue(
+            key=key,
+            create_revision=create_revision,
+            mod_revision=identity >> SUB_BITS,
+            version=version,
+            value=value,
+            lease=lease,
+        )
+    else:
+        kv = KeyValue(key=key, mod_revision=identity >> SUB_BITS)
+    body: bytes = kv.SerializeToString()
+    return varint(len(body)) + body
+
+
 class Event:
     """A watch event: one change of one key. It is encoded once and shared by all watchers.
 
-    `previous` is the id of the key's preceding row in the history table, or 0 if there is none.
+    `pair` and `previous_pair` are results of `encode_pair`. The latter is empty if there is none.
     """
 
-    __slots__ = ("_kv", "_previous_kv", "is_delete", "previous", "revision")
+    __slots__ = ("pair", "previous_pair", "row")
 
     def __init__(self, row: HistoryRow) -> None:
-        identity, key, self.previous, create_revision, version, lease, value = row
-        revision = self.revision = identity >> SUB_BITS
-        self.is_delete = version == 0
-        if version:
-            kv = KeyValue(
-                key=key,
-                create_revision=create_revision,
-                mod_revision=revision,
-                version=version,
-                value=value,
-                lease=lease,
-            )
-        else:
-            kv = KeyValue(key=key, mod_revision=revision)
-        body = kv.SerializeToString()
-        self._kv = (_DELETE if self.is_delete else b"") + _KV_TAG + varint(len(body)) + body
-        self._previous_kv = b""
-
-    def set_previous(self, key: bytes, row: HistoryRow) -> None:
-        """Set the event's `prev_kv` from the key's previous history row; ignore a tombstone."""
-        _, _, _, create_revision, version, lease, value = row
-        if version:
-            body = KeyValue(
-                key=key,
-                create_revision=create_revision,
-                mod_revision=row[0] >> SUB_BITS,
-                version=version,
-                value=value,
-                lease=lease,
-            ).SerializeToString()
-            self._previous_kv = _PREV_TAG + varint(len(body)) + body
+        self.row = row
+        self.pair = encode_pair(row)
+        self.previous_pair = b""
 
     def encoded(self, options: int) -> bytes:
         """Return the event as a field of WatchResponse; empty when the options filter it out."""
-        if options & (NO_DELETE if self.is_delete else NO_PUT):
+        start, excluded_by = _PUT if self.row[4] else _DELETE
+        if options & excluded_by:
             return b""
-        kv, previous = self._kv, self._previous_kv if options & PREV_KV else b""
-        return b"".join((_EVENTS_TAG, varint(len(kv) + len(previous)), kv, previous))
+        size = len(start) + len(self.pair)
+        if options & PREV_KV and (previous := self.previous_pair):
+            size += len(_PREV_TAG) + len(previous)
+            return b"".join((_EVENTS_TAG, varint(size), start, self.pair, _PREV_TAG, previous))
+        return b"".join((_EVENTS_TAG, varint(size), start, self.pair))
 
 
 class Sink(Protocol):

@@ -12,21 +12,19 @@ Rules:
 
 from __future__ import annotations
 
-from array import array
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Collection
 from typing import Final
 
-import apsw
-
+from trouped.base.records import slotted
+from trouped.kv.auth.state import FRESH
 from trouped.kv.store import HistoryRow, row_id
-from trouped.storage.db.queries import Queries
+from trouped.storage.db.row_search import row_array
 from trouped.storage.db.store import load_auth_rows
 from trouped.storage.read.reopening_reader import ReopeningReader
 
 CACHE_KIB: Final = 4096
 
-_AUTH: Final = "(SELECT value FROM meta WHERE name = 'auth')"
+_AUTH: Final = f"ifnull((SELECT value FROM meta WHERE name = 'auth'), {FRESH})"
 _PROGRESS: Final = (
     "SELECT revision, compact_revision, "
     f"ifnull((SELECT value FROM meta WHERE name = 'prune_place'), 0), {_AUTH} FROM progress"
@@ -40,52 +38,16 @@ _SOME: Final = (
 )
 
 
+@slotted
 class Slice:
-    """One short read transaction on the key history.
-
-    `read` fills `rows` with history rows. If it stops at a limit, it sets `rest` to the id of the
-    first row that it left out.
-    """
-
-    __slots__ = ("_execute", "auth", "compact_revision", "intact_from", "rest", "revision", "rows")
+    """History rows, and the state of the store in the transaction that read them."""
 
     revision: int
     compact_revision: int
     intact_from: int
-    auth: int | None
-
-    def __init__(self, queries: Queries) -> None:
-        self._execute = queries.execute
-        (progress,) = self._execute(_PROGRESS).fetchall()
-        self.revision, self.compact_revision, self.intact_from, self.auth = progress
-        self.rows: list[HistoryRow] = []
-        self.rest = 0
-
-    def read(self, place: int, to: int, rows_max: int, bytes_max: int) -> None:
-        """Read history rows into `rows`, from row id `place` through revision `to`.
-
-        Reading stops at `rows_max` rows or after `bytes_max` bytes, but always includes the first
-        row if there is one.
-        """
-        rows = self.rows
-        cursor = self._execute(_ROWS, (place, row_id(to + 1), rows_max + 1))
-        size = 0
-        for row in cursor:
-            if rows and (size > bytes_max or len(rows) == rows_max):
-                self.rest = row[0]
-                break
-            rows.append(row)
-            size += len(row[1]) + len(row[6])
-        cursor.close()
-
-    def previous(self, ids: Collection[int]) -> dict[int, HistoryRow]:
-        """Return history rows by id, omitting those that were pruned."""
-        if not ids:
-            return {}
-        found = self._execute(
-            _SOME, (apsw.carray(array("q", ids), flags=apsw.SQLITE_CARRAY_INT64),)
-        ).fetchall()
-        return {row[0]: row for row in found}
+    rows: list[HistoryRow]
+    rest: int = 0
+    """The id of the first row that was left out because of a limit, or 0."""
 
 
 class EventReader(ReopeningReader):
@@ -108,15 +70,31 @@ class EventReader(ReopeningReader):
         """Return the rows of users, roles or tokens whose names begin with a prefix."""
         return load_auth_rows(self._queries, prefix)
 
-    @contextmanager
-    def slice(self) -> Iterator[Slice]:
-        """Open a short read transaction on the history. Calls must not be nested."""
-        connection = self._connection
-        assert connection.txn_state() == apsw.SQLITE_TXN_NONE, "a slice was left open"
-        connection.execute("BEGIN")
+    def read(self, first_row: int, to: int | None, rows_max: int, bytes_max: int) -> Slice:
+        """Read the rows from id `first_row` through revision `to`, or to the end if that is None.
+
+        Reading stops at `rows_max` rows or after `bytes_max` bytes, but always includes the first
+        row if there is one.
+        """
+        execute = self._queries.execute
+        execute("BEGIN")
         try:
-            part = Slice(self._queries)
-            self.auth = part.auth
-            yield part
+            ((revision, compact_revision, intact_from, self.auth),) = execute(_PROGRESS).fetchall()
+            rows: list[HistoryRow] = []
+            size = rest = 0
+            end = row_id((revision if to is None else min(to, revision)) + 1)
+            cursor = execute(_ROWS, (first_row, end, rows_max + 1))
+            for row in cursor:
+                if rows and (size > bytes_max or len(rows) == rows_max):
+                    rest = row[0]
+                    break
+                rows.append(row)
+                size += len(row[1]) + len(row[6])
+            cursor.close()
         finally:
-            connection.execute("COMMIT")
+            execute("COMMIT")
+        return Slice(revision, compact_revision, intact_from, rows, rest)
+
+    def rows_by_id(self, ids: Collection[int]) -> dict[int, HistoryRow]:
+        """Return history rows by id, omitting those that were pruned."""
+        return {row[0]: row for row in self._queries.execute(_SOME, (row_array(ids),)).fetchall()}

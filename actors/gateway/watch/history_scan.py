@@ -3,7 +3,8 @@
 A *row* of the history table is one change to one key. A *slice* is a limited number of rows that
 are read in one step. A scan usually reads a single slice, and delivers only whole revisions. A
 revision with more rows than a slice (such as the deletion of a large range) is read in several
-slices, and is delivered once it is complete.
+slices, and is delivered once it is complete. The newest rows need no read if the applier has sent
+them.
 """
 
 from __future__ import annotations
@@ -11,10 +12,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from trouped.actors.gateway.watch.previous_pairs import PreviousPairs
 from trouped.kv.migration.state import FORCE_BUMP
 from trouped.kv.store import SUB_BITS, HistoryRow, row_id
 from trouped.kv.watch import Event, Group, Sink, Watcher, WatcherIndex, encode_all
-from trouped.storage.read.events import EventReader, Slice
+from trouped.storage.read.events import EventReader
 
 SLICE_ROWS: Final = 512
 SLICE_BYTES: Final = 256 << 10
@@ -57,7 +59,12 @@ class HistoryScan:
     """
 
     def __init__(
-        self, cursor: WatchCursor, join: Callable[[int], list[WatchCursor]], *, live: bool
+        self,
+        cursor: WatchCursor,
+        join: Callable[[int], list[WatchCursor]],
+        previous_pairs: PreviousPairs,
+        *,
+        live: bool,
     ) -> None:
         self.cursors = [cursor]
         self.end = cursor.next - 1
@@ -65,9 +72,10 @@ class HistoryScan:
         self.compact_revision = 0
         self.newest = 0  # the store's revision at the last step
         self._join = join
+        self._previous_pairs = previous_pairs
         self._live = live
-        self._next_row = row_id(cursor.next)
         self._split_revision = 0  # the revision that spans several slices, if any
+        self._split_row = 0  # where the next slice continues it
         self._touched: dict[Group, None] = {}
         self._bytes = LIVE_BYTES if live else CURSOR_BYTES
 
@@ -76,29 +84,33 @@ class HistoryScan:
 
         The scan ends at revision `to`, or at the newest revision if `to` is None.
         """
-        with reader.slice() as part:
-            self.newest = part.revision
-            compact = part.compact_revision
-            # After a forced promotion the rows are intact, but lack the source's last revisions.
-            is_bumped = compact - self.cursors[0].next > FORCE_BUMP // 2
-            is_intact = self._next_row >= part.intact_from and not is_bumped
-            if self.cursors[0].next < compact and not (self._live and is_intact):
-                self.compact_revision = compact
-                return True
+        cursor = self.cursors[0]
+        first_row = self._split_row or row_id(cursor.next)
+        part = reader.read(first_row, self._split_revision or to, cursor.rows, SLICE_BYTES)
+        self.newest = part.revision
+        compact = part.compact_revision
+        # After a forced promotion the rows are intact, but lack the source's last revisions.
+        is_bumped = compact - cursor.next > FORCE_BUMP // 2
+        is_intact = first_row >= part.intact_from and not is_bumped
+        if cursor.next < compact and not (self._live and is_intact):
+            self.compact_revision = compact
+            return True
+        done = True
+        if part.rest:
+            done = self._cut(part.rows, part.rest >> SUB_BITS)
+        else:
             newest = part.revision if to is None else min(to, part.revision)
             last = self._split_revision or newest
-            part.read(self._next_row, last, self.cursors[0].rows, SLICE_BYTES)
-            rows = part.rows
-            done = True
-            if not part.rest:
-                self.end = max(last, self.end)
-                self.complete = last == newest
-            else:
-                done = self._cut(rows, part.rest >> SUB_BITS)
-            if not self._split_revision:
-                self.cursors += self._join(self.end)
-            self._collect(part, rows, compact)
+            self.end = max(last, self.end)
+            self.complete = last == newest
+        self._collect(part.rows, compact)
         return done
+
+    def take(self, rows: list[HistoryRow]) -> None:
+        """Do the whole scan on `rows`: all rows from the cursor on, none of them compacted."""
+        self.newest = self.end = rows[-1][0] >> SUB_BITS
+        self.complete = True
+        self._collect(rows, 0)
 
     def _cut(self, rows: list[HistoryRow], following: int) -> bool:
         """Trim `rows` to whole revisions, and return whether any whole revision was read.
@@ -109,19 +121,21 @@ class HistoryScan:
         """
         if rows[0][0] >> SUB_BITS == following:
             self._split_revision = following
-            self._next_row = rows[-1][0] + 1
+            self._split_row = rows[-1][0] + 1
             return False
         while rows[-1][0] >> SUB_BITS == following:
             rows.pop()
         self.end = following - 1
         return True
 
-    def _collect(self, part: Slice, rows: list[HistoryRow], compact: int) -> None:
-        touched = self._touched
-        wanted: dict[int, tuple[Event, bytes]] = {}
-        matchers = [(cursor.next, cursor.index.match) for cursor in self.cursors]
+    def _collect(self, rows: list[HistoryRow], compact: int) -> None:
+        """Make an event of each row that has watchers, and add it to their groups."""
+        cursors, touched = self.cursors, self._touched
+        if not self._split_revision:
+            cursors += self._join(self.end)
+        wanted: dict[Event, None] = {}  # the events that need their previous pair
         taken = size = last = 0
-        for row in rows if len(matchers) > 1 else self.cursors[0].index.candidates(rows):
+        for row in rows if len(cursors) > 1 else cursors[0].index.candidates(rows):
             key = row[1]
             revision = row[0] >> SUB_BITS
             if revision != last:
@@ -131,24 +145,24 @@ class HistoryScan:
                     break
                 last = revision
             event: Event | None = None
-            for start, match in matchers:
-                if revision < start:
+            for cursor in cursors:
+                if revision < cursor.next:
                     continue
-                for group in match(key):
+                for group in cursor.index.match(key):
                     if event is None:
                         event = Event(row)
                         taken += 1
                     group.events.append(event)
                     touched[group] = None
                     size += group.size * (len(key) + len(row[6]))
-                    if event.previous and revision > compact and group.wants_previous:
-                        wanted[row[0]] = event, key
+                    if group.wants_previous:
+                        wanted[event] = None
         if wanted:
-            _add_previous(part, wanted)
+            self._previous_pairs.attach(wanted, compact)
         if self._split_revision:
             return
         enough = self._is_enough(taken, size)
-        for cursor in self.cursors:
+        for cursor in cursors:
             cursor.rows = max(SLICE_ROWS_MIN, taken) if enough else min(SLICE_ROWS, 2 * cursor.rows)
 
     def _is_enough(self, rows: int, size: int) -> bool:
@@ -188,14 +202,3 @@ class HistoryScan:
         for group in self._touched:
             group.events = []
         self._touched = {}
-
-
-def _add_previous(part: Slice, wanted: dict[int, tuple[Event, bytes]]) -> None:
-    """Attach to each event its key's value as of the preceding revision, for `prev_kv`."""
-    found = part.previous({event.previous for event, _ in wanted.values()})
-    for event, key in wanted.values():
-        row = found.get(event.previous)
-        while row is not None and row[0] >> SUB_BITS == event.revision and row[2]:
-            row = part.previous([row[2]]).get(row[2])
-        if row is not None and row[0] >> SUB_BITS < event.revision:
-            event.set_previous(key, row)

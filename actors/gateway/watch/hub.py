@@ -17,8 +17,10 @@ watcher is in one of four states (WatcherState):
 A watcher also waits if it is added in the middle of a scan for the synced watchers. `remove` works
 in every state. A scan cancels the watchers whose next revision has been compacted.
 
-Every event is read from the database, and messages are only wake-ups. A duplicated or lost
-message, a restarted applier or an installed snapshot therefore never loses or repeats an event.
+The database is the source of every event. The applier's message about a commit may bring the new
+history rows along, and the hub uses them instead of a read only if they start exactly where the
+synced watchers are. A duplicated or lost message, a restarted applier or an installed snapshot
+therefore never loses or repeats an event.
 """
 
 from __future__ import annotations
@@ -29,8 +31,10 @@ from itertools import islice
 from typing import Any, Final
 
 from trouped.actors.gateway.watch.future_watchers import FutureWatchers
-from trouped.actors.gateway.watch.history_scan import HistoryScan, WatchCursor
+from trouped.actors.gateway.watch.history_scan import SLICE_ROWS, HistoryScan, WatchCursor
+from trouped.actors.gateway.watch.previous_pairs import PreviousPairs
 from trouped.actors.runtime import failpoints
+from trouped.kv.store import SUB_BITS, HistoryRow
 from trouped.kv.watch import Sink, Watcher
 from trouped.storage.read.events import EventReader
 
@@ -98,7 +102,9 @@ class WatchHub:
         self._waiting = FutureWatchers(self._all)
         self._live_scan: HistoryScan | None = None
         self._catch_up_scan: HistoryScan | None = None
-        self._has_unread = False
+        self._previous_pairs = PreviousPairs(reader)
+        self._announced: list[HistoryRow] = []  # from the applier, consecutive, not delivered yet
+        self._has_unread = False  # whether the database must be read
         self._scheduled = False
         self._auth: int | None = None
         self.after_read = after_read
@@ -183,6 +189,8 @@ class WatchHub:
             return
         del self._all[watcher]
         self._leave(watcher)
+        if not self._all:
+            self._previous_pairs.clear()
         self._update_pruning_hold()
 
     def _leave(self, watcher: Watcher) -> None:
@@ -251,6 +259,24 @@ class WatchHub:
 
     # --- reading ------------------------------------------------------------------------------
 
+    def announce(self, revision: int, rows: list[HistoryRow], auth: int) -> None:
+        """Note a commit that ends at `revision`. The caller must call `read_now` afterwards.
+
+        `rows` holds all rows of the commit or none, and `auth` is the auth state after it.
+        """
+        if not self._all:
+            return
+        announced = self._announced
+        following = (announced[-1][0] >> SUB_BITS) + 1 if announced else self._synced.next
+        # After a change to users or roles, only a read of the database can authorize the watchers.
+        if rows and rows[0][0] == following << SUB_BITS and auth == self._auth:
+            announced += rows
+            if len(announced) > SLICE_ROWS:
+                announced.clear()
+                self._has_unread = True
+        elif revision >= following:
+            self._has_unread = True
+
     def notice(self) -> None:
         """Schedule a read of new events, because the database may hold new revisions."""
         if self._all:
@@ -268,7 +294,7 @@ class WatchHub:
         if self._pause is not None:
             self._pause.cancel()
             self._pause = None
-        if self._has_unread:
+        if self._has_unread or self._announced:
             self._schedule()
 
     def reopen(self) -> None:
@@ -278,12 +304,14 @@ class WatchHub:
 
     def read_now(self) -> None:
         """Deliver new events to the synced watchers, in at most LIVE_STEPS database reads."""
-        if not self._has_unread or self._pause is not None:
+        if not (self._announced or self._has_unread) or self._pause is not None:
             return
+        rows, self._announced = [] if self._has_unread else self._announced, []
         self._has_unread = False
         for _ in range(LIVE_STEPS):
-            if self._step_live():
+            if self._step_live(rows):
                 break
+            rows = []
         else:
             self._has_unread = True
             self._schedule()
@@ -328,38 +356,49 @@ class WatchHub:
         self._cursors_paused = False
         self._schedule()
 
-    def _step_live(self) -> bool:
-        """Read the next events for the synced watchers. Return True if none are left to read."""
+    def _step_live(self, announced: list[HistoryRow]) -> bool:
+        """Deliver the next events to the synced watchers. Return True if none are left to read."""
         synced = self._synced
         scan = self._live_scan
         if scan is None:
             if not synced.index and not self._skip():
                 return True
-            scan = self._live_scan = HistoryScan(synced, self._waiting.pop_through, live=True)
-        done = scan.step(self._reader, None)
+            scan = HistoryScan(synced, self._waiting.pop_through, self._previous_pairs, live=True)
+            self._live_scan = scan
+        if announced and announced[0][0] == synced.next << SUB_BITS:
+            scan.take(announced)
+            done = True
+        else:
+            done = scan.step(self._reader, None)
         self._check_users()
-        self._newest = scan.newest
+        self._newest = max(self._newest, scan.newest)
         if not done:
             return False
         self._live_scan = None
-        compact = scan.compact_revision
-        cancelled: list[Watcher] = []
-        sinks: list[Sink] = []
-        if compact:
-            scan.abandon()
-            scan.cursors += self._waiting.pop_through(compact - 1)
-            for cursor in scan.cursors:
-                if cursor.next < compact:
-                    cancelled += self._remove_all(cursor)
-            synced.next = compact
-        else:
-            sinks = self._deliver(scan)
-            if not sinks and scan.complete and scan.end >= synced.next:
-                self._pause = self._call_later(PAUSE_SECONDS, self._wake)
-            synced.next = scan.end + 1
+        if scan.compact_revision:
+            self._cancel_compacted(scan)
+            return False
+        sinks = self._deliver(scan)
+        if not sinks and scan.complete and scan.end >= synced.next:
+            self._pause = self._call_later(PAUSE_SECONDS, self._wake)
+        synced.next = scan.end + 1
         self._settle(scan.cursors[1:])
-        _notify(sinks, cancelled, compact)
+        for sink in sinks:  # last, because a sink may add and remove watchers
+            sink.flush()
         return scan.complete
+
+    def _cancel_compacted(self, scan: HistoryScan) -> None:
+        """Cancel the synced and waiting watchers whose next revision a live scan found pruned."""
+        compact = scan.compact_revision
+        scan.abandon()
+        scan.cursors += self._waiting.pop_through(compact - 1)
+        cancelled: list[Watcher] = []
+        for cursor in scan.cursors:
+            if cursor.next < compact:
+                cancelled += self._remove_all(cursor)
+        self._synced.next = compact
+        self._settle(scan.cursors[1:])
+        _notify([], cancelled, compact)
 
     def _skip(self) -> bool:
         """Skip the revisions that no watcher needs. Call it only when no watcher is synced.
@@ -397,7 +436,7 @@ class WatchHub:
             if revision > self._synced.next:
                 self._cursors[revision] = cursor
                 continue
-            return HistoryScan(cursor, self._join, live=False)
+            return HistoryScan(cursor, self._join, self._previous_pairs, live=False)
         return None
 
     def _join(self, end: int) -> list[WatchCursor]:

@@ -1,7 +1,6 @@
 """Sets up the gRPC services that need watch events: Watch, Lock and Election.
 
-All three get their events from the gateway's watch hub (hub.py), which reads them from the
-database.
+All three get their events from the gateway's watch hub (hub.py).
 """
 
 from __future__ import annotations

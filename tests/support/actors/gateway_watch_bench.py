@@ -3,38 +3,16 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection
 from typing import Any
 
 from trouped.actors.gateway.watch.hub import WatchHub
 from trouped.etcdpb.kv_pb2 import Event
 from trouped.etcdpb.rpc_pb2 import WatchResponse
+from trouped.kv.auth.state import FRESH
 from trouped.kv.store import SUB_BITS, HistoryRow, row_id
 from trouped.kv.watch import Watcher, watched_range
-
-
-class Slice:
-    """A fake of storage.read.events.Slice, backed by a list."""
-
-    def __init__(self, history: History) -> None:
-        self.revision = history.revision_now
-        self.compact_revision = history.compact_revision
-        self.intact_from = history.intact_from
-        self.rows: list[HistoryRow] = []
-        self.rest = 0
-        self._history = history
-
-    def read(self, place: int, to: int, rows_max: int, bytes_max: int) -> None:
-        limit = min(rows_max, self._history.slice_rows)
-        found = [row for row in self._history.rows if place <= row[0] < row_id(to + 1)]
-        self.rows = found[:limit]
-        self.rest = found[limit][0] if len(found) > limit else 0
-        self._history.slices += 1
-        self._history.rows_read += len(self.rows)
-
-    def previous(self, ids: Collection[int]) -> dict[int, HistoryRow]:
-        return {row[0]: row for row in self._history.rows if row[0] in set(ids)}
+from trouped.storage.read.events import Slice
 
 
 class History:
@@ -45,11 +23,13 @@ class History:
         self.revision_now = 1
         self.compact_revision = -1
         self.intact_from = 0
-        self.auth: int | None = None
+        self.stored_auth = FRESH
+        self.auth: int | None = None  # as of the last read
         self.users: dict[str, bytes] = {}
         self.slice_rows = slice_rows
         self.slices = 0
         self.rows_read = 0
+        self.lookups = 0
         self._newest: dict[bytes, HistoryRow] = {}
 
     def auth_rows(self, prefix: str) -> dict[str, bytes]:
@@ -86,14 +66,30 @@ class History:
             ]
 
     def revision(self) -> int:
+        self.auth = self.stored_auth
         return self.revision_now
 
     def reopen(self) -> bool:
         return False
 
-    @contextmanager
-    def slice(self) -> Iterator[Slice]:
-        yield Slice(self)
+    def read(self, first_row: int, to: int | None, rows_max: int, bytes_max: int) -> Slice:
+        limit = min(rows_max, self.slice_rows)
+        end = row_id((self.revision_now if to is None else to) + 1)
+        found = [row for row in self.rows if first_row <= row[0] < end]
+        rest = found[limit][0] if len(found) > limit else 0
+        self.auth = self.stored_auth
+        self.slices += 1
+        self.rows_read += len(found[:limit])
+        state = self.revision_now, self.compact_revision, self.intact_from
+        return Slice(*state, found[:limit], rest)
+
+    def rows_by_id(self, ids: Collection[int]) -> dict[int, HistoryRow]:
+        self.lookups += 1
+        return {row[0]: row for row in self.rows if row[0] in set(ids)}
+
+    def commit(self, **changes: bytes | None) -> tuple[int, list[HistoryRow], int]:
+        """Write one revision, and return what the applier would announce about it."""
+        return self.write(**changes), self.rows[-len(changes) :], self.stored_auth
 
 
 class Timer:
@@ -192,12 +188,13 @@ class Bench:
         self.history = History(slice_rows)
         self.loop = Loop()
         self.hold_pruning: Callable[[int], None] = lambda revision: None
+        self.users_changed: Callable[[], None] = lambda: None
         self.hub = WatchHub(
             self.history,  # type: ignore[arg-type]
             self.loop.call_soon,
             self.loop.call_later,
             after_read=lambda: None,
-            users_changed=lambda reader: None,
+            users_changed=lambda reader: self.users_changed(),
             hold_pruning=lambda revision: self.hold_pruning(revision),
         )
         self.client = Client()

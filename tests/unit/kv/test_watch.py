@@ -22,6 +22,7 @@ from trouped.kv.watch import (
     Watcher,
     WatcherIndex,
     encode_all,
+    encode_pair,
     fragments,
     watched_range,
 )
@@ -131,18 +132,11 @@ def test_a_put_carries_the_pair_and_a_delete_only_key_and_revision() -> None:
 
 def test_prev_kv_is_sent_only_on_request() -> None:
     event = Event((row_id(8), b"k", row_id(7), 0, 0, 0, b""))
-    event.set_previous(b"k", (row_id(7), b"k", 0, 7, 1, 0, b"x" * 300))
+    event.previous_pair = encode_pair((row_id(7), b"k", 0, 7, 1, 0, b"x" * 300))
 
     before = KeyValue(key=b"k", create_revision=7, mod_revision=7, version=1, value=b"x" * 300)
     assert message(event.encoded(PREV_KV)).prev_kv == before
     assert not message(event.encoded(0)).HasField("prev_kv")
-
-
-def test_previous_tombstone_gives_no_prev_kv() -> None:
-    event = Event((row_id(8), b"k", row_id(7), 8, 1, 0, b"v"))
-    event.set_previous(b"k", (row_id(7), b"k", 0, 0, 0, 0, b""))
-
-    assert not message(event.encoded(PREV_KV)).HasField("prev_kv")
 
 
 def test_filters_leave_out_what_they_name() -> None:

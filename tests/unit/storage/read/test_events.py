@@ -54,8 +54,7 @@ def test_rows_come_in_order_up_to_a_revision(history: HistoryFixture, reader: Ev
     for key in (b"a", b"b", b"c"):
         history.write(key, key + b"2")
 
-    with reader.slice() as part:
-        part.read(row_id(3), 3, 100, 1 << 20)
+    part = reader.read(row_id(3), 3, 100, 1 << 20)
 
     assert [(row[0], row[1]) for row in part.rows] == [(row_id(3), b"b"), (row_id(3, 1), b"b2")]
     assert (part.rest, part.revision) == (0, 4)
@@ -66,12 +65,9 @@ def test_slice_stops_at_its_limits_and_reports_where_to_resume(
 ) -> None:
     history.write(b"a", b"b", b"c", value=b"x" * 1000)
 
-    with reader.slice() as by_rows:
-        by_rows.read(0, 9, 2, 1 << 20)
-    with reader.slice() as by_bytes:
-        by_bytes.read(0, 9, 100, 1500)
-    with reader.slice() as one:
-        one.read(0, 9, 100, 1)
+    by_rows = reader.read(0, 9, 2, 1 << 20)
+    by_bytes = reader.read(0, 9, 100, 1500)
+    one = reader.read(0, None, 100, 1)
 
     assert (len(by_rows.rows), by_rows.rest) == (2, row_id(2, 2))
     assert (len(by_bytes.rows), by_bytes.rest) == (2, row_id(2, 2))
@@ -82,8 +78,7 @@ def test_previous_rows_are_found_by_id(history: HistoryFixture, reader: EventRea
     history.write(b"a")
     history.write(b"a", value=b"w")
 
-    with reader.slice() as part:
-        found = part.previous([row_id(2), row_id(3), row_id(9)])
+    found = reader.rows_by_id([row_id(2), row_id(3), row_id(9)])
 
     assert {identity: row[6] for identity, row in found.items()} == {
         row_id(2): b"v",
@@ -92,9 +87,8 @@ def test_previous_rows_are_found_by_id(history: HistoryFixture, reader: EventRea
 
 
 def test_nothing_is_pinned_between_slices(history: HistoryFixture, reader: EventReader) -> None:
-    history.write(b"a")
-    with reader.slice() as part:
-        part.read(0, 9, 1, 1)
+    history.write(b"a", b"b", b"c")
+    reader.read(0, 9, 1, 1)
     before = reader.revision()
 
     history.write(b"b")
@@ -106,16 +100,13 @@ def test_slice_reports_the_first_unpruned_row(history: HistoryFixture, reader: E
     for _ in range(6):
         history.write(b"a")
     history.compact(5)
-    with reader.slice() as before:
-        pass
+    before = reader.read(0, 9, 100, 1 << 20)
 
     prune_slice(history.store, 2)
-    with reader.slice() as half:
-        half.read(0, 9, 100, 1 << 20)
+    half = reader.read(0, 9, 100, 1 << 20)
     while not prune_slice(history.store, 100).finished:
         pass
-    with reader.slice() as after:
-        after.read(0, 9, 100, 1 << 20)
+    after = reader.read(0, 9, 100, 1 << 20)
 
     assert (before.intact_from, before.compact_revision) == (0, 5)
     assert half.intact_from == row_id(3) + 1

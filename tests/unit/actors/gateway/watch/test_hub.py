@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.actors.gateway_watch_bench import Bench, Client
-from trouped.actors.gateway.watch.history_scan import SLICE_ROWS_MIN
+from trouped.actors.gateway.watch.history_scan import SLICE_ROWS, SLICE_ROWS_MIN
 from trouped.actors.gateway.watch.hub import LIVE_STEPS, PAUSE_SECONDS, WatcherState
 from trouped.kv.watch import NO_DELETE, NO_PUT, PREV_KV, Watcher
 
@@ -327,6 +327,94 @@ def test_a_sink_may_add_watchers_when_it_is_flushed(bench: Bench) -> None:
     bench.write(a=b"y")
 
     assert bench.client.seen(added[0]) == [(2, b"a"), (3, b"a")]
+
+
+# --- rows from the applier ------------------------------------------------------------------------
+
+
+def synced(bench: Bench, **options: int) -> Watcher:
+    """Return a watcher of `a` that has received revision 2 from the database."""
+    watcher = bench.watch(b"a", **options)  # type: ignore[arg-type]
+    bench.write(a=b"first")
+    bench.history.slices = 0
+    return watcher
+
+
+def test_announced_rows_are_delivered_together_without_a_read(bench: Bench) -> None:
+    synced(bench, options=PREV_KV)
+
+    bench.hub.announce(*bench.history.commit(a=b"second", b=b"other"))
+    bench.hub.announce(*bench.history.commit(a=None))
+    bench.hub.read_now()
+
+    _, revision, events = bench.client.responses[-1]
+    pairs = [(event.prev_kv.value, event.kv.value) for event in events]
+    assert (revision, pairs) == (4, [(b"first", b"second"), (b"second", b"")])
+    assert (bench.history.slices, bench.history.lookups, len(bench.loop.due)) == (0, 0, 0)
+
+
+@pytest.mark.parametrize("arrivals", [(1, 2), (0, 2), (2,), (0, 0, 1, 1, 2), (2, 1, 0), (0, 2, 1)])
+@pytest.mark.parametrize("at_once", [False, True])
+def test_lost_repeated_and_reordered_announcements_change_no_event(
+    bench: Bench, arrivals: tuple[int, ...], at_once: bool
+) -> None:
+    watcher = synced(bench)
+    commits = [bench.history.commit(a=b"x") for _ in range(3)]
+
+    for number in arrivals:
+        bench.hub.announce(*commits[number])
+        if at_once:
+            bench.hub.read_now()
+    bench.hub.read_now()
+
+    assert [revision for revision, _ in bench.client.seen(watcher)] == [2, 3, 4, 5]
+
+
+def test_a_commit_that_is_announced_without_rows_is_read(bench: Bench) -> None:
+    watcher = synced(bench)
+
+    bench.hub.announce(bench.history.write(a=b"x"), [], 0)
+    bench.hub.read_now()
+
+    assert bench.client.seen(watcher)[-1] == (3, b"a")
+
+
+def test_watchers_are_authorized_again_before_rows_that_follow_a_change_to_users(
+    bench: Bench,
+) -> None:
+    watcher = synced(bench)
+    bench.users_changed = lambda: bench.hub.remove(watcher)
+    bench.history.stored_auth += 2
+
+    bench.hub.announce(*bench.history.commit(a=b"secret"))
+    bench.hub.read_now()
+
+    assert bench.client.seen(watcher) == [(2, b"a")]
+
+
+def test_announced_rows_do_not_pile_up(bench: Bench) -> None:
+    watcher = synced(bench)
+    held = []
+
+    for _ in range(2 * SLICE_ROWS):
+        bench.hub.announce(*bench.history.commit(a=b"x"))
+        held.append(len(bench.hub._announced))
+    bench.history.slice_rows = SLICE_ROWS
+    bench.hub.read_now()
+
+    assert max(held) <= SLICE_ROWS
+    assert len(bench.client.seen(watcher)) == 1 + 2 * SLICE_ROWS
+
+
+def test_a_progress_request_does_not_rely_on_announced_rows(bench: Bench) -> None:
+    synced(bench)
+    bench.hub.announce(*bench.history.commit(a=b"x"))
+    unannounced = bench.history.write(a=b"y")
+
+    bench.hub.hurry()
+    bench.hub.read_now()
+
+    assert bench.hub.revision == unannounced
 
 
 # --- in time, or too late -----------------------------------------------------------------------

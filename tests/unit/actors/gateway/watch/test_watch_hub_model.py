@@ -27,6 +27,7 @@ class Model:
         self.watchers: list[tuple[Watcher, int]] = []
         self.in_time: set[Watcher] = set()  # added before their start, and never blocked
         self.too_late: set[Watcher] = set()
+        self.in_flight: list[tuple[int, list[HistoryRow], int]] = []  # the applier's messages
         self.held = 0
         self.bench.hold_pruning = self._holds
 
@@ -38,9 +39,8 @@ class Model:
         bench = self.bench
         if chance < 0.35:
             names = self.random.sample(KEYS, self.random.choice([1, 1, 2, 4]))
-            bench.history.write(**{n: self.random.choice([b"x", b"y", None]) for n in names})
-            if self.random.random() < 0.7:
-                bench.hub.notice()
+            changes = {n: self.random.choice([b"x", b"y", None]) for n in names}
+            self._announce(bench.history.commit(**changes))
         elif chance < 0.5:
             self._watch()
         elif chance < 0.55 and self.watchers:
@@ -56,6 +56,19 @@ class Model:
             bench.history.compact(target, prune=not self.held or target <= self.held)
         else:
             bench.loop.turn()
+
+    def _announce(self, commit: tuple[int, list[HistoryRow], int]) -> None:
+        """Tell the hub of a commit, by a message that may be late, lost, repeated or empty."""
+        hub = self.bench.hub
+        revision, _, auth = commit
+        empty = (revision, [], auth)
+        self.in_flight += self.random.choice([*4 * [[commit]], [commit] * 2, [empty], []])
+        while self.in_flight and self.random.random() < 0.8:
+            hub.announce(*self.in_flight.pop(0))
+        if self.random.random() < 0.1:
+            hub.notice()
+        if self.random.random() < 0.7:
+            hub.read_now()
 
     def _watch(self) -> None:
         key, end = self.random.choice(RANGES)
@@ -103,7 +116,24 @@ class Model:
                 assert seen == wanted
             received += len(seen)
             self._check_headers(watcher, client)
+            self._check_previous(watcher, client, {row[0]: row for row in every})
         return received
+
+    def _check_previous(
+        self, watcher: Watcher, client: Client, rows: dict[int, HistoryRow]
+    ) -> None:
+        """Assert that each event has its key's previous pair, unless that may be compacted."""
+        by_change = {(row[0] >> SUB_BITS, row[1]): rows.get(row[2]) for row in rows.values()}
+        for other, _, events in client.responses:
+            for event in events if other is watcher and watcher.options & PREV_KV else ():
+                before = by_change[event.kv.mod_revision, event.kv.key]
+                if event.HasField("prev_kv"):
+                    assert before is not None
+                    found = event.prev_kv.mod_revision, event.prev_kv.version, event.prev_kv.value
+                    assert found == (before[0] >> SUB_BITS, before[4], before[6])
+                    assert event.prev_kv.version
+                elif before is not None and before[4]:
+                    assert event.kv.mod_revision <= self.bench.history.compact_revision
 
     def _check_headers(self, watcher: Watcher, client: Client) -> None:
         """Assert that each response's revision covers its events and precedes the next one's."""

@@ -1,0 +1,74 @@
+"""Finds the previous key-value pair of events, for watchers that ask for `prev_kv`.
+
+An event's previous pair is the pair of the key's preceding event. A gateway therefore keeps the
+encoded pairs of recent events, and reads the database only for keys that have not changed lately.
+The pairs are kept by history row id. A row never changes, so nothing has to be invalidated.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from typing import Final
+
+from trouped.kv.store import SUB_BITS
+from trouped.kv.watch import Event, encode_pair
+from trouped.storage.read.events import EventReader
+
+BYTES_MAX: Final = 4 << 20
+ENTRY_BYTES: Final = 200
+"""The approximate memory that a kept pair takes beyond its encoding."""
+
+
+class PreviousPairs:
+    """The pairs of the most recent events, oldest first, with the database behind them."""
+
+    def __init__(self, reader: EventReader) -> None:
+        self._reader = reader
+        self._pairs: OrderedDict[int, bytes] = OrderedDict()
+        self._bytes = 0
+
+    @property
+    def size(self) -> int:
+        """The approximate memory that the pairs take, in bytes."""
+        return self._bytes
+
+    def clear(self) -> None:
+        """Release the memory of all pairs."""
+        self._pairs.clear()
+        self._bytes = 0
+
+    def attach(self, events: Iterable[Event], compact_revision: int) -> None:
+        """Give each event its key's pair as of the preceding revision, unless that is compacted."""
+        pairs = self._pairs
+        missing: list[Event] = []
+        for event in events:
+            row, _, previous, _, version, _, _ = event.row
+            revision = row >> SUB_BITS
+            if revision <= compact_revision:
+                continue
+            if previous >> SUB_BITS == revision:  # the key changed twice in this revision
+                missing.append(event)
+            elif previous in pairs:
+                event.previous_pair = pairs.pop(previous)
+                self._bytes -= len(event.previous_pair) + ENTRY_BYTES
+            elif previous and version != 1:  # version 1 follows a tombstone
+                missing.append(event)
+            if version and row not in pairs:
+                pairs[row] = event.pair
+                self._bytes += len(event.pair) + ENTRY_BYTES
+        while self._bytes > BYTES_MAX:
+            self._bytes -= len(pairs.popitem(last=False)[1]) + ENTRY_BYTES
+        if missing:
+            self._read(missing)
+
+    def _read(self, events: list[Event]) -> None:
+        """Read previous pairs from the database. One is absent if it has been compacted since."""
+        found = self._reader.rows_by_id({event.row[2] for event in events})
+        for event in events:
+            revision = event.row[0] >> SUB_BITS
+            row = found.get(event.row[2])
+            while row is not None and row[0] >> SUB_BITS == revision:
+                row = self._reader.rows_by_id([row[2]]).get(row[2])
+            if row is not None and row[4]:
+                event.previous_pair = encode_pair(row)
