@@ -139,6 +139,11 @@ def records(shm: SharedTable, name: str, since_ns: int = 0) -> list[Record]:
     return [Record(*fields) for fields in sorted(kept)]
 
 
+def newest_number(shm: SharedTable, name: str) -> int:
+    """Return the number of an actor's newest record, or 0 if it has none."""
+    return shm.slots[shm.recorder(name)]
+
+
 def oldest_ns(shm: SharedTable, name: str) -> int:
     """Return the time of an actor's oldest record, or 0 if none has been overwritten yet."""
     first = shm.recorder(name)
