@@ -1,18 +1,25 @@
 """Runs a member whose actors count the bytecodes and calls that they execute, for rounds.py.
 
-    python counted_member.py SWITCH_FILE [flags of trouped]
+    python counted_member.py DIRECTORY [flags of trouped]
+
+Every process of the member inherits a handler for REPORT_SIGNAL. The first signal starts the
+counting in that process. Each signal writes the counts since the previous one to DIRECTORY/PID.
 
 Counting makes Python several times slower, so timers would fire more often per request than they
-really do. The member's clock therefore slows down as well. SWITCH_FILE holds two doubles, which
-all members share: the time from which the clock runs slowly (0 until then), and by what factor.
+really do. The member's clock therefore slows down as well. DIRECTORY/switch holds two doubles,
+which all members share: the time from which the clock runs slowly (0 until then), and the factor.
 """
 
 from __future__ import annotations
 
+import marshal
 import mmap
+import os
 import select
+import signal
 import struct
 import sys
+import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable
@@ -23,6 +30,8 @@ from typing import Any, Final
 import uvloop
 
 SWITCH: Final = struct.Struct("dd")
+SWITCH_FILE: Final = "switch"
+REPORT_SIGNAL: Final = signal.SIGPROF
 
 
 class SlowClock:
@@ -68,9 +77,10 @@ class SlowClock:
 
 
 class Counts:
-    """Counts the calls and bytecodes of each function that runs on the tracing thread."""
+    """Counts the calls and bytecodes of each function that runs in this process."""
 
-    def __init__(self) -> None:
+    def __init__(self, directory: Path) -> None:
+        self._directory = str(directory)
         self._counts: dict[CodeType, list[int]] = defaultdict(lambda: [0, 0])
 
     def trace(self, frame: FrameType, event: str, _: object) -> Callable[..., Any] | None:
@@ -87,30 +97,43 @@ class Counts:
 
         return executed
 
-    def report(self, _: object) -> dict[str, Any]:
-        """Return [file, function, calls, bytecodes] for every function that has run."""
-        counts = list(self._counts.items())
-        return {"counts": [[code.co_filename, code.co_qualname, *n] for code, n in counts]}
+    def report(self, _: int, frame: FrameType | None) -> None:
+        """Write (file, function, calls, bytecodes) for every function, and count from zero.
+
+        This is a signal handler. It calls only C functions, which are not counted.
+        """
+        rows = []
+        for code, count in list(self._counts.items()):
+            rows.append((code.co_filename, code.co_qualname, *count))
+            count[:] = 0, 0
+        if sys.gettrace() is None:
+            self._start(frame)
+        path = f"{self._directory}/{os.getpid()}"
+        with open(f"{path}.partial", "wb") as file:
+            marshal.dump(rows, file)
+        os.rename(f"{path}.partial", path)
+
+    def _start(self, frame: FrameType | None) -> None:
+        """Count on the main thread, also in the frames that are running, such as its loop."""
+        while frame is not None:
+            frame.f_trace = self.trace(frame, "call", None)
+            frame = frame.f_back
+        sys.settrace(self.trace)
 
 
 def main() -> None:
-    """Run the member. Each actor answers the control command `counts`."""
-    SlowClock(Path(sys.argv.pop(1))).install()
+    """Run the member."""
+    directory = Path(sys.argv.pop(1))
+    SlowClock(directory / SWITCH_FILE).install()
     # Imported after the clock is replaced, so that no module keeps the real one.
     from trouped.actors.gateway.http.slow_requests import SlowRequests
-    from trouped.actors.runtime import base
     from trouped.cli.server import main as serve
 
-    counts = Counts()
-    control_server, running = base.ControlServer, base.Actor._actor_loop_setup
-
-    def set_up(actor: base.Actor) -> None:
-        running(actor)
-        sys.settrace(counts.trace)
-
-    base.ControlServer = lambda path, verbs: control_server(path, verbs | {"counts": counts.report})
-    base.Actor._actor_loop_setup = set_up
+    counts = Counts(directory)
+    signal.signal(REPORT_SIGNAL, counts.report)
+    threading.settrace(counts.trace)  # a thread that is running cannot be traced later
     # This runs on a timer, and would add the work of a hundred requests to whichever load it met.
+    assert hasattr(SlowRequests, "poll")
     SlowRequests.poll = lambda *_: []
     serve()
 

@@ -1,6 +1,6 @@
-"""Counts the work that one request costs three members: bytecodes, peer messages and iterations.
+"""Counts the work that one request costs a cluster: bytecodes, peer messages and iterations.
 
-    python -m benchmarks.costs.rounds [put] [update] [get] [--functions 30]
+    python -m benchmarks.costs.rounds [put] [update] [get] [--members 1] [--functions 30]
 
 One client sends one request at a time, to each member in turn, as etcd's Go client does. Unlike
 timings, these counts hardly depend on the machine, so they show the effect of a small change.
@@ -10,11 +10,13 @@ from __future__ import annotations
 
 import argparse
 import itertools
+import marshal
+import os
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -26,42 +28,51 @@ from benchmarks.costs import counted_member
 from benchmarks.report import page, tables
 from benchmarks.servers.clusters import Cluster, clusters
 from benchmarks.servers.members import Server
-from trouped.actors.raft_node.batching.client_activity import SUBSCRIPTION_SECONDS
 from trouped.etcdpb import rpc_pb2
-from trouped.transport.local.control import ControlClient
+from trouped.observe.member_view import MemberView
 from trouped.transport.local.run_directory import find_run_directory
 
-SLOWDOWN: Final = 30.0
+BUDGETS: Final = {1: {"put": 8_000}, 3: {"put": 16_000, "update": 22_000, "get": 7_000}}
+"""The most bytecodes of CPython 3.11 that a request may cost, by number of members and load."""
+LOADS: Final = ("put", "update", "get")
+"""In the order in which they run: a read can keep a follower up to date, so reads come last."""
+SLOWDOWN: Final = 20.0
 """The factor by which the members' clocks slow down: more than counting slows their work."""
-WARM_UP_REQUESTS: Final = 45
-"""Enough for the leader to forget the response times that it measured before the clock slowed."""
+REQUEST_SECONDS: Final = 0.001
+"""The time between requests on the slow clock. It fixes the timers' share of each request."""
+REQUESTS: Final = 201
+"""The requests of a warm-up, and by default of a count. Each of three members gets equally many.
+
+They take as long as the applier's tick, so work that is left for a timer counts for its own load.
+"""
+SETTLE_SECONDS: Final = 3.0
+"""The wait for the after-effects of a start, which the slow clock would draw out."""
+REPORT_TIMEOUT: Final = 30.0
 ACTORS: Final = ("raft-node", "applier", "gateway")
 Tally = Counter[tuple[str, str]]
 """Counts by kind of actor and by function."""
 
 
+class CountingError(Exception):
+    """An actor did not count its work."""
+
+
 @dataclass(frozen=True, slots=True)
 class Work:
-    """The calls and bytecodes that a number of requests cost the cluster."""
+    """What a number of requests cost the cluster."""
 
     requests: int
     calls: Tally
     bytecodes: Tally
+    peer_messages: float
+    """The Raft messages between members per request."""
+    iterations: float
+    """The batches that all raft nodes flushed per request."""
 
     def bytecodes_of(self, actor: str = "") -> float:
         """Return the bytecodes per request of one kind of actor, or of all."""
         total = sum(n for (kind, _), n in self.bytecodes.items() if actor in ("", kind))
         return total / self.requests
-
-    @property
-    def peer_messages(self) -> float:
-        """The Raft messages between members per request."""
-        return self.calls["raft-node", "codec.py encode_peer"] / self.requests
-
-    @property
-    def iterations(self) -> float:
-        """The loop iterations of all raft nodes per request."""
-        return self.calls["raft-node", "actor.py RaftNode.flush"] / self.requests
 
 
 class Client:
@@ -108,83 +119,169 @@ class Client:
             watch.cancel()
 
 
-def _totals(cluster: Cluster) -> tuple[Tally, Tally]:
-    """Return the calls and the bytecodes that the cluster's actors have executed so far."""
-    calls: Tally = Counter()
-    bytecodes: Tally = Counter()
-    for node, actor in itertools.product(cluster.nodes, ACTORS):
-        run_dir = find_run_directory(str(node.folder / "data"), {})
-        for path in run_dir.glob(f"{actor}*.ctl"):
-            with closing(ControlClient(path)) as control:
-                for file, function, called, executed in control.ask("counts", 30.0)["counts"]:
-                    calls[actor, f"{Path(file).name} {function}"] += called
-                    bytecodes[actor, f"{Path(file).name} {function}"] += executed
-    return calls, bytecodes
+class Counters:
+    """Reads the counts of a cluster's actors, without sending a member any request."""
+
+    def __init__(self, cluster: Cluster, directory: Path) -> None:
+        self._directory = directory
+        self._views = [
+            MemberView(find_run_directory(str(node.folder / "data"), {})) for node in cluster.nodes
+        ]
+        self._kinds = {
+            view.sample(name).pid: kind
+            for view, kind in itertools.product(self._views, ACTORS)
+            for name in view.actors()
+            if name.startswith(kind)
+        }
+
+    def take(self) -> tuple[Tally, Tally]:
+        """Return the calls and the bytecodes since the previous call, which started the counting.
+
+        Raises CountingError if an actor does not report, and ProcessLookupError if it has exited.
+        """
+        for pid in self._kinds:
+            os.kill(pid, counted_member.REPORT_SIGNAL)
+        calls: Tally = Counter()
+        bytecodes: Tally = Counter()
+        for pid, kind in self._kinds.items():
+            for file, function, called, executed in self._report(pid):
+                calls[kind, f"{Path(file).name} {function}"] += called
+                bytecodes[kind, f"{Path(file).name} {function}"] += executed
+        return +calls, +bytecodes
+
+    def _report(self, pid: int) -> list[tuple[str, str, int, int]]:
+        path, deadline = self._directory / str(pid), time.monotonic() + REPORT_TIMEOUT
+        while not path.exists():
+            if time.monotonic() > deadline:
+                raise CountingError(f"the {self._kinds[pid]} with pid {pid} reported no counts")
+            time.sleep(0.001)
+        rows = marshal.loads(path.read_bytes())
+        path.unlink()
+        return rows
+
+    def peer_messages(self) -> int:
+        """Return the number of Raft messages that the members have sent to each other so far."""
+        return sum(
+            edge.sent_items
+            for view in self._views
+            for edge in view.edges()
+            if edge.sender == "raft-node" and edge.receiver not in view.actors()
+        )
+
+    def iterations(self) -> int:
+        """Return the number of batches that the raft nodes have flushed so far."""
+        return sum(view.sample("raft-node").batches for view in self._views)
 
 
-def _count(cluster: Cluster, request: Callable[[], None], requests: int) -> Work:
-    for _ in range(WARM_UP_REQUESTS):
-        request()
-    calls, bytecodes = _totals(cluster)
+def _send(request: Callable[[], None], requests: int) -> None:
+    """Send requests at a fixed rate. After a delay, the next ones make up for it."""
+    due = time.monotonic()
     for _ in range(requests):
         request()
-    calls_after, bytecodes_after = _totals(cluster)
-    return Work(requests, calls_after - calls, bytecodes_after - bytecodes)
+        due += REQUEST_SECONDS * SLOWDOWN
+        time.sleep(max(0.0, due - time.monotonic()))
 
 
-def measure(loads: list[str], requests: int) -> dict[str, Work]:
-    """Start three counting members, and return the work of each load."""
+def _count(counters: Counters, request: Callable[[], None], requests: int) -> Work:
+    counters.take()
+    _send(request, REQUESTS)
+    messages, iterations = counters.peer_messages(), counters.iterations()
+    counters.take()
+    _send(request, requests)
+    return Work(
+        requests,
+        *counters.take(),
+        peer_messages=(counters.peer_messages() - messages) / requests,
+        iterations=(counters.iterations() - iterations) / requests,
+    )
+
+
+def _check(load: str, members: int, work: Work) -> None:
+    """Raise CountingError if a count is lower than any real request could make it."""
+    least = {f"bytecodes of the {actor}": (work.bytecodes_of(actor), 100) for actor in ACTORS}
+    least["iterations"] = work.iterations, 1
+    if members > 1:
+        least["peer messages"] = work.peer_messages, 1
+    if load == "get":  # the gateway reads by itself, and a single member needs no ReadIndex
+        del least["bytecodes of the applier"]
+        if members == 1:
+            del least["bytecodes of the raft-node"], least["iterations"]
+    for name, (counted, minimum) in least.items():
+        if counted < minimum:
+            raise CountingError(f"counted only {counted:.1f} {name} per {load}")
+
+
+def _counting_program(directory: Path) -> Server:
+    program = directory / "trouped"
+    script = f'exec "{sys.executable}" -P "{counted_member.__file__}" "{directory}" "$@"'
+    program.write_text(f"#!/bin/sh\n{script}\n")
+    program.chmod(0o700)
+    return Server("trouped", program)
+
+
+def measure(loads: Sequence[str], members: int, requests: int = REQUESTS) -> dict[str, Work]:
+    """Start counting members, and return the work of each load. Raises CountingError."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory()))
-        switch, program = directory / "switch", directory / "trouped"
+        switch = directory / counted_member.SWITCH_FILE
         switch.write_bytes(counted_member.SWITCH.pack(0.0, SLOWDOWN))
-        script = f'exec "{sys.executable}" -P "{counted_member.__file__}" "{switch}" "$@"'
-        program.write_text(f"#!/bin/sh\n{script}\n")
-        program.chmod(0o700)
-        (cluster,) = stack.enter_context(clusters([Server("trouped", program)], 3))
+        (cluster,) = stack.enter_context(clusters([_counting_program(directory)], members))
         for node in cluster.nodes:
             stack.callback(node.kill)  # a graceful stop would take long on the slow clock
         leader = cluster.find_leader()
         cluster.nodes.sort(key=lambda node: node is not leader)
         client = Client(cluster, stack)
-        # A member reads while it starts, and the leader then keeps it up to date for a while. On
-        # the slow clock, what is left of that time would last for the whole measurement.
-        time.sleep(3 * SUBSCRIPTION_SECONDS)
+        time.sleep(SETTLE_SECONDS)
+        counters = Counters(cluster, directory)
         with switch.open("r+b") as file:
             file.write(counted_member.SWITCH.pack(time.monotonic(), SLOWDOWN))
         works = {}
         for load in loads:
             with client.watching() if load == "update" else ExitStack():
-                works[load] = _count(cluster, getattr(client, load), requests)
+                works[load] = _count(counters, getattr(client, load), requests)
+            _check(load, members, works[load])
         return works
 
 
-def main() -> None:
-    """Print the counts. With the default loads, also fill their table in docs/benchmarks.md."""
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("loads", nargs="*", help="put, update or get (default: all three)")
-    parser.add_argument("--requests", type=int, default=90)
-    parser.add_argument("--functions", type=int, default=0, help="list the costliest functions")
-    arguments = parser.parse_args()
-    known = ["put", "update", "get"]  # a read keeps a follower up to date, so reads come last
-    if unknown := set(arguments.loads) - set(known):
-        parser.error(f"unknown load {unknown.pop()!r}; choose from {', '.join(known)}")
-    works = measure(
-        [load for load in known if load in (arguments.loads or known)], arguments.requests
-    )
+def render(works: dict[tuple[str, int], Work]) -> str:
+    """Return the table of the work of each load and number of members."""
     rows = []
-    for load, work in works.items():
+    for (load, members), work in works.items():
         cells = [f"{round(work.bytecodes_of(actor), -2):,.0f}" for actor in ("", *ACTORS)]
         cells += [f"{work.peer_messages:.1f}", f"{work.iterations:.1f}"]
-        rows.append([load, *cells])
-    table = tables.table(["per request", "bytecodes", *ACTORS, "peer messages", "iterations"], rows)
-    print(table)
-    if not (arguments.loads or arguments.functions):
-        page.publish("rounds", {}, table)
-    for load, work in works.items():
+        budget = BUDGETS[members].get(load)
+        rows.append([load, str(members), f"{budget:,}" if budget else "", *cells])
+    head = ["per request", "members", "budget", "bytecodes", *ACTORS, "peer messages", "iterations"]
+    return tables.table(head, rows)
+
+
+def main() -> None:
+    """Print the counts. Without arguments, also fill their table in docs/benchmarks.md."""
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("loads", nargs="*", help="put, update or get (default: all three)")
+    parser.add_argument("--members", type=int, choices=BUDGETS, help="(default: both; 3 with loads)")
+    parser.add_argument("--requests", type=int, default=REQUESTS)
+    parser.add_argument("--functions", type=int, default=0, help="list the costliest functions")
+    arguments = parser.parse_args()
+    if unknown := set(arguments.loads) - set(LOADS):
+        parser.error(f"unknown load {unknown.pop()!r}; choose from {', '.join(LOADS)}")
+    rows = {members: list(budgets) for members, budgets in BUDGETS.items()}
+    if arguments.loads or arguments.members:
+        members = arguments.members or 3
+        rows = {members: sorted(set(arguments.loads) or BUDGETS[members], key=LOADS.index)}
+    works = {
+        (load, members): work
+        for members, loads in rows.items()
+        for load, work in measure(loads, members, arguments.requests).items()
+    }
+    print(render(works))
+    if not sys.argv[1:]:
+        page.publish("rounds", {}, render(works))
+    for (load, members), work in works.items():
+        label = load if members > 1 else f"{load}-alone"
         for (actor, function), count in work.bytecodes.most_common(arguments.functions):
             calls = work.calls[actor, function] / work.requests
-            print(f"{load} {actor} {count / work.requests:.0f} in {calls:.1f} calls: {function}")
+            print(f"{label} {actor} {count / work.requests:.0f} in {calls:.1f} calls: {function}")
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.alone]
 
 
 def test_requests_of_a_single_client_stay_within_their_budgets() -> None:
-    works = measure(["put", "get"], requests=30)
+    works = measure(["put", "get"], members=3, requests=30)
 
     put, get = works["put"], works["get"]
     assert 3.3 <= put.peer_messages < 4.5
