@@ -3,10 +3,10 @@
 	bench-compaction bench-watch bench-maintenance bench-leases bench-users bench-audit \
 	bench-backup bench-v2 bench-docs
 
-bench:             ## the loads of real clients, on three members and on one: seven minutes
+bench:             ## the loads of real clients, on three members and on one: nine minutes
 	$(PYTHON) -m benchmarks.throughput
 
-bench-quick:       ## one pair of runs of each of those loads: about a minute and a half
+bench-quick:       ## one pair of runs of each of those loads: about two minutes
 	$(PYTHON) -m benchmarks.throughput --quick
 
 bench-kubernetes:  ## the largest Kubernetes-shaped load that three members sustain: ten minutes
@@ -15,7 +15,7 @@ bench-kubernetes:  ## the largest Kubernetes-shaped load that three members sust
 bench-idle:        ## CPU, wake-ups and memory of an idle member: half a minute
 	$(PYTHON) -m benchmarks.costs.idle
 
-bench-rounds:      ## the bytecodes and messages that one request costs three members
+bench-rounds:      ## the bytecodes and messages that one request costs: under a minute
 	$(PYTHON) -m benchmarks.costs.rounds
 
 bench-size:        ## the size of the database as a multiple of etcd's, by key and value length

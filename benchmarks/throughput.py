@@ -1,12 +1,13 @@
 """`make bench`: compares trouped's throughput with etcd's on the loads of real clients.
 
 A cluster of each stays up while the load alternates between them. The clients use all members.
-Without SCENE arguments, the benchmark runs the scenes that have a target, and fills their tables
-in docs/benchmarks.md. The exit code is 1 if a target is missed.
+Without SCENE arguments, the benchmark runs the scenes of the tables in docs/benchmarks.md, and
+fills them. The exit code is 1 if a target is missed.
 """
 
 from __future__ import annotations
 
+import argparse
 import os
 import sys
 import time
@@ -25,7 +26,6 @@ from trouped.etcdpb import rpc_pb2
 
 SETTLE_SECONDS: Final = 0.15
 """The wait after a run, so that the CPU time includes work that a server does after answering."""
-TABLES: Final = {1: "one-member", 3: "three-members"}
 
 
 class KeySets:
@@ -80,8 +80,7 @@ def compare(
             key_sets.prepare(scene)
             runs = bench.alternate(pairs, partial(measure, pair, scene, seconds))
             print(f"{name}: {tables.spread_text(tables.ratio(runs))}", file=sys.stderr, flush=True)
-            target = scenes.TARGETS.get(size, {}).get(name)
-            measured.append({"name": name, "target": target, "runs": runs})
+            measured.append({"name": name, "target": scenes.target(size, name), "runs": runs})
     return measured
 
 
@@ -109,11 +108,28 @@ def render(result: Mapping[str, Any]) -> str:
     return tables.table(head, rows)
 
 
+def plan(given: argparse.Namespace) -> list[tuple[str | None, int, Sequence[str]]]:
+    """Return the table to fill, if any, the number of members and the scenes of each comparison."""
+    if given.scenes:
+        sizes = [given.members] if given.members else [3, 1]
+        return [(None, size, given.scenes) for size in sizes]
+    chosen = [
+        (name, table.members, list(table.targets))
+        for name, table in scenes.TABLES.items()
+        if given.table in (None, name) and given.members in (None, table.members)
+    ]
+    if chosen:
+        return chosen
+    # No table has this number of members.
+    return [(None, given.members, list(scenes.TABLES[given.table or "three-members"].targets))]
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark, and return the exit code."""
     options = bench.parser(f"{__doc__}\n{scenes.__doc__}\nNames: {', '.join(scenes.SCENES)}.")
     options.add_argument("scenes", nargs="*", metavar="SCENE", help="run these; write no file")
     options.add_argument("--members", type=int, choices=(1, 3, 5), help="(3, then 1)")
+    options.add_argument("--table", choices=scenes.TABLES, help="run only this table's scenes")
     options.add_argument("--pairs", type=bench.positive(int), help="pairs of runs of a scene (5)")
     options.add_argument("--seconds", type=bench.positive(float), help="length of a run (1.5)")
     options.add_argument("--tls", action="store_true", help="use mTLS; write no file")
@@ -127,15 +143,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     pairs = given.pairs or (1 if given.quick else 5)
     seconds = given.seconds or (1.0 if given.quick else 1.5)
     passed = True
-    for size in [given.members] if given.members else scenes.TARGETS:
-        names = given.scenes or list(scenes.TARGETS.get(size, scenes.TARGETS[3]))
+    for table, size, names in plan(given):
         result = {"facts": results.facts(*servers), "pairs": pairs, "seconds": seconds}
         result["scenes"] = compare(
             servers, size, names, pairs, seconds, given.directory, tls=given.tls
         )
         print(f"Members: {size}\n\n{render(result)}", flush=True)
-        if size in TABLES and not (given.scenes or given.tls or given.quick or given.no_docs):
-            page.publish(TABLES[size], result, render(result))
+        if table and not (given.tls or given.quick or given.no_docs):
+            page.publish(table, result, render(result))
         passed &= not any(map(missed, result["scenes"]))
     return 0 if passed or given.quick else 1
 

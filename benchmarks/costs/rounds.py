@@ -259,7 +259,7 @@ def main() -> None:
     """Print the counts. Without arguments, also fill their table in docs/benchmarks.md."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("loads", nargs="*", help="put, update or get (default: all three)")
-    parser.add_argument("--members", type=int, choices=BUDGETS, help="(default: both; 3 with loads)")
+    parser.add_argument("--members", type=int, choices=BUDGETS, help="(3 if loads are named)")
     parser.add_argument("--requests", type=int, default=REQUESTS)
     parser.add_argument("--functions", type=int, default=0, help="list the costliest functions")
     arguments = parser.parse_args()

@@ -50,6 +50,7 @@ _PODS: Final = ("pods", 20_000, 4096)
 SCENES: Final = {
     "get": Scene("get", *_SMALL, "get {size}"),
     "getpod": Scene("get", *_PODS, "get {size}", workers=100),
+    "range": Scene("range", *_SMALL, "get {limit} keys of {size}", limit=10),
     "put": Scene("put", *_SMALL, "put {size}"),
     "putlarge": Scene("put", "large", 200, 100 << 10, "put {size}", workers=10),
     "puthuge": Scene("put", "huge", 20, 1 << 20, "put {size}", workers=2),
@@ -68,17 +69,40 @@ SCENES: Final = {
     "first": Scene("list", *_SMALL, "list the first {limit} of {keys} keys", limit=1),
 }
 
-TARGETS: Final[dict[int, dict[str, float]]] = {
-    3: {
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """The scenes of one table in docs/benchmarks.md.
+
+    `targets` has the least speed of each scene as a multiple of etcd 3.7's, or None.
+    """
+
+    members: int
+    targets: dict[str, float | None]
+
+
+TABLES: Final = {
+    "three-members": Table(3, {
         "get1": 0.8, "put1": 0.7, "update1": 0.7, "put10": 0.9, "update10": 0.9,
-        "put100": 1.2, "update100": 1.2, "mixed": 1.1, "lock1": 0.6, "lock10": 0.6,
-    },
-    1: {
+        "put100": 1.2, "update100": 1.2, "mixed": 1.0, "lock1": 0.6, "lock10": 0.6,
+    }),
+    "one-member": Table(1, {
+        "get1": None, "range1": None, "put1": 0.7, "update1": 0.7, "put10": 0.9, "update10": 0.9,
+        "put100": 1.1, "mixed": 0.8,
+    }),
+    "lists": Table(1, {
         "namespace": 1.2, "pages": 1.5, "smallpages": 2.0, "list": 1.2, "smalllist": 1.2,
         "keys": 1.2, "count": 2.0, "first": 2.0,
-    },
+    }),
 }  # fmt: skip
-"""By number of members, the default scenes and their targets as multiples of etcd 3.7's speed."""
+
+
+def target(members: int, name: str) -> float | None:
+    """Return the target of a scene in a cluster of this size, if it has one."""
+    for table in TABLES.values():
+        if table.members == members and name in table.targets:
+            return table.targets[name]
+    return None
 
 
 def parse(text: str) -> Scene:

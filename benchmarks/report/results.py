@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import platform
+import re
 import subprocess
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -16,16 +17,25 @@ from benchmarks.servers.children import tied_to_parent
 from benchmarks.servers.members import Server
 
 FOLDER: Final = ROOT / "build" / "benchmarks"
+_DESCRIBE_PYTHON: Final = """
+import platform, sys, sysconfig
+print(platform.python_version())
+print(sys.base_prefix)
+print(sysconfig.get_config_var("CONFIG_ARGS"))
+"""
 
 
 def facts(*servers: Server) -> dict[str, Any]:
-    """Return the environment: CPU, cores, memory, kernel, Python, date, commit and versions."""
+    """Return the environment: CPU, cores, memory, kernel, Python, date, commit and versions.
+
+    The Python is that of the first server, which may differ from the benchmark's own.
+    """
     return {
         "cpu": _processor(),
         "cores": len(os.sched_getaffinity(0)),
         "memory_bytes": os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         "kernel": f"{platform.system()} {platform.release()}",
-        "python": platform.python_version(),
+        "python": interpreter(servers[0]),
         "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),
         "commit": commit(),
         "load_average": round(os.getloadavg()[0], 2),
@@ -52,6 +62,30 @@ def version(server: Server) -> str:
         return _output([str(server.program), "--version"]).splitlines()[0]
     except (OSError, subprocess.CalledProcessError, IndexError):
         return "unknown"
+
+
+def interpreter(server: Server) -> str:
+    """Return the version and the kind of build of the Python that runs a trouped server."""
+    try:
+        script = server.program.resolve().with_name("trouped-python").read_text()
+        python = re.findall(r"/[^\n\"']*/python[\d.]*", script)[0]  # in the shebang
+        number, prefix, arguments = _output([python, "-c", _DESCRIBE_PYTHON]).split("\n", 2)
+    except (OSError, subprocess.CalledProcessError, IndexError):
+        return "of unknown version"
+    return f"{number} ({build(prefix, arguments)})"
+
+
+def build(prefix: str, configure_arguments: str) -> str:
+    """Describe a Python by what is known of its profile-guided optimisation (PGO).
+
+    A distribution's Python is only named. Debian's, for example, has PGO, but reports the arguments
+    of a shared library that was built separately without it.
+    """
+    if "--enable-optimizations" in configure_arguments:
+        return "built with PGO"
+    if prefix == "/usr":
+        return f"packaged by {platform.freedesktop_os_release()['NAME']}"
+    return "built without `--enable-optimizations`"
 
 
 def save(name: str, result: Mapping[str, Any], folder: Path = FOLDER) -> None:

@@ -36,7 +36,7 @@ type worker struct {
 
 // operations maps each name to a function that prepares a worker and returns its operation.
 var operations = map[string]func(worker) func() error{
-	"put": putOne, "get": getOne, "update": updateOne, "txn": putMany, "mixed": mixed,
+	"put": putOne, "get": getOne, "range": getRange, "update": updateOne, "txn": putMany, "mixed": mixed,
 	"namespace": listNamespace, "list": listAll(), "keys": listAll(etcd.WithKeysOnly()),
 	"count": listAll(etcd.WithCountOnly()), "pages": listInPages,
 	"lock": lockAndUnlock, "register": register,
@@ -88,6 +88,14 @@ func putOne(w worker) func() error {
 
 func getOne(w worker) func() error {
 	return func() error { return w.get(randomKey()) }
+}
+
+// getRange reads `limit` neighbouring keys of a flat set.
+func getRange(w worker) func() error {
+	return func() error {
+		first := rand.IntN(max(1, *keyCount-*limit))
+		return w.get(keyName(first), etcd.WithRange(keyName(first+*limit)))
+	}
 }
 
 // updateOne writes as a Kubernetes API server does: put if the key's revision is the known one,

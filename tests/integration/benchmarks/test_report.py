@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import platform
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -9,7 +11,9 @@ import pytest
 
 from benchmarks import throughput
 from benchmarks.costs import scale
-from benchmarks.report import page
+from benchmarks.load import scenes
+from benchmarks.report import page, results
+from benchmarks.servers.members import Server
 from tests.support.benchmarks.report import FACTS
 
 PAGE = "# Page\n\n<!-- one -->\nold\n<!-- end -->\n\nWords.\n\n<!-- two -->\n<!-- end -->\n"
@@ -60,9 +64,25 @@ def test_the_page_can_be_filled_again_from_the_saved_results(tmp_path: Path) -> 
     assert "using Python 3.11.9 and etcd 3.5.1." in published
 
 
+@pytest.mark.e2e
+def test_the_python_is_that_of_the_measured_server(tmp_path: Path) -> None:
+    server = Server("trouped", tmp_path / "trouped")
+    assert results.interpreter(server) == "of unknown version"
+
+    (tmp_path / "trouped-python").write_text(f"#!{sys.executable}\n")
+
+    assert results.interpreter(server).startswith(f"{platform.python_version()} (")
+
+
+def test_a_python_is_called_optimised_only_if_it_says_so() -> None:
+    assert results.build("/usr/local", "'--enable-optimizations'") == "built with PGO"
+    assert results.build("/opt/python", "'--enable-shared'").startswith("built without")
+    assert results.build("/usr", "'--enable-shared'").startswith("packaged by")
+
+
 def test_the_page_has_a_place_for_every_table() -> None:
     text = page.PAGE.read_text()
-    names = ["kubernetes", "control-plane", "idle", "rounds", "size", *throughput.TABLES.values()]
+    names = ["kubernetes", "control-plane", "idle", "rounds", "size", *scenes.TABLES]
 
     for name in (*names, "maintenance-1000", "maintenance-10000"):
         assert "a new table" in page.put(text, name, "a new table")
