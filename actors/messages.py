@@ -12,12 +12,9 @@ from __future__ import annotations
 
 from dataclasses import field
 from enum import IntEnum
-from typing import Any, Final
+from typing import Any
 
 from trouped.base.records import message
-from trouped.kv.operations import Operation
-
-_AHEAD: Final = int(Operation.AHEAD)
 
 
 @message
@@ -76,12 +73,11 @@ class ReadStates:
 class Apply:
     """raft-node -> applier: apply these entries, which start at `first_index`.
 
-    Entries above the index `committed` are not durable yet. The applier may execute them
-    speculatively in an open transaction. It commits the transaction when a later Apply or
-    CommittedTo reports those entries as committed.
+    The entries are committed, and durable in this member's Raft log. A message without entries
+    only lets the applier notice that an earlier one was lost.
 
-    `contested` means that a new leader may overwrite the speculative entries. If that happens, the
-    raft node sends a TakeBack before any other message.
+    `committed`, the raft node's commit index, is for display. The field `contested` is unused and
+    always false. It is kept so that existing scripts that name it still work.
     """
 
     committed: int
@@ -90,29 +86,6 @@ class Apply:
     types: list[int]
     datas: list[bytes]
     contested: bool = False
-
-    @property
-    def operations(self) -> int:
-        """Tells the flight recorder whether a new leader may still overwrite these entries.
-
-        The value is a kv.operations bit mask: Operation.AHEAD if `contested` is set, and otherwise
-        0.
-        """
-        return _AHEAD if self.contested else 0
-
-
-@message
-class CommittedTo:
-    """raft-node -> applier: everything up to `index` is durable and committed."""
-
-    index: int
-
-
-@message
-class TakeBack:
-    """raft-node -> applier: discard speculative entries after `index`; they may be overwritten."""
-
-    index: int
 
 
 @message

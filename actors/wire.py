@@ -52,7 +52,6 @@ WIRE: Final[dict[int, type]] = {
     14: messages.Pruned,
     15: messages.Grant,
     16: messages.PeerMessages,
-    17: messages.CommittedTo,
     18: messages.PeerReceived,
     19: messages.PeerLinks,
     20: messages.PeersChanged,
@@ -69,14 +68,12 @@ WIRE: Final[dict[int, type]] = {
     34: messages.Vacuumed,
     65: messages.LeaderIs,
     66: messages.PeerPlaces,
-    67: messages.TakeBack,
     50: messages.Noise,
 }
+# Earlier releases used the tags 17 and 67.
 codec: Final = Codec(WIRE)
 
-# For batches of up to this many requests, the applier briefly polls the commit index in shared
-# memory instead of waiting for CommittedTo. The raft node then sends CommittedTo only if the
-# applier has not seen the new index.
+# With up to this many requests in flight, a gateway writes each response at once.
 WATCHED_REQUESTS_MAX: Final = 2
 
 NEIGHBOURS: Final[dict[str, tuple[str, ...]]] = {

@@ -36,8 +36,6 @@ class Operation(IntFlag):
     """Users, roles and tokens."""
     V2 = 1 << 13
     """Changes through the v2 API, and expiry of its nodes."""
-    AHEAD = 1 << 14
-    """Not a client operation: marks entries applied speculatively, before they are committed."""
     OTHER = 1 << 15
 
 

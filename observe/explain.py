@@ -6,7 +6,6 @@ and cover about the last hundred batches of requests.
 
 1. `explain_records` finds the flight recorder entries of a request.
 2. `explain_stages` divides the request's latency into spans, each spent in one actor.
-   `explain_speculation` corrects the spans of writes that were applied speculatively.
 3. `explain_causes` names the cause of each span, and writes a one-line summary (the verdict).
 """
 

@@ -77,11 +77,11 @@ class RecordIndex:
         edge = self.view.edge(sender, receiver)
         return edge.sent - edge.depth <= sent.sequence < edge.sent
 
-    def next_to_applier(self, type_name: str, after_ns: int) -> Record | None:
-        """Find the raft node's first message of a type to the applier at or after a time."""
-        tag = self.tag(type_name)
+    def next_apply(self, after_ns: int) -> Record | None:
+        """Find the raft node's first Apply with entries at or after a time."""
+        tag = self.tag("Apply")
         for record in self._edge(RAFT_NODE, Kind.OUT, APPLIER):
-            if record.tag == tag and record.time_ns >= after_ns:
+            if record.tag == tag and record.items and record.time_ns >= after_ns:
                 return record
         return None
 

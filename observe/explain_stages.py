@@ -26,7 +26,6 @@ from trouped.observe.explain_spans import (
     Span,
     Timeline,
 )
-from trouped.observe.explain_speculation import add_sync_after_apply, committing_message
 from trouped.transport.shm.recorder import Record
 
 Location = tuple[str, str] | None
@@ -104,7 +103,7 @@ def _trace_write(
     if proposed is None:
         return _mailbox(index, RAFT_NODE, gateway, sent)
     timeline.add(RAFT_NODE, IN_MAILBOX, proposed.time_ns)
-    apply = _releasing_message(index, proposed, answer)
+    apply = _carrying_apply(index, proposed, answer)
     if apply is None:
         if answer is None:
             _add_raft_spans(index, timeline, proposed.time_ns, index.now_ns)
@@ -117,26 +116,23 @@ def _trace_write(
         location = _mailbox(index, APPLIER, RAFT_NODE, apply)
     else:
         timeline.add(APPLIER, IN_MAILBOX, received.time_ns)
-        is_syncing = add_sync_after_apply(index, timeline, apply, received, answer)
-        location = (RAFT_NODE, SYNCING) if is_syncing else (APPLIER, AT_WORK)
+        location = (APPLIER, AT_WORK)
     if answer is not None:
         timeline.add(APPLIER, AT_WORK, answer.time_ns)
     return location
 
 
-def _releasing_message(
-    index: RecordIndex, proposed: Record, answer: Record | None
-) -> Record | None:
-    """Find the raft node's message that allowed the applier to answer a write.
+def _carrying_apply(index: RecordIndex, proposed: Record, answer: Record | None) -> Record | None:
+    """Find the Apply that carried a write to the applier.
 
     If the applier finished a message without answering, and then had to wait for the next, the
     earlier message was about other writes.
     """
-    message = committing_message(index, index.next_to_applier("Apply", proposed.time_ns))
+    message = index.next_apply(proposed.time_ns)
     while message is not None and answer is not None:
         received = index.received(APPLIER, RAFT_NODE, message)
         flush = received and index.next_flush(APPLIER, received.time_ns)
-        later = flush and committing_message(index, index.next_to_applier("Apply", end_ns(flush)))
+        later = flush and index.next_apply(end_ns(flush))
         if later is None or not message.time_ns < later.time_ns <= answer.time_ns:
             break
         message = later

@@ -1,8 +1,8 @@
 """The applier: runs the state machine, and is the only writer of the database.
 
 Owns      the database (one writer connection) and the state machine on top of it.
-Receives  Apply, CommittedTo, TakeBack and InstallSnapshot from the raft node; Prune and Vacuum from
-          the compactor; Checkpointed from the snapshotter; Flush, Tick.
+Receives  Apply and InstallSnapshot from the raft node; Prune and Vacuum from the compactor;
+          Checkpointed from the snapshotter; Flush, Tick.
 Sends     Applied to gateways (the results of their own sessions, and every commit while they have
           waiting watchers or reads); AppliedTo to the raft node; Committed to the snapshotter;
           CompactionScheduled, Pruned and Vacuumed to the compactor; LeaseFacts to the lessor.
@@ -12,10 +12,6 @@ Crashes   on an entry that is out of sequence, on a database that it cannot trus
 
 Each batch of entries is one SQLite transaction. The applied index, term, configuration, hash, data
 and results commit together or not at all, and no result is sent before COMMIT.
-
-Entries may arrive before Raft has committed them (speculation.py). Their transaction then stays
-open until Raft commits its last entry. A new stream from the raft node, or a change of leader,
-rolls an open transaction back, both in SQLite and in memory.
 """
 
 from __future__ import annotations
@@ -27,23 +23,13 @@ from typing import Any, Final
 from trouped.actors.applier.disk_space import DiskSpace
 from trouped.actors.applier.maintenance import Maintenance
 from trouped.actors.applier.publisher import Publisher
-from trouped.actors.applier.speculation import Speculation
 from trouped.actors.applier.transaction import OpenTransaction
-from trouped.actors.messages import (
-    Apply,
-    Checkpointed,
-    CommittedTo,
-    InstallSnapshot,
-    Prune,
-    TakeBack,
-    Vacuum,
-)
+from trouped.actors.messages import Apply, Checkpointed, InstallSnapshot, Prune, Vacuum
 from trouped.actors.metrics.apply import ApplyTimes
 from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.shared.applier_state import ApplierStateWriter
-from trouped.actors.shared.raft_state import RaftState
 from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine
 from trouped.kv.operations import operations_of
@@ -83,12 +69,10 @@ class Applier(Actor):
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
         self._waiting: list[Entry] = []  # received, and not executed yet
-        self._transaction: OpenTransaction | None = None
         self._applied_index = 0  # as of the last COMMIT; the state machine may be ahead
         self._uncounted_requests = 0
         self._store_class = JournaledStore if context.config.backup_url else SqliteStore
         self._shared = ApplierStateWriter(self.shm)
-        self._speculation = Speculation(RaftState(self.shm), self._roll_back)
         self._publisher = Publisher(self, self._shared)
 
     def on_start(self) -> None:
@@ -127,24 +111,20 @@ class Applier(Actor):
 
     def stats(self) -> dict[str, Any]:
         """Return the database's indexes and revisions, and how much work is pending."""
-        transaction = self._transaction
         return {
             "applied_index": self._machine.applied_index,
             "revision": self._machine.revision,
             "compact_revision": self._machine.compact_revision,
             "waiting": len(self._waiting),
-            "open_transaction_requests": transaction.requests if transaction is not None else 0,
         }
 
     # --- messages ---------------------------------------------------------------------------------
 
     @handles(Welcome)
     def welcomed(self, message: Welcome) -> None:
-        """Drop uncommitted entries when the raft node opens a new stream, which resends them."""
+        """Drop the waiting entries when the raft node opens a new stream, which resends them."""
         if message.sender == "raft-node":
             self._waiting.clear()
-            if self._transaction is not None:
-                self._roll_back()
 
     @handles(Apply)
     def apply(self, message: Apply) -> None:
@@ -152,8 +132,6 @@ class Applier(Actor):
 
         If earlier entries are missing, ask the raft node for a new stream instead.
         """
-        self._speculation.committed_to(message.committed)
-        self._speculation.contested = message.contested
         last = self._waiting[-1].index if self._waiting else self._machine.applied_index
         if message.first_index > last + 1:
             self.links.reopen("raft-node")
@@ -167,18 +145,6 @@ class Applier(Actor):
             if index > last
         ]
 
-    @handles(CommittedTo)
-    def committed_to(self, message: CommittedTo) -> None:
-        """Allow speculatively executed entries up to the given index to commit."""
-        self._speculation.committed_to(message.index)
-
-    @handles(TakeBack)
-    def take_back(self, message: TakeBack) -> None:
-        """Discard uncommitted entries that another leader may replace."""
-        self._waiting = self._speculation.discard_after(
-            message.index, self._transaction, self._waiting
-        )
-
     @handles(Prune)
     def prune(self, message: Prune) -> None:
         """Queue one step of deleting compacted history, to run after the waiting entries."""
@@ -186,31 +152,30 @@ class Applier(Actor):
 
     @handles(Vacuum)
     def vacuum(self, message: Vacuum) -> None:
-        """Queue one step of defragmentation, to run as soon as no transaction is open."""
+        """Queue one step of defragmentation, to run after the waiting entries."""
         self._maintenance.pending_vacuum = message
 
     @handles(Checkpointed)
     def checkpointed(self, message: Checkpointed) -> None:
         """Record a finished checkpoint, after which a long SQLite WAL may be reset."""
         self._maintenance.checkpointed(message.bytes_left)
-        self._maintain_if_idle()
+        self._maintenance.between_transactions()
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:
         """Apply the Raft log entries received since the last Flush, then run maintenance."""
         self._apply_waiting()
         maintenance = self._maintenance
-        if self._transaction is None:
-            if maintenance.pending_prune is not None:
-                maintenance.prune()
-            maintenance.between_transactions()
+        if maintenance.pending_prune is not None:
+            maintenance.prune()
+        maintenance.between_transactions()
         if maintenance.compactor_is_new:
             maintenance.update_new_compactor()
 
     @handles(Tick)
     def tick(self, message: Tick) -> None:
         """Report progress and update metrics, even if no more entries arrive."""
-        self._maintenance.tick(in_transaction=self._transaction is not None)
+        self._maintenance.tick()
         self._maintenance.report_wal_size(message.now)
         self._times.count()
         for slot, count in enumerate(self._machine.v2_counts, ApplierMetric.V2_COUNTS):
@@ -221,23 +186,14 @@ class Applier(Actor):
     # --- transactions -----------------------------------------------------------------------------
 
     def _apply_waiting(self) -> None:
-        """Execute the waiting entries, and commit each transaction that Raft has committed."""
-        self._execute_waiting()
-        if self._transaction is not None:
-            self._speculation.poll_for_commit(self._transaction)
-        while self._transaction is not None and self._speculation.is_committed(self._transaction):
-            self._commit(self._transaction)
+        """Execute and commit the waiting entries, in as many transactions as they need."""
+        while self._waiting and self._disk.may_begin(self._store, self._waiting):
+            self._apply_transaction()
             if self._waiting:
-                # Under load this is the only moment at which no transaction is open.
-                self._maintain_if_idle()
-                self._execute_waiting()
+                self._maintenance.between_transactions()
 
-    def _execute_waiting(self) -> None:
-        """Begin a transaction and execute the waiting entries in it, unless one is open."""
-        if self._transaction is not None or not self._waiting:
-            return
-        if not self._disk.may_begin(self._store, self._waiting):
-            return
+    def _apply_transaction(self) -> None:
+        """Execute the first of the waiting entries in one transaction, and commit it."""
         entries, machine = self._waiting, self._machine
         started = time.monotonic_ns()
         compact_revision = machine.compact_revision
@@ -256,8 +212,10 @@ class Applier(Actor):
         took_ns = time.monotonic_ns() - started
         self._times.took(took_ns, machine.counts.refused)
         machine.counts.refused = b""
-        self._transaction = OpenTransaction(
-            entries, batches, requests, conf_changed, compact_revision, took_ns, facts
+        self._commit(
+            OpenTransaction(
+                entries, batches, requests, conf_changed, compact_revision, took_ns, facts
+            )
         )
 
     def _execute_entries(self, entries: list[Entry]) -> tuple[dict[str, list[Any]], bool, int]:
@@ -310,7 +268,6 @@ class Applier(Actor):
             self._retry_if_disk_full(error)
             self._waiting = transaction.entries + self._waiting
             return
-        self._transaction = None
         self._applied_index = self._machine.applied_index
         self._disk.committed(self._store)
         transaction.took_ns += time.monotonic_ns() - began
@@ -341,14 +298,9 @@ class Applier(Actor):
 
     def _roll_back(self) -> None:
         """Discard everything since the last COMMIT, in SQLite and in the state machine."""
-        self._transaction = None
         self._times.forget()
         self._store.rollback()
         self._machine.reload()
-
-    def _maintain_if_idle(self) -> None:
-        if self._transaction is None:
-            self._maintenance.between_transactions()
 
     def _begin_operations(self, ops: bytes) -> None:
         """Record the kinds of request that are about to execute, for tracing and timing."""
@@ -381,7 +333,6 @@ class Applier(Actor):
             incoming_leader_snapshot_index=message.index,
             incoming_leader_snapshot_term=message.term,
         )
-        self._transaction = None
         # No waiting entry is needed any more. Each is either covered by the snapshot, discarded by
         # Raft, or going to be sent again.
         self._waiting.clear()
@@ -392,7 +343,6 @@ class Applier(Actor):
         self._store.abandon()
         self._store = store
         self._load_machine()
-        self._speculation.committed_to(message.index)
         self.metric(ApplierMetric.INSTALLING, 0)
         self.count(ApplierMetric.INSTALLS)
         self._publish_loaded_state()

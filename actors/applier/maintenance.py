@@ -110,13 +110,11 @@ class Maintenance:
             disk.measure(self._store)
             self._request_checkpoint()  # which lets the raft node release its segments
 
-    def tick(self, *, in_transaction: bool) -> None:
+    def tick(self) -> None:
         """Check the volume and the database's growth, and continue a rewrite without writes."""
         self._disk.needs_measuring = True
         if self._machine.revision != self._checked_revision:
             self._checked_revision, self._checks_growth = self._machine.revision, True
-        if in_transaction:
-            return
         self.between_transactions()
         if self.pending_prune is not None:  # it may have waited for a rewrite
             self.prune()

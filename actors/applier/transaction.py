@@ -25,5 +25,5 @@ class OpenTransaction:
     compact_revision: int
     """The compact revision before the transaction began."""
     took_ns: int
-    """Time spent executing and committing. Waiting for the Raft log is not included."""
+    """Time spent executing and committing."""
     lease_facts: list[LeaseFact]

@@ -6,9 +6,9 @@ Receives  Propose, ProposeChange, ReadIndex and TransferLeader from gateways; Ap
           applier; Durable, SnapshotStatus and SnapshotReceived from the snapshotter; PeerReceived,
           PeerLinks and PeerPlaces from the transport; Propose from the lessor and the compactor;
           Flush, Tick.
-Sends     Apply, CommittedTo, TakeBack and InstallSnapshot to the applier (apply_queue.py);
-          ReadStates and LeaderIs to gateways; Grant to the lessor and the compactor; SendSnapshot
-          to the snapshotter; PeerMessages and PeersChanged to the transport.
+Sends     Apply and InstallSnapshot to the applier (apply_queue.py); ReadStates and LeaderIs to
+          gateways; Grant to the lessor and the compactor; SendSnapshot to the snapshotter;
+          PeerMessages and PeersChanged to the transport.
 Crashes   on a failed sync (the page cache cannot be trusted after one), on a Raft log that ends
           before the database's applied index, and on any other message.
 
@@ -63,7 +63,6 @@ from trouped.actors.raft_node.reject_log import RejectLog
 from trouped.actors.raft_node.roles import describe
 from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
-from trouped.actors.raft_node.speculation import Speculation
 from trouped.actors.raft_node.stalls import Stalls
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.disk_reserve import LogSpace
@@ -192,7 +191,6 @@ class RaftNode(Actor):
         self._sender = sender = PeerSender(self, node, (self._cluster_id, self._id), self._receiver)
         self._snapshot_sends = SnapshotSends(node, self._send_snapshot, self.log)
         self._leadership = Leadership(self, node, self._tick_length, self._election_timeout)
-        self._speculation = Speculation(self, node, apply_queue, sole_voter)
         conf_change_filter = ConfChangeFilter(node, self.context, self._peers)
         self._replicator = Replicator(node)
         self._batcher = RequestBatcher(
@@ -215,7 +213,6 @@ class RaftNode(Actor):
             sender=sender,
             applied=self._applied,
             sole_voter=sole_voter,
-            speculation=self._speculation,
         )
         self._ready = ReadyProcessor(
             self,
@@ -266,7 +263,6 @@ class RaftNode(Actor):
         self._batcher.proposals.add(message.batch, urgent=not message.session)
         self._clients.proposed(message.session)
         self.count(RaftMetric.REQUESTS, message.count)
-        self._speculation.requests += message.count
 
     @handles(ReadIndex)
     def read_index(self, message: ReadIndex) -> None:
@@ -366,7 +362,6 @@ class RaftNode(Actor):
     def tick(self, message: Tick) -> None:
         """Run timers, and tick Raft once per heartbeat interval. Missed ticks are not made up."""
         now = message.now
-        self._apply_queue.notify_late(now, self._applier.applied_index)
         campaign_at = self._elections.tick(now) if self._election_timer.may_campaign else None
         if now >= self._next_tick and not self._admission.granted():
             self._next_tick = now + ADMISSION_SECONDS
@@ -428,12 +423,10 @@ class RaftNode(Actor):
                 term = self._leadership.term
                 self.log.info("campaigning at once: led this term a moment ago", term=term)
         self._advance_raft()
-        self._speculation.announce_commit(log.sync_ns)
         self._writer.send_queued()
         self._send_committed_entries()
         if not log.settled and log.wake_when_synced(wanted=self._writer.is_sync_awaited()):
             self.actor_inbox.wake_at(time.monotonic())
-        self._speculation.end_flush()
 
     def _poll_applier(self) -> None:
         """Read the applied index from shared memory, and acknowledge its entries to the core."""

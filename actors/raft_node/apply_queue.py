@@ -4,22 +4,19 @@ Whenever the stream to the applier is opened, sending starts after the applier's
 
 Invariants:
 
-- Entries are sent in order, and each is sent once per stream. The exception is an entry that the
-  raft node has *taken back*, that is, told the applier to discard.
-- Only a leader sends entries that are not committed and durable yet (speculation.py). It takes them
-  back when it loses leadership.
+- Entries are sent in order, and each is sent once per stream.
+- Only entries that are committed and durable are sent.
 - The bytes that are sent but not yet applied never exceed APPLY_BYTES_MAX by more than one batch.
 """
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final
 
-from trouped.actors.messages import Apply, CommittedTo, InstallSnapshot, TakeBack
+from trouped.actors.messages import Apply, InstallSnapshot
 from trouped.actors.peering.codec import columns
 from trouped.actors.runtime.batching import LAZY_SECONDS
 from trouped.raft.messages import MsgStorageApply, MsgStorageApplyResp
@@ -27,7 +24,6 @@ from trouped.raft.state import Entry
 from trouped.raft.storage import MemoryStorage
 
 APPLY_BYTES_MAX: Final = 16 << 20
-NOTIFY_SECONDS: Final = 0.02  # delay of the CommittedTo for an applier that polls
 
 
 class ApplyQueue:
@@ -50,14 +46,7 @@ class ApplyQueue:
         self.outstanding_bytes = 0
         self._outstanding: deque[tuple[int, int]] = deque()
         self._responses: deque[tuple[int, MsgStorageApplyResp]] = deque()
-        self._notified_index = 0
-        self._notify_at: float | None = None
         self._lazy_until = 0.0
-
-    @property
-    def idle(self) -> bool:
-        """Whether the applier has applied everything that it was sent."""
-        return not self._outstanding
 
     @property
     def is_drained(self) -> bool:
@@ -68,7 +57,7 @@ class ApplyQueue:
         """Start a new stream to an applier that has applied everything up to `have`."""
         self._outstanding.clear()
         self.outstanding_bytes = 0
-        self.sent_index = self._notified_index = have
+        self.sent_index = have
 
     def _install(self) -> None:
         """Make the applier install the latest snapshot, because its next entries are compacted."""
@@ -121,75 +110,25 @@ class ApplyQueue:
         self._lazy_until = now + LAZY_SECONDS
         while self.sent_index < may_apply and self.outstanding_bytes < APPLY_BYTES_MAX:
             first = self.sent_index + 1
-            self.send_entries(self._storage.entries(first, may_apply + 1, APPLY_BYTES_MAX))
+            self._send_entries(self._storage.entries(first, may_apply + 1, APPLY_BYTES_MAX))
         return inf
 
-    def send_entries(self, entries: Sequence[Entry], *, contested: bool = False) -> None:
-        """Send the next entries to the applier.
-
-        `contested` means that the entries are uncommitted, and that another leader may still
-        replace them.
-        """
+    def _send_entries(self, entries: Sequence[Entry]) -> None:
         terms, kinds, datas = columns(entries)
         size = sum(map(len, datas))
-        apply = Apply(self.may_apply, entries[0].index, terms, kinds, datas, contested)
+        apply = Apply(self.may_apply, entries[0].index, terms, kinds, datas)
         sent = self._send(apply, len(entries))
         assert sent, "the edge to the applier is full, though its bytes are bounded"
         self.sent_index = entries[-1].index
-        self._notified_index = min(self.may_apply, self.sent_index)
         self._outstanding.append((self.sent_index, size))
         self.outstanding_bytes += size
 
-    # --- speculatively sent entries --------------------------------------------------------------
-
-    def take_back(self) -> None:
-        """Make the applier discard uncommitted entries, which another leader may replace."""
-        outstanding, may_apply = self._outstanding, self.may_apply
-        if not outstanding or outstanding[-1][0] <= may_apply:
-            return
-        while outstanding and outstanding[-1][0] > may_apply:
-            self.outstanding_bytes -= outstanding.pop()[1]
-        self.sent_index, self._notified_index, self._notify_at = (
-            may_apply,
-            min(self._notified_index, may_apply),
-            None,
-        )
-        self._send(TakeBack(may_apply), 0)
-
-    def notify_committed(self, *, polled: bool) -> float | None:
-        """Notify the applier that entries which it received speculatively are now committed.
-
-        `polled` means that the applier polls the commit index in shared memory. The CommittedTo
-        message is then postponed, and is sent only if the applier has missed the commit.
-
-        Returns the time at which to call `notify_late`, or None if nothing was postponed.
-        """
-        if self._notified_index >= min(self.may_apply, self.sent_index):
-            return None
-        if polled:
-            if self._notify_at is None:
-                self._notify_at = time.monotonic() + NOTIFY_SECONDS
-            return self._notify_at
-        self._notify(self._notified_index)
-        return None
-
-    def notify_late(self, now: float, applied: int) -> None:
-        """Send the postponed CommittedTo, if the applier has not seen the commit by polling."""
-        if self._notify_at is not None and now >= self._notify_at:
-            self._notify(applied)
-
     def remind(self) -> None:
-        """Send the applier a CommittedTo message, so that it can detect a lost Apply message.
+        """Send the applier an Apply without entries, so that it can detect a lost Apply message.
 
         Called when a gateway retries a proposal that was already sent to the applier, which
         suggests that the Apply message was lost. The applier notices a gap in its message stream
         only when a later message arrives, and an idle member might not send one.
         """
         if self._outstanding:
-            self._send(CommittedTo(min(self.may_apply, self.sent_index)), 0)
-
-    def _notify(self, applied: int) -> None:
-        self._notify_at = None
-        self._notified_index = min(self.may_apply, self.sent_index)
-        if applied < self._notified_index:
-            self._send(CommittedTo(self._notified_index), 0)
+            self._send(Apply(self.may_apply, self.sent_index + 1, [], [], []), 0)

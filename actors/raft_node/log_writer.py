@@ -22,7 +22,6 @@ from trouped.actors.raft_node.applied import AppliedProgress
 from trouped.actors.raft_node.log import FAST_SYNC_NS, RaftLog
 from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.sole_voter import SoleVoter
-from trouped.actors.raft_node.speculation import Speculation
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.messages import AfterAppend, MsgStorageAppend, PeerMessage
@@ -43,7 +42,6 @@ class LogWriter:
         sender: PeerSender,
         applied: AppliedProgress,
         sole_voter: SoleVoter,
-        speculation: Speculation,
     ) -> None:
         self._actor = actor
         self._node = node
@@ -52,7 +50,6 @@ class LogWriter:
         self._sender = sender
         self._applied = applied
         self._sole_voter = sole_voter
-        self._speculation = speculation
         self._shared = RaftStateWriter(actor.shm)
         self.outbox: list[PeerMessage] = []
         """The messages for peers that may leave before the next sync."""
@@ -99,20 +96,14 @@ class LogWriter:
             # Send before syncing, because replication takes longer than the local sync. Entries may
             # be sent as soon as they are written.
             self.send_queued()
-        self._speculation.send_if_single_client(append.entries)
         # Start the sync last. Had it started earlier, its thread would only have waited for the
         # GIL.
         self._log.sync_in_background(append.responses)
 
     def _sync_inline(self, append: MsgStorageAppend) -> None:
         """Sync on the actor's own thread, and then release the responses."""
-        if self._sole_voter.active:
-            self._speculation.send(append.entries)
-            self._log.sync()
-            self._speculation.sole_voter_synced(append.entries)
-        else:
-            self.send_queued()
-            self._log.sync()
+        self.send_queued()
+        self._log.sync()
         self.release(append.responses)
 
     def sync_finished(self) -> None:

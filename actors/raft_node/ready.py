@@ -87,7 +87,6 @@ class ReadyProcessor:
     def _role_changed(self, leader: int) -> None:
         self._leadership.publish_role(leader)
         if not self._node.is_leader:
-            self._apply_queue.take_back()
             self._sole_voter.deactivate()
         self._leadership.announce_leader(leader)
 

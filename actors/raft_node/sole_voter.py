@@ -4,9 +4,6 @@ Such a member needs no ReadIndex, because its database already holds every ackno
 raft node announces the fast path through the shared-memory value `RaftState.sole_voter`. Gateways
 then serve linearizable reads without a message to the raft node. That doubles one client's gets per
 second, and adds 30 % with 100 in flight.
-
-In a single-member cluster, an entry is also committed as soon as it is durable on the local disk.
-Speculative apply (speculation.py) relies on that.
 """
 
 from __future__ import annotations

@@ -57,8 +57,6 @@ CORRELATIONS: Final[Correlations] = {
     messages.ReadIndex: lambda message: message.id,
     messages.ReadStates: lambda message: message.id,
     messages.Apply: lambda message: message.first_index,
-    messages.CommittedTo: lambda message: message.index,
-    messages.TakeBack: lambda message: message.index,
     messages.Applied: _applied,
     messages.AppliedTo: lambda message: message.index,
     messages.Durable: lambda message: message.applied_index,

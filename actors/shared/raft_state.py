@@ -77,16 +77,12 @@ class RaftState(SharedState):
 
     committed_index = Slot(
         Cell.SHARED + 5,
-        readers="applier, gateways",
+        readers="gateways",
         ordering=Ordering.NONE,
-        if_stale=(
-            "The applier commits later, on CommittedTo. It trusts this slot only for entries of a "
-            "sole voter, which no other leader can replace. Gateways use it for backpressure, "
-            "status and the learner promotion check."
-        ),
-        why_shared="The applier polls it to save one process wake-up per write.",
+        if_stale="Backpressure, status and the learner promotion check use an older index.",
+        why_shared="Polled per request.",
     )
-    """The commit index. A sole voter advances it as soon as its fdatasync has returned."""
+    """The commit index."""
 
     sole_voter = Slot(
         Cell.SHARED + 6,

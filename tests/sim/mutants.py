@@ -27,7 +27,6 @@ from tests.sim.member import Member
 from tests.sim.node import SimLogWriter
 from tests.sim.process import MACHINE
 from trouped.actors.gateway.kv.reads import Reads
-from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.raft_node.stalls import Stalls
@@ -276,11 +275,6 @@ def changes_of_members_are_not_looked_up() -> list[Change]:
     return [(ConfChangeFilter, "__call__", lambda self, entry: True)]
 
 
-def what_was_replaced_is_kept() -> list[Change]:
-    """A deposed leader does not take back speculative entries that the new leader replaces."""
-    return [(ApplyQueue, "take_back", lambda self: None)]
-
-
 def empty_appends_are_never_acknowledged() -> list[Change]:
     """A follower ignores every MsgApp without entries, not only one that raises its commit."""
     handle = trouped.raft.follower.handle_append_entries
@@ -391,7 +385,6 @@ MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
     reads_are_not_as_new_as_their_index,
     read_ids_begin_anew,
     changes_of_members_are_not_looked_up,
-    what_was_replaced_is_kept,
     empty_appends_are_never_acknowledged,
     a_selected_follower_counts_as_confirming,
     stalled_leaders_stay,

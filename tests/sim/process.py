@@ -26,12 +26,11 @@ from tests.sim.node import SimLogWriter
 from tests.sim.world import InvariantBrokenError
 from tests.support.actors.config import actor_config
 from trouped.actors.applier import actor as applier
-from trouped.actors.applier import disk_space, speculation
+from trouped.actors.applier import disk_space
 from trouped.actors.peering import admission
 from trouped.actors.raft_node import actor as raft_node
 from trouped.actors.raft_node import (
     applied,
-    apply_queue,
     conf_changes,
     core,
     elections,
@@ -336,22 +335,6 @@ class Machine:
 MACHINE: Final = Machine()
 
 
-class _ApplierTime(Machine):
-    """The applier's clock, which advances while the applier polls the commit index."""
-
-    def __init__(self) -> None:
-        self._passed = 0
-
-    def monotonic_ns(self) -> int:
-        """Return a time in ns that never stands still."""
-        self._passed += 150_000
-        return MACHINE.monotonic_ns() + self._passed
-
-    def monotonic(self) -> float:
-        """See Machine."""
-        return MACHINE.monotonic()
-
-
 class _DiskTime(Machine):
     """The Raft log's clock, on which an inline sync seems to take as long as a background one."""
 
@@ -546,12 +529,11 @@ class _Ballast:
 
 def _clocks() -> list[tuple[Any, str, Any]]:
     """Return the replacements for the `time` module in every actor module that uses it."""
-    raft_modules = (raft_node, applied, apply_queue, elections, leadership)
-    applier_clock = _ApplierTime()
+    raft_modules = (raft_node, applied, elections, leadership)
     return [
         (raft_log, "time", _DiskTime()),
         *((module, "time", MACHINE) for module in (*raft_modules, peer_connections, boottime)),
-        *((module, "time", applier_clock) for module in (applier, disk_space, speculation)),
+        *((module, "time", MACHINE) for module in (applier, disk_space)),
     ]
 
 

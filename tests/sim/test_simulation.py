@@ -33,7 +33,6 @@ QUICK: Final = {
     "copies_are_not_looked_up": 2,
     "reads_before_the_first_commit": 8,
     "changes_of_members_are_not_looked_up": 45,
-    "what_was_replaced_is_kept": 6,
     "stalled_leaders_stay": 0,
     "slow_leaders_always_hand_over": 0,
 }

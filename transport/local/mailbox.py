@@ -41,7 +41,6 @@ from trouped.transport.shm.table import Cell, SharedTable
 
 BATCH_MAX: Final = 256
 QUEUE_MAX: Final = 4096
-LINGER_SECONDS: Final = 0.001
 
 
 @message
@@ -108,12 +107,6 @@ class Mailbox:
         self._since_flush = 0
         self._flushed = True
         self._ticked = False
-        self.lingers = False
-        """Whether to spin briefly before blocking, if the last message arrived quickly.
-
-        Spinning saves the time that it takes to wake a sleeping CPU; see `_busy_wait`.
-        """
-        self._came_soon = False
 
     def put(self, envelope: Envelope[Any], /) -> None:
         """Queue a process-local message, such as a stop request. Any thread may call this."""
@@ -276,30 +269,7 @@ class Mailbox:
         hello = self.links.next_hello()
         if hello is not None:
             until = min(until, hello)
-        if self.lingers:
-            soon = now + LINGER_SECONDS
-            self._poll(
-                max(0.0, until - now) if not self._came_soon else self._busy_wait(soon, until)
-            )
-            self._came_soon = bool(self._queue) and time.monotonic() < soon
-        else:
-            self._poll(max(0.0, until - now))
+        self._poll(max(0.0, until - now))
         if hello is not None:
             self.links.tick(time.monotonic())
         self._shm_slots[self._loops] += 1
-
-    def _busy_wait(self, soon: float, until: float) -> float:
-        """Spin until an event arrives or the time is `soon`; return how long to block afterwards.
-
-        The result is the seconds left before `until`, or 0.0 if an event has arrived. Spinning
-        avoids the 25 us that it takes to wake a sleeping CPU. With only one client, each request
-        would pay that cost about a dozen times as it passes between processes. While it spins, the
-        loop yields to every other runnable process on this CPU.
-        """
-        poll, end = self._epoll.poll, min(soon, until)
-        while not poll(0.0):
-            os.sched_yield()
-            now = time.monotonic()
-            if now >= end:
-                return max(0.0, until - now)
-        return 0.0

@@ -18,7 +18,7 @@ Invariants:
 
 A retry may also mean that the message which carried the first copy to the applier was lost. The
 applier notices such a loss only when it receives a later message. After dropping a copy, the raft
-node therefore sends the applier a CommittedTo message, which reveals any gap (ApplyQueue.remind).
+node therefore sends the applier an empty Apply, which reveals any gap (ApplyQueue.remind).
 """
 
 from __future__ import annotations

@@ -19,7 +19,6 @@ from trouped.actors.messages import (
     Apply,
     Checkpointed,
     Committed,
-    CommittedTo,
     Propose,
     ReadIndex,
     ReadStates,
@@ -184,7 +183,7 @@ def test_data_directory_is_copied_and_left_unchanged(tmp_path: Path) -> None:
     with IsolatedActor("applier", tmp_path / "b", source=one.data_dir) as two:
         assert two.neighbours.welcomes["raft-node"] == [2]
         two.send("snapshotter", Checkpointed(0))
-        two.send("raft-node", CommittedTo(2))
+        two.send("raft-node", Apply(2, 3, [], [], []))
         assert two.state()["revision"] == 2
     assert sorted(os.listdir(one.data_dir / "member" / "db")) == before
     os.close(lock_data_dir(one.data_dir))

@@ -6,6 +6,8 @@ import os
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.actors.config import actor_config
 from trouped.actors.applier.actor import Applier
 from trouped.actors.messages import (
@@ -19,6 +21,7 @@ from trouped.etcdpb.rpc_pb2 import (
     RangeResponse,
 )
 from trouped.kv.batch import Op, encode_batch
+from trouped.storage.db.database import DiskFullError
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Flush
@@ -68,24 +71,21 @@ class Bench:
         self.sent.append((receiver, message))
         return True
 
-    def apply(
-        self,
-        *batches: bytes,
-        committed: int | None = None,
-        first: int = 0,
-        contested: bool = False,
-    ) -> None:
-        """Send the next entries and flush.
-
-        They are committed, unless `committed` says otherwise.
-        """
+    def apply(self, *batches: bytes, first: int = 0) -> None:
+        """Send the next entries and flush."""
         first = first or self.index + 1
         self.index = first + len(batches) - 1
         count = len(batches)
-        committed = self.index if committed is None else committed
-        columns = [1] * count, [0] * count, list(batches)
-        self.actor.apply(Apply(committed, first, *columns, contested))
+        self.actor.apply(Apply(self.index, first, [1] * count, [0] * count, list(batches)))
         self.actor.flush(Flush())
+
+    def fail_commits(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Make every COMMIT find the disk full."""
+
+        def commit(_: object) -> None:
+            raise DiskFullError("database or disk is full")
+
+        monkeypatch.setattr(type(self.actor._store), "commit", commit)
 
     def answers(self) -> list[list[Any]]:
         """Return the result batches that were sent to gateways."""

@@ -10,7 +10,6 @@ from typing import Any
 from tests.support.actors.shm import context, make_shm
 from trouped.actors.messages import (
     Apply,
-    CommittedTo,
     PeerMessages,
     PeerReceived,
 )
@@ -96,10 +95,8 @@ class Node:
         """Stand in for the applier: mark all committed entries as applied."""
         applied = self.actor._shm_slots[self.applied_word]
         for apply in self.take(Apply):
-            assert apply.contested or apply.first_index + len(apply.datas) - 1 <= apply.committed
+            assert apply.first_index + len(apply.datas) - 1 <= apply.committed
             applied = max(applied, apply.committed)
-        for told in self.take(CommittedTo):
-            applied = max(applied, told.index)
         self.actor._shm_slots[self.applied_word] = applied
 
     def take(self, kind: type[Any]) -> list[Any]:

@@ -227,7 +227,7 @@ PEEK: dict[str, Any] = {
     ],
     "queued": {
         "queued": [
-            {"sender": "raft-node", "type": "CommittedTo", "sequence": 77, "items": 0, "bytes": 5}
+            {"sender": "raft-node", "type": "Apply", "sequence": 77, "items": 0, "bytes": 5}
             | {"age_ms": 2400.1, "fields": {"index": 5}}
         ]
     },

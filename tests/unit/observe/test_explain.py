@@ -181,41 +181,6 @@ def test_sync_in_progress_on_the_sync_thread_is_reported(trace: RecordWriter) ->
     assert verdict.endswith("in raft-node, syncing the log")
 
 
-def speculative_put(trace: RecordWriter) -> None:
-    """Record a sole voter's put, whose Apply is sent in a Flush that then syncs the Raft log."""
-    trace.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
-    trace.handled("raft-node", "gateway-0", Propose, 1, 41, 9, wait=1)
-    trace.sent("raft-node", "applier", Apply, 2, 70, 5)
-    trace.handled("applier", "raft-node", Apply, 3, 70, 5, wait=1, work=4)
-
-
-def test_sync_after_a_speculative_apply_belongs_to_the_raft_node(trace: RecordWriter) -> None:
-    speculative_put(trace)
-    trace.flushed("raft-node", 1.5, 250)
-    trace.sent("applier", "gateway-0", Applied, 252, 41, 3)
-    trace.handled("gateway-0", "applier", Applied, 253, 41, 3, wait=1, work=0.5)
-
-    one = trace.explained()
-
-    assert lengths(one)[2:5] == [
-        ("applier", "in the mailbox", 1.0),
-        ("raft-node", "syncing the log", 248.5),
-        ("applier", "at work", 0.5),
-    ]
-    assert one["verdict"] == "254 ms: 248 ms in raft-node, syncing the log"
-
-
-def test_sync_is_reported_when_its_flush_outlasts_the_response(trace: RecordWriter) -> None:
-    speculative_put(trace)
-    trace.sent("applier", "gateway-0", Applied, 252, 41, 3)
-    trace.handled("gateway-0", "applier", Applied, 253, 41, 3, wait=1, work=0.5)
-    shm = trace.fake.shm
-    shm.set("raft-node", Cell.SINCE_NS, trace.began + round(1.5 * MS))
-    shm.set("raft-node", Cell.TAG, FLUSH)
-
-    assert str(trace.explained()["verdict"]).endswith("249 ms in raft-node, syncing the log")
-
-
 def test_read_ends_at_the_gateway_if_the_raft_nodes_record_is_overwritten(
     trace: RecordWriter,
 ) -> None:
@@ -229,18 +194,6 @@ def test_read_ends_at_the_gateway_if_the_raft_nodes_record_is_overwritten(
     found = explain(trace.fake.view())["slowest"]
 
     assert [round(one["total_ns"] / MS) for one in found] == [4, 3]
-
-
-def test_sync_in_progress_is_reported(trace: RecordWriter) -> None:
-    speculative_put(trace)
-    shm = trace.fake.shm
-    shm.set("raft-node", Cell.SINCE_NS, trace.began + round(1.5 * MS))
-    shm.set("raft-node", Cell.TAG, FLUSH)
-
-    verdict = str(trace.explained()["verdict"])
-
-    assert verdict.startswith("not answered for 10.")
-    assert verdict.endswith("in raft-node, syncing the log")
 
 
 def test_idle_gap_is_reported_as_waiting_for_others(trace: RecordWriter) -> None:

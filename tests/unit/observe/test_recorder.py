@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.observe.fake_member import FakeActor, FakeMember, introduce
-from trouped.actors.messages import CommittedTo, Propose
+from trouped.actors.messages import AppliedTo, Propose
 from trouped.actors.runtime.instrumentation import FLUSH_TAG, NOTED_NS, TICK_TAG
 from trouped.observe.recorder import recorder
 from trouped.transport.shm.latency import BUCKETS, Durations, Latency, quantile, read
@@ -171,7 +171,7 @@ def test_message_that_overflows_an_edge_is_recorded_as_dropped(
 ) -> None:
     gateway, _ = pair
 
-    while gateway.links.send("raft-node", CommittedTo(1)):
+    while gateway.links.send("raft-node", AppliedTo(1)):
         pass
 
     assert records(fake.shm, "gateway-0")[-1].kind == Kind.DROPPED

@@ -9,16 +9,15 @@ import pytest
 
 from tests.support.actors.applier import SESSION, Bench, opening, put
 from trouped.actors.applier import actor as applier_module
-from trouped.actors.applier import maintenance, speculation
+from trouped.actors.applier import maintenance
 from trouped.actors.messages import (
     Applied,
     AppliedTo,
+    Apply,
     Checkpointed,
     Committed,
-    CommittedTo,
     CompactionScheduled,
     Prune,
-    TakeBack,
     Vacuum,
     Vacuumed,
     Vacuuming,
@@ -27,7 +26,6 @@ from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.shared import sqlite_wal_reset
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
 from trouped.etcdpb.rpc_pb2 import (
     CompactionRequest,
@@ -43,8 +41,7 @@ from trouped.transport.shm.table import Cell
 
 
 @pytest.fixture
-def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
-    monkeypatch.setattr(speculation, "POLL_NS", 0)
+def bench(tmp_path: Path) -> Iterator[Bench]:
     bench = Bench(tmp_path)
     bench.apply(opening())
     bench.sent.clear()
@@ -115,40 +112,15 @@ def test_a_gateway_is_notified_of_other_commits_only_while_subscribed(bench: Ben
     assert bench.sent[-1][1] == Applied(3, 3, [])
 
 
-def test_speculative_entries_are_neither_answered_nor_visible(bench: Bench) -> None:
-    bench.apply(put(1, b"k", b"v"), committed=1)
-
-    assert bench.answers() == []
-    assert bench.value(b"k") is None
-
-    bench.actor.committed_to(CommittedTo(2))
-    bench.actor.flush(Flush())
-
-    assert bench.answers() == [[SESSION, 1, [2]]]
-    assert bench.value(b"k") == b"v"
-
-
-def test_no_result_is_sent_before_the_commit(bench: Bench) -> None:
-    bench.apply(put(1, b"k", b"v"), committed=1)
-    early = list(bench.sent)
-
-    bench.actor.committed_to(CommittedTo(2))
-    bench.actor.flush(Flush())
-
-    assert early == []
-    assert bench.answers() == [[SESSION, 1, [2]]]
-
-
-def test_a_polled_commit_index_commits_without_a_message(
+def test_entries_are_neither_answered_nor_visible_before_the_commit(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(speculation, "POLL_NS", 10_000_000_000)
-    bench.actor.shm.set("raft-node", RaftState.committed_index.cell, 2)
+    bench.fail_commits(monkeypatch)
 
-    bench.apply(put(1, b"k", b"v"), committed=1)
+    bench.apply(put(1, b"k", b"v"))
 
-    assert bench.told() == ["gateway-0"]
-    assert bench.value(b"k") == b"v"
+    assert (bench.answers(), bench.value(b"k")) == ([], None)
+    assert bench.actor.have("raft-node") == 1
 
 
 def test_the_revision_is_published_before_a_result_is_sent(bench: Bench) -> None:
@@ -166,80 +138,15 @@ def test_the_revision_is_published_before_a_result_is_sent(bench: Bench) -> None
     assert seen == [2]
 
 
-def test_results_of_a_rolled_back_transaction_are_never_sent(bench: Bench) -> None:
-    bench.apply(put(1, b"k", b"lost"), committed=1)
+def test_a_new_stream_replaces_the_waiting_entries(bench: Bench) -> None:
+    bench.actor.apply(Apply(2, 2, [1], [0], [put(1, b"k", b"v")]))
     bench.actor.welcomed(Welcome("raft-node", 2, []))
 
-    bench.apply(put(2, b"k", b"kept"), first=2)
+    assert (bench.actor.have("raft-node"), bench.actor.stats()["waiting"]) == (1, 0)
 
-    assert bench.answers() == [[SESSION, 2, [2]]]
-
-
-def test_a_commit_short_of_the_last_entry_commits_nothing(bench: Bench) -> None:
-    bench.apply(put(1, b"k", b"v"), put(2, b"k", b"w"), committed=1)
-
-    bench.actor.committed_to(CommittedTo(2))
-    bench.actor.flush(Flush())
-
-    assert bench.answers() == []
-    assert bench.value(b"k") is None
-
-
-def test_contested_entries_commit_only_on_a_message(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The commit index in shared memory may refer to the entry that replaced it."""
-    monkeypatch.setattr(speculation, "POLL_NS", 10_000_000_000)
-    bench.actor.shm.set("raft-node", RaftState.committed_index.cell, 2)
-
-    bench.apply(put(1, b"k", b"v"), committed=1, contested=True)
-
-    assert (bench.answers(), bench.value(b"k")) == ([], None)
-
-    bench.actor.committed_to(CommittedTo(2))
-    bench.actor.flush(Flush())
+    bench.apply(put(1, b"k", b"v"), first=2)
 
     assert bench.answers() == [[SESSION, 1, [2]]]
-    assert bench.value(b"k") == b"v"
-
-
-def test_replaced_entries_leave_no_trace(bench: Bench) -> None:
-    bench.apply(put(1, b"k", b"replaced"), committed=1, contested=True)
-
-    bench.actor.take_back(TakeBack(1))
-    bench.apply(put(1, b"k", b"kept"), first=2)
-
-    assert bench.answers() == [[SESSION, 1, [2]]]
-    assert bench.value(b"k") == b"kept"
-
-
-def test_take_back_keeps_committed_entries(bench: Bench) -> None:
-    batches = put(1, b"a", b"stays"), put(2, b"b", b"replaced")
-    bench.apply(*batches, committed=1, contested=True)
-
-    bench.actor.take_back(TakeBack(2))
-    bench.actor.committed_to(CommittedTo(2))
-    bench.actor.flush(Flush())
-
-    assert (bench.value(b"a"), bench.value(b"b")) == (b"stays", None)
-
-
-def test_a_new_stream_rolls_back_speculative_entries(bench: Bench) -> None:
-    bench.apply(put(1, b"k", b"lost"), committed=1)
-
-    bench.actor.welcomed(Welcome("raft-node", 2, []))
-    has = bench.actor.have("raft-node")
-    bench.apply(put(1, b"k", b"kept"), first=2)
-
-    assert has == 1
-    assert bench.answers() == [[SESSION, 1, [2]]]
-    assert bench.value(b"k") == b"kept"
-
-
-def test_have_counts_only_what_is_committed(bench: Bench) -> None:
-    bench.apply(put(1, b"k", b"v"), committed=1)
-
-    assert bench.actor.have("raft-node") == 1
 
 
 def test_already_applied_entries_are_skipped(bench: Bench) -> None:
@@ -252,10 +159,11 @@ def test_already_applied_entries_are_skipped(bench: Bench) -> None:
     assert bench.value(b"k") == b"w"
 
 
-def test_a_gap_in_the_entries_reopens_the_stream(bench: Bench) -> None:
+@pytest.mark.parametrize("batches", [[put(2, b"k", b"w")], []], ids=["entries", "reminder"])
+def test_a_gap_in_the_entries_reopens_the_stream(bench: Bench, batches: list[bytes]) -> None:
     before = bench.actor.links._incoming["raft-node"].stream
 
-    bench.apply(put(2, b"k", b"w"), first=3)
+    bench.apply(*batches, first=3)
 
     assert bench.actor.links._incoming["raft-node"].stream != before
     assert bench.value(b"k") is None
@@ -317,22 +225,6 @@ def test_a_database_is_defragmented_in_slices(bench: Bench) -> None:
     assert defragment(bench, shorten=True) == Vacuuming.DONE
     assert file.stat().st_size < before / 4
     assert bench.value(b"k") == b"x" * 100_000
-
-
-def test_a_slice_waits_for_the_open_transaction(bench: Bench) -> None:
-    emptied(bench)
-    bench.apply(put(31, b"k", b"late"), committed=0)
-    bench.sent.clear()
-
-    bench.actor.vacuum(Vacuum(False))
-    bench.actor.flush(Flush())
-    before = [m for _, m in bench.sent if isinstance(m, Vacuumed)]
-    bench.actor.committed_to(CommittedTo(bench.index))
-    bench.actor.flush(Flush())
-
-    assert before == []
-    assert [type(m) for _, m in bench.sent if isinstance(m, Vacuumed | Applied)][-1:] == [Vacuumed]
-    assert bench.value(b"k") == b"late"
 
 
 def test_the_file_is_shortened_after_a_checkpoint_of_a_long_log(

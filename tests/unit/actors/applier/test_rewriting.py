@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.actors.applier import Bench, opening, put
-from trouped.actors.applier import rewriting, speculation
+from trouped.actors.applier import rewriting
 from trouped.actors.messages import Prune, Pruned, Vacuum, Vacuumed, Vacuuming
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.etcdpb.rpc_pb2 import CompactionRequest
@@ -21,7 +21,6 @@ from trouped.transport.local.mailbox import Flush, Tick
 
 @pytest.fixture
 def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
-    monkeypatch.setattr(speculation, "POLL_NS", 0)
     monkeypatch.setattr(rewriting, "PAUSE_SECONDS_MAX", 0.0)
     monkeypatch.setattr(page_size, "DATABASE_BYTES_MIN", 100_000)
     monkeypatch.setattr(rewrite, "FREE_BYTES_MIN", 100_000)
@@ -78,15 +77,6 @@ def test_writes_go_on_during_a_defragmentation_and_pruning_waits(bench: Bench) -
     assert bench.reader.reopen()
     assert (bench.value(b"0"), bench.value(b"1")) == (b"during", b"after")
     assert bench.reader.sizes()[0] < before / 2
-
-
-def test_a_rewrite_waits_for_the_open_transaction(bench: Bench) -> None:
-    defragment_sparse_database(bench)
-
-    bench.apply(put(91, b"0", b"speculative"), committed=0)
-    idle(bench)
-
-    assert (current(bench), replies(bench)) == ("db.0-0", [])
 
 
 def test_a_failed_rewrite_falls_back_to_vacuuming_in_place(

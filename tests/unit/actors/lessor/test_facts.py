@@ -63,8 +63,12 @@ def test_the_lessor_gets_one_message_per_transaction(bench: Bench) -> None:
     assert bench.actor.shm.get("applier", ApplierState.lease_index.cell) == 2
 
 
-def test_nothing_is_reported_before_the_commit(bench: Bench) -> None:
-    bench.apply(granting(5), committed=0)
+def test_nothing_is_reported_before_the_commit(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench.fail_commits(monkeypatch)
+
+    bench.apply(granting(5))
 
     assert sent_facts(bench) == []
     assert samples(bench)["etcd_debugging_lease_granted_total"] == 0

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +13,6 @@ from trouped.actors.metrics.layout import Histogram, RaftMetric
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.log import MEMORY_BYTES_MAX, TAIL_BYTES
 from trouped.actors.raft_node.recovery import NEW
-from trouped.kv.batch import encode_batch
 from trouped.storage.fs.files import OsFiles
 from trouped.transport.local.mailbox import Flush
 
@@ -199,32 +197,4 @@ def test_expiries_are_appended_before_the_puts_of_the_same_flush(tmp_path: Path)
 
     entries = node._storage.entries(last + 1, node._storage.last_index() + 1, 1 << 30)
     assert [entry.data for entry in entries] == [b"expiry", b"first put", b"second put"]
-    stop(node)
-
-
-def test_the_mailbox_busy_waits_for_a_single_client_but_not_for_many(tmp_path: Path) -> None:
-    make_shm(tmp_path)
-    node, _ = start(tmp_path, 1)
-    node.applied_to(AppliedTo(1))
-    node.flush(Flush())
-    node.applied_to(AppliedTo(2))
-    node.flush(Flush())
-
-    def lingers() -> bool:
-        node.flush(Flush())
-        return node.actor_inbox.lingers
-
-    def lingers_after(number: int, requests: int) -> bool:
-        node.propose(Propose(9, number, requests, encode_batch(9, number, number, b"", [])))
-        return lingers()
-
-    assert lingers_after(1, 1)
-    assert not lingers_after(2, 100)
-    assert lingers_after(102, 2)
-    assert lingers()  # after a tick too
-
-    node._applied.conf_state = replace(node._applied.conf_state, learners=(2,))
-    node._sole_voter.active = False
-
-    assert not lingers()
     stop(node)

@@ -1,10 +1,10 @@
-"""Which entries and commit notifications the apply queue sends to the applier."""
+"""Which entries the apply queue sends to the applier."""
 
 from __future__ import annotations
 
 from math import inf
 
-from trouped.actors.messages import Apply, CommittedTo, InstallSnapshot, TakeBack
+from trouped.actors.messages import Apply, InstallSnapshot
 from trouped.actors.raft_node.apply_queue import (
     ApplyQueue,
 )
@@ -119,41 +119,6 @@ def test_nothing_is_sent_while_the_stream_is_closed() -> None:
     assert applier.sent == []
 
 
-def test_a_speculative_commit_is_announced_unless_the_applier_saw_it() -> None:
-    storage = log_of(2)
-    queue, applier = queue_of(storage)
-    queue.send_entries(storage.entries(1, 2, 1 << 30))
-    queue.allow(order(storage, 1, 1))
-
-    wake = queue.notify_committed(polled=True)
-    assert wake is not None
-    queue.notify_late(wake, applied=1)  # seen on the board: no message
-    queue.send_entries(storage.entries(2, 3, 1 << 30))
-    queue.allow(order(storage, 2, 2))
-    queue.notify_committed(polled=False)
-
-    assert [m for m in applier.sent if isinstance(m, CommittedTo)] == [CommittedTo(2)]
-
-
-def test_contested_entries_are_taken_back_and_sent_again() -> None:
-    storage = log_of(3)
-    queue, applier = queue_of(storage)
-    queue.allow(order(storage, 1, 1))
-    queue.pull(0.0, hurry=True)
-    queue.send_entries(storage.entries(2, 3, 1 << 30), contested=True)
-
-    queue.take_back()
-    queue.take_back()
-    queue.allow(order(storage, 2, 3))
-    queue.pull(0.0, hurry=True)
-
-    assert [type(message) for message in applier.sent] == [Apply, Apply, TakeBack, Apply]
-    assert applier.sent[2] == TakeBack(1)
-    assert applier.indexes() == [1, 2, 2, 3]
-    queue.applied(3)
-    assert (queue.idle, queue.outstanding_bytes) == (True, 0)
-
-
 def test_a_retry_of_an_entry_in_flight_reveals_a_lost_message() -> None:
     storage = log_of(2)
     queue, applier = queue_of(storage)
@@ -163,7 +128,7 @@ def test_a_retry_of_an_entry_in_flight_reveals_a_lost_message() -> None:
     queue.allow(order(storage, 1, 2))
     queue.pull(0.0, hurry=True)
     queue.remind()
-    assert applier.sent[1:] == [CommittedTo(2)]
+    assert applier.sent[1:] == [Apply(2, 3, [], [], [])]
 
     queue.applied(2)
     queue.remind()

@@ -18,7 +18,6 @@ from trouped.actors.messages import (
     Propose,
     ReadIndex,
     ReadStates,
-    TakeBack,
     TransferLeader,
 )
 from trouped.actors.metrics.layout import RaftMetric
@@ -155,27 +154,12 @@ def test_a_follower_that_comes_back_does_not_campaign(bench: Bench) -> None:
     assert leader.word(RaftState.is_leader)
 
 
-def test_a_single_clients_put_is_sent_speculatively_and_taken_back(bench: Bench) -> None:
-    """The put is executed during replication, and the next leader may not have it."""
+def test_an_entry_reaches_the_applier_only_once_it_is_committed(bench: Bench) -> None:
     leader = bench.elect()
     leader.actor.propose(Propose(1, 1, 1, b"batch"))
     leader.actor.flush(Flush())
-    (early,) = leader.take(Apply)
-    leader.take(PeerMessages)
-    del bench.nodes[leader.id]
 
-    first, second = bench.nodes.values()
-    for node in (first, second):
-        node.actor.peer_links(PeerLinks([], [leader.id]))
-    first.actor._elections.tick(first.actor._elections._campaign_at or 0.0)
-    bench.settle()
-    bench.nodes[leader.id] = leader
-    bench.tick(first)
-    bench.settle()
-
-    assert (early.datas, early.contested) == ([b"batch"], True)
-    assert leader.take(TakeBack) == [TakeBack(early.first_index - 1)]
-    assert leader.word(RaftState.term) == first.word(RaftState.term)
+    assert leader.take(Apply) == []
 
 
 def test_followers_whose_leader_is_gone_elect_another_without_a_timeout(bench: Bench) -> None:

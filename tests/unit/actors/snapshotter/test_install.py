@@ -10,7 +10,6 @@ import pytest
 from tests.support.actors.applier import SESSION, Bench, opening, put
 from tests.support.storage.snapshot_bench import TERM, Database, announced, made
 from trouped.actors.applier import actor as applier_module
-from trouped.actors.applier import speculation
 from trouped.actors.messages import Applied, AppliedTo, Apply, InstallSnapshot, Prune, Pruned
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.slots import Slot, cell_of
@@ -24,8 +23,7 @@ FILES = OsFiles()
 
 
 @pytest.fixture
-def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
-    monkeypatch.setattr(speculation, "POLL_NS", 0)
+def bench(tmp_path: Path) -> Iterator[Bench]:
     bench = Bench(tmp_path)
     bench.apply(opening(), put(1, b"k", b"old"))
     bench.sent.clear()
@@ -80,18 +78,6 @@ def test_entries_are_applied_after_the_snapshot(bench: Bench, tmp_path: Path) ->
 
     assert bench.answers()[-1] == [SESSION, 1, [62]]
     assert bench.value(b"k") == b"new"
-
-
-def test_speculatively_applied_entries_are_discarded(bench: Bench, tmp_path: Path) -> None:
-    install = receive(bench, tmp_path)
-    bench.apply(put(2, b"ahead", b"v"), committed=2)  # an open transaction in the old file
-
-    bench.actor.install_snapshot(install)
-    apply_after_snapshot(bench, opening())
-    bench.reader.reopen()
-
-    assert bench.value(b"ahead") is None
-    assert bench.actor.have("raft-node") == 62
 
 
 def test_queued_entries_from_before_the_snapshot_are_discarded(

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.observe.fake_member import FakeActor, FakeMember, introduce
-from trouped.actors.messages import CommittedTo
+from trouped.actors.messages import AppliedTo
 from trouped.actors.wire import WIRE
 from trouped.transport.local.edge_faults import EdgeFaults, Rule, Verb
 
-TAG = next(tag for tag, cls in WIRE.items() if cls is CommittedTo)
+TAG = next(tag for tag, cls in WIRE.items() if cls is AppliedTo)
 
 
 class FakeEdge:
@@ -128,15 +128,15 @@ def test_broken_stream_is_reopened(pair: tuple[FakeActor, FakeActor], verb: Verb
     faults.rules = (Rule(verb, "applier", TAG, 1.0),)
     raft_node.links.faults = faults
     stream = applier.shm.slots[applier.shm.edge("raft-node", "applier") + 8]
-    raft_node.links.send("applier", CommittedTo(1))
-    raft_node.links.send("applier", CommittedTo(2))
+    raft_node.links.send("applier", AppliedTo(1))
+    raft_node.links.send("applier", AppliedTo(2))
     faults.rules = ()
-    raft_node.links.send("applier", CommittedTo(3))
+    raft_node.links.send("applier", AppliedTo(3))
 
     introduce(applier, raft_node)
-    raft_node.links.send("applier", CommittedTo(4))
+    raft_node.links.send("applier", AppliedTo(4))
 
-    assert applier.handle() == CommittedTo(4)
+    assert applier.handle() == AppliedTo(4)
     assert applier.shm.slots[applier.shm.edge("raft-node", "applier") + 8] > stream
 
 
@@ -146,7 +146,7 @@ def test_delayed_messages_are_handled_in_order(pair: tuple[FakeActor, FakeActor]
     faults.rules = (Rule("delay", "", 0, 1.0, seconds=5.0),)
     raft_node.links.faults = faults
     for index in range(3):
-        raft_node.links.send("applier", CommittedTo(index))
+        raft_node.links.send("applier", AppliedTo(index))
     assert not applier.links.socket.poll(20)
     assert raft_node.links.next_hello() == 5.0
 

@@ -6,7 +6,6 @@ import itertools
 import os
 import select
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,8 +14,6 @@ import pytest
 import zmq
 from pykka._envelope import Envelope
 
-from tests.support.retry import retry_if_starved
-from tests.support.timing import timing_checks
 from trouped.transport.local.mailbox import BATCH_MAX, QUEUE_MAX, Flush, Mailbox, Tick
 from trouped.transport.local.streams import has_more
 from trouped.transport.shm.table import Cell, SharedTable
@@ -132,39 +129,6 @@ def test_frames_not_counted_in_shared_memory_arrive_after_the_flush(harness: Har
     assert harness.take_until(Flush) == [Flush()]
     assert harness.take_until(Flush) == ["b", Flush()]
     assert harness.take_until(Flush) == ["c", Flush()]
-
-
-@retry_if_starved
-def test_busy_wait_is_used_only_while_messages_arrive_quickly(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    yields: list[float] = []
-    monkeypatch.setattr("trouped.transport.local.mailbox.LINGER_SECONDS", 0.3)
-    monkeypatch.setattr("os.sched_yield", lambda: yields.append(time.monotonic()))
-    harness.mailbox.lingers, harness.mailbox._came_soon = True, False
-    harness.post("a")
-    harness.take_until(Flush)
-    threading.Timer(0.01, harness.post, ["b"]).start()
-    assert harness.take_until(Flush) == ["b", Flush()]
-    before_b = list(yields)
-
-    threading.Timer(0.01, harness.post, ["c"]).start()
-    assert harness.take_until(Flush) == ["c", Flush()]
-    before_c = list(yields)
-
-    threading.Timer(1.0, harness.post, ["d"]).start()
-    began = time.monotonic()
-    assert harness.take_until(Flush) == ["d", Flush()]
-    lingered = max(yields, default=began) - began
-
-    yields.clear()
-    threading.Timer(0.01, harness.post, ["e"]).start()
-    assert harness.take_until(Flush) == ["e", Flush()]
-    with timing_checks():
-        assert not before_b  # the previous message did not arrive quickly
-        assert before_c
-        assert lingered < 0.9
-        assert not yields
 
 
 def test_peek_returns_queued_messages_without_removing_them(harness: Harness) -> None:
