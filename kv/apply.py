@@ -34,7 +34,7 @@ from trouped.kv.errors import (
 )
 from trouped.kv.range import add_kvs, range_bounds
 from trouped.kv.response_size import SizeBudget
-from trouped.kv.store import KV, SUB_MAX, Progress, Reads, Result
+from trouped.kv.store import KV, SUB_BITS, SUB_MAX, Progress, Reads, Result
 from trouped.kv.writer import HistoryWriter
 
 NO_LEASE: Final = 0
@@ -49,25 +49,24 @@ def result_of(writer: HistoryWriter, response: Message, budget: SizeBudget) -> R
     return (writer.revision, body) if body else writer.revision
 
 
-def put(writer: HistoryWriter, request: PutRequest, budget: SizeBudget) -> PutResponse:
-    """Apply a validated PutRequest; return the response without its header.
+def put(
+    writer: HistoryWriter, request: PutRequest, response: PutResponse, budget: SizeBudget
+) -> None:
+    """Apply a validated PutRequest, and fill in `response` except for its header.
 
     `ignore_value` and `ignore_lease` reuse the key's current value or lease, but an earlier
     operation of the same txn may have deleted the key. The key is then treated as having an empty
     value and no lease (etcd panics in this case).
     """
-    response = PutResponse()
-    value, lease = request.value, request.lease
-    if request.prev_kv or request.ignore_value or request.ignore_lease:
-        previous = writer.get(request.key)
-        if request.ignore_value:
-            value = previous[1] if previous else b""
-        if request.ignore_lease:
-            lease = previous[5] if previous else NO_LEASE
-        if request.prev_kv and previous and budget.takes((previous,)):
-            set_kv(response, previous)
-    writer.put(request.key, value, lease)
-    return response
+    key, value, lease = request.key, request.value, request.lease
+    if request.ignore_value:
+        writer.sync()  # or else small requests could fill the buffer with large values
+        value = previous[1] if (previous := writer.get(key)) else b""
+    if request.ignore_lease:
+        lease = previous[5] if (previous := without_value(writer, key)) else NO_LEASE
+    if request.prev_kv and (previous := writer.get(key)) and budget.takes((previous,)):
+        set_kv(response, previous)
+    writer.put(key, value, lease)
 
 
 def set_kv(response: PutResponse, kv: KV) -> None:
@@ -90,34 +89,42 @@ def apply_put(writer: HistoryWriter, request: PutRequest, budget: SizeBudget) ->
     may write the key, and no alarm is raised. A change to the effect of a Put must therefore be
     made both here and in `Machine._execute`.
     """
-    if not writer.has_lease(request.lease):
+    if request.lease and not writer.has_lease(request.lease):
         raise EtcdError(LEASE_NOT_FOUND)
-    if needs_previous(request) and writer.get(request.key) is None:
+    if needs_previous(request) and without_value(writer, request.key) is None:
         raise EtcdError(KEY_NOT_FOUND)
     if request.prev_kv or needs_previous(request):
         writer.counts.txns += 1
-    return result_of(writer, put(writer, request, budget), budget)
+    response = PutResponse()
+    put(writer, request, response, budget)
+    return result_of(writer, response, budget)
 
 
 def delete_range(
-    writer: HistoryWriter, request: DeleteRangeRequest, budget: SizeBudget
-) -> DeleteRangeResponse:
-    """Delete a key or a range; return the response without header."""
-    response = DeleteRangeResponse()
+    writer: HistoryWriter,
+    request: DeleteRangeRequest,
+    response: DeleteRangeResponse,
+    budget: SizeBudget,
+) -> None:
+    """Delete a key or a range, and fill in `response` except for its header."""
     writer.counts.deletes += 1
-    found: list[KV] = []
+    key, prev_kv = request.key, request.prev_kv
     if request.range_end:
-        found += writer.scan(request.key, range_bounds(request.range_end))
+        found = writer.scan(key, range_bounds(request.range_end), values=prev_kv)
     else:
-        kv = writer.get(request.key)
-        if kv is not None:
-            found.append(kv)
-    if request.prev_kv and budget.takes(found):
+        kv = writer.get(key) if prev_kv else without_value(writer, key)
+        found = [] if kv is None else [kv]
+    if prev_kv and budget.takes(found):
         add_kvs(response.prev_kvs, found)
     for kv in found:
         writer.delete(kv[0])
     response.deleted = len(found)
-    return response
+
+
+def without_value(reads: Reads, key: bytes) -> KV | None:
+    """Return a key at the newest revision with an empty value, or None if it does not exist."""
+    row, create_revision, version, lease = reads.newest(key)
+    return (key, b"", create_revision, row >> SUB_BITS, version, lease) if version else None
 
 
 def apply_delete_range(
@@ -127,7 +134,9 @@ def apply_delete_range(
     check_changes(deletes(writer, request))
     if request.prev_kv:
         writer.counts.txns += 1
-    return result_of(writer, delete_range(writer, request, budget), budget)
+    response = DeleteRangeResponse()
+    delete_range(writer, request, response, budget)
+    return result_of(writer, response, budget)
 
 
 def deletes(reads: Reads, request: DeleteRangeRequest) -> int:

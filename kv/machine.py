@@ -16,8 +16,9 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import compress
 from typing import TYPE_CHECKING
 
 import msgpack
@@ -55,7 +56,7 @@ from trouped.kv.migration.apply import Migration
 from trouped.kv.response_size import RESPONSE_BYTES_MAX, SizeBudget
 from trouped.kv.result_replay import BODY_BYTES_MAX, is_recalled, recall
 from trouped.kv.session import CLOSED, Sessions
-from trouped.kv.store import REVISION_MAX, SUB_BITS, Kept, Result, Store
+from trouped.kv.store import REVISION_MAX, Kept, Result, Store
 from trouped.kv.txn import apply_txn
 from trouped.kv.writer import HistoryWriter
 
@@ -70,9 +71,12 @@ if TYPE_CHECKING:
     from trouped.kv.v2.tree import Tree
     from trouped.raft.state import ConfState
 
-_KEY_OPS = frozenset((Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.COMPACT))
-_DATA_OPS = _KEY_OPS | LEASE_OPS | {Op.AUTH, Op.V2}
+_KEY_OPS = frozenset((Op.PUT, Op.DELETE_RANGE, Op.TXN))
+_ALARMED_OPS = _KEY_OPS | LEASE_OPS | {Op.COMPACT}
+_DATA_OPS = _ALARMED_OPS | {Op.AUTH, Op.V2}
 _CHANGES_GUARDS = frozenset((Op.AUTH, Op.ALARM, Op.FOLLOW))
+# An enum's members are slow to look up.
+_OPEN_SESSION, _PUT, _DELETE_RANGE, _TXN = Op.OPEN_SESSION, Op.PUT, Op.DELETE_RANGE, Op.TXN
 _TOKEN_OPS = (AuthOp.TOKEN_ADD, AuthOp.TOKENS_USED)
 V2_LARGE_BYTES = 64 << 20
 """Limits the total size of the large results in one Raft entry.
@@ -88,15 +92,12 @@ class Applied:
     """The outcome of applying one Raft entry, which holds a batch of requests.
 
     `results` has one element per request. None marks a duplicate that was dropped because it had
-    already been answered (its id is below the session's low-water mark). The entry created the
-    revisions in (first_revision, last_revision].
+    already been answered (its id is below the session's low-water mark).
     """
 
     session: int
     first_id: int
-    results: list[Result | None]
-    first_revision: int
-    last_revision: int
+    results: Sequence[Result | None]
 
 
 class Machine:
@@ -109,6 +110,7 @@ class Machine:
         "_leases",
         "_migration",
         "_progress",
+        "_refuses",
         "_report_progress",
         "_sessions",
         "_state",
@@ -156,6 +158,11 @@ class Machine:
         )
         self._v2: Tree | None = None
         self._open_v2(self._store.v2_rows())
+        self._note_refusals()
+
+    def _note_refusals(self) -> None:
+        """Record whether an alarm or a migration makes the state machine refuse some changes."""
+        self._refuses = bool(self._state.alarms) or self._migration.is_copy
 
     @property
     def applied_index(self) -> int:
@@ -235,15 +242,13 @@ class Machine:
         assert term >= progress.applied_term, f"term {term} after {progress.applied_term}"
         progress.applied_index = index
         progress.applied_term = term
-        first_revision = progress.revision
         self.large_bytes = 0
         if not data:
-            return Applied(0, 0, [], first_revision, first_revision)
+            return Applied(0, 0, [])
         batch = decode_batch(data)
         if self._begins is not None:
             self._begins(batch.ops)
-        results = self._results(batch)
-        return Applied(batch.session, batch.first_id, results, first_revision, progress.revision)
+        return Applied(batch.session, batch.first_id, self._results(batch))
 
     def apply_conf_change(
         self, index: int, term: int, conf_state: ConfState, change: MemberChange | None
@@ -280,22 +285,25 @@ class Machine:
 
     # --- sessions ---------------------------------------------------------------------------------
 
-    def _results(self, batch: Batch) -> list[Result | None]:
-        if batch.session == 0:
-            return list(self._execute(batch.ops, batch.requests, batch.callers))
+    def _results(self, batch: Batch) -> Sequence[Result | None]:
+        """Apply the requests of a batch that are new, by the rules of session.py."""
+        if not batch.session:
+            return self._execute(batch.ops, batch.requests, batch.callers)
         sessions = self._sessions
         session = sessions.get(batch.session)
-        if session is None or (batch.ops and batch.ops[0] == Op.OPEN_SESSION):
-            return [self._open_session(batch, i) for i in range(len(batch.requests))]
-        if batch.mark > session.mark:
-            sessions.move_mark(session, batch.mark)
+        if session is None or (batch.ops and batch.ops[0] == _OPEN_SESSION):
+            return self._open_sessions(batch)
+        sessions.move_mark(session, batch.mark)
         if not batch.requests:
             return []
-        if batch.first_id > session.highest and batch.first_id >= session.mark:
+        if session.highest < batch.first_id >= session.mark:
             results = self._execute(batch.ops, batch.requests, batch.callers)
             sessions.keep(session, batch.first_id, self._kept(results))
-            return list(results)
-        answers = sessions.seen(session, batch)
+            return results
+        return self._results_of_retry(session, batch)
+
+    def _results_of_retry(self, session: Session, batch: Batch) -> list[Result | None]:
+        answers = self._sessions.seen(session, batch)
         return [
             self._result_again(batch, position, answers[batch.first_id + position])
             if batch.first_id + position in answers
@@ -319,20 +327,23 @@ class Machine:
         compact = self._progress.compact_revision
         return recall(self._store, batch.ops[position], batch.requests[position], kept, compact)
 
-    def _kept(self, results: list[Result]) -> list[Kept]:
+    def _kept(self, results: list[Result]) -> Sequence[Kept]:
         """Convert results to the form in which they are stored for retries.
 
         A large result is replaced by (its revision, the revision at which its request started),
         from which result_replay.py can recompute it.
         """
         if not self._big:
-            return list(results)
+            return results
         kept: list[Kept] = list(results)
         for position, began in self._big.items():
             result = results[position]
             assert not isinstance(result, int)
             kept[position] = (result[0], began)
         return kept
+
+    def _open_sessions(self, batch: Batch) -> list[Result]:
+        return [self._open_session(batch, position) for position in range(len(batch.ops))]
 
     def _open_session(self, batch: Batch, position: int) -> Result:
         if batch.ops[position] != Op.OPEN_SESSION:
@@ -353,52 +364,53 @@ class Machine:
         replaces a small value. Neither is while an alarm or a migration could refuse it.
         """
         progress = self._progress
+        if progress.revision + len(ops) > REVISION_MAX:
+            raise RevisionOverflowError(f"revision {progress.revision} is the last one")
         results: list[Result] = []
         self._big = {}
-        revision = progress.revision
-        if revision + len(requests) > REVISION_MAX:
-            raise RevisionOverflowError(f"revision {revision} is the last one")
-        put, parse = Op.PUT, PutRequest.FromString
-        add_change = self._writer.changes.append
-        pending = self._writer.changes
         guards = self._writable_ranges(callers, len(ops))
-        inline = not (self._state.alarms or self._migration.is_copy)
-        set_value = None
-        if self._v2 is not None and ops.count(Op.V2) > 1:
-            changes = [data for op, data in zip(ops, requests, strict=True) if op == Op.V2]
-            self._v2.prefetch(changes)
-            set_value = self._v2.set_value if guards is None and inline else None
+        set_value = self._prefetch(ops, requests) if len(ops) > 1 else None
         for op, data in zip(ops, requests, strict=True):
-            if op == put and inline:
-                request = parse(data)
+            if op == _PUT and not self._refuses:
+                request = PutRequest.FromString(data)
                 if not (
                     request.lease or request.prev_kv or request.ignore_value or request.ignore_lease
                 ) and (guards is None or guards[len(results)].holds(request.key)):
-                    # Fast path: a plain Put reads nothing and cannot fail. It has the same effect
-                    # as `apply_put`, but goes straight into the writer's list of pending changes.
-                    revision += 1
-                    add_change((revision << SUB_BITS, request.key, request.value, 0))
+                    # A plain Put reads nothing and cannot fail.
+                    revision = progress.revision = progress.revision + 1
+                    self._writer.put_alone(revision, request.key, request.value)
                     results.append(revision)
                     continue
-            elif op == Op.V2 and set_value is not None and (body := set_value(data)) is not None:
-                results.append((revision, body))
+            elif set_value is not None and op == Op.V2 and (body := set_value(data)) is not None:
+                results.append((progress.revision, body))
                 continue
-            progress.revision = revision
+            revision = progress.revision
             result = self._execute_one(op, data, callers[len(results)] if callers else UNASKED)
             if not isinstance(result, int) and len(result[1]) > BODY_BYTES_MAX:
                 if op != Op.V2:  # v2 has no history to replay, so its results are stored whole
                     self._big[len(results)] = revision
                 self.large_bytes += len(result[1])
             results.append(result)
-            revision = progress.revision
-            if self._writer.changes is not pending:  # the writer has flushed and started a new list
-                pending = self._writer.changes
-                add_change = pending.append
             if op in _CHANGES_GUARDS:
                 guards, set_value = self._writable_ranges(callers, len(ops)), None
-                inline = not (self._state.alarms or self._migration.is_copy)
-        progress.revision = revision
         return results
+
+    def _prefetch(
+        self, ops: bytes, requests: list[bytes]
+    ) -> Callable[[bytes], bytes | None] | None:
+        """Look up together the keys that a batch's txns compare, and its v2 nodes.
+
+        Returns the v2 tree's `set_value` if the batch may use it.
+        """
+        if self._refuses:
+            return None
+        if ops.count(_TXN) > 1:
+            txns = map(TxnRequest.FromString, compress(requests, map(_TXN.__eq__, ops)))
+            self._writer.prefetch([compare.key for txn in txns for compare in txn.compare])
+        if self._v2 is None or ops.count(Op.V2) < 2:
+            return None
+        self._v2.prefetch(list(compress(requests, map(Op.V2.__eq__, ops))))
+        return None if self._auth.state.enabled else self._v2.set_value
 
     def _writable_ranges(self, callers: list[Caller] | None, count: int) -> list[Ranges] | None:
         """Return the writable ranges of each request's caller; None if auth is disabled."""
@@ -416,13 +428,11 @@ class Machine:
         if self._report_progress is not None:
             self._report_progress()
         try:
-            if self._migration.is_copy and _changes_data(op, data):
-                raise EtcdError(MIGRATING)
+            if self._refuses:
+                self._refuse(op, data)
             if op in _KEY_OPS:
                 return self._execute_key_op(op, data, caller)
             if op in LEASE_OPS:
-                if self._state.alarms:
-                    self._refuse_alarmed(op, data)
                 if self._auth.state.enabled:
                     self._check_lease_op(op, data, caller)
                 return self._leases.execute(op, data, self._progress)
@@ -468,28 +478,24 @@ class Machine:
         if writer.attached.get(lease_id, set()) - {caller[0]}:
             writer.sync()
         found = store.lease_key(lease_id, key)
-        if found and writer.changes and not self._auth.state.writable(caller).holds(found):
+        if found and writer.values and not self._auth.state.writable(caller).holds(found):
             writer.sync()
             found = store.lease_key(lease_id, key)
         return found
 
     def _execute_key_op(self, op: int, data: bytes, caller: Caller) -> Result:
         writer, progress = self._writer, self._progress
-        if self._state.alarms:
-            self._refuse_alarmed(op, data)
-        if op == Op.COMPACT:  # the gateway has checked permissions; the compactor has no user
-            return apply_compact(progress, CompactionRequest.FromString(data))
         auth = self._auth.state
         writer.start(progress.revision, caller[0])
         # Small responses are always allowed, since they cannot make an entry's results too large.
         budget = SizeBudget(max(BODY_BYTES_MAX, RESPONSE_BYTES_MAX - self.large_bytes))
         result: Result
-        if op == Op.PUT:
+        if op == _PUT:
             put = PutRequest.FromString(data)
             if auth.enabled:
                 check_put(auth, caller, put, self._lease_keys(caller))
             result = apply_put(writer, put, budget)
-        elif op == Op.DELETE_RANGE:
+        elif op == _DELETE_RANGE:
             delete = DeleteRangeRequest.FromString(data)
             if auth.enabled:
                 check_delete(auth, caller, delete)
@@ -502,8 +508,12 @@ class Machine:
         progress.revision = writer.revision
         return result
 
-    def _refuse_alarmed(self, op: int, data: bytes) -> None:
-        """Refuse all changes under the CORRUPT alarm, and those that add data under NOSPACE."""
+    def _refuse(self, op: int, data: bytes) -> None:
+        """Refuse changes in a copy or under CORRUPT, and those that add data under NOSPACE."""
+        if self._migration.is_copy and _changes_data(op, data):
+            raise EtcdError(MIGRATING)
+        if op not in _ALARMED_OPS:
+            return
         kinds = {kind for _, kind in self._state.alarms}
         if AlarmType.CORRUPT in kinds:
             raise EtcdError(CORRUPT)
@@ -518,9 +528,14 @@ class Machine:
         if op == Op.ALARM:
             result = apply_alarm(state.alarms, revision, AlarmRequest.FromString(data))
             self._store.save_alarms(sorted(state.alarms))
+            self._note_refusals()
             return result
+        if op == Op.COMPACT:  # the gateway has checked permissions; the compactor has no user
+            return apply_compact(self._progress, CompactionRequest.FromString(data))
         if op == Op.FOLLOW:
+            self._writer.sync()
             self._migration.execute(data)
+            self._note_refusals()
             return self._progress.revision
         if op == Op.CLUSTER_VERSION:
             state.cluster_version = data.decode()

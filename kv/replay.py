@@ -20,8 +20,17 @@ import msgpack
 from trouped.base.records import frozen
 from trouped.kv.auth.state import USERS_AND_ROLES
 from trouped.kv.lease_ops import TTL_MAX, LeaseEvent, LeaseFact
-from trouped.kv.store import REVISION_MAX, SUB_BITS, HistoryRow, Latest, Lease, Progress, Store
-from trouped.kv.writer import NO_ROW, HistoryWriter
+from trouped.kv.store import (
+    NO_ROW,
+    REVISION_MAX,
+    SUB_BITS,
+    HistoryRow,
+    Latest,
+    Lease,
+    Progress,
+    Store,
+)
+from trouped.kv.writer import HistoryWriter
 
 Row: TypeAlias = tuple[int, bytes, int, int, int, bytes]
 """One change of a key: (row id, key, create revision, version, lease, value).

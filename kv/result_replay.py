@@ -17,7 +17,7 @@ from trouped.kv.apply import apply_delete_range, apply_put
 from trouped.kv.batch import Op
 from trouped.kv.errors import ANSWERED_ALREADY, EtcdError
 from trouped.kv.response_size import SizeBudget
-from trouped.kv.store import KV, Kept, Result, Store
+from trouped.kv.store import KV, NO_ROW, Kept, Latest, Result, Store, row_id
 from trouped.kv.txn import apply_txn
 from trouped.kv.writer import HistoryWriter
 
@@ -74,18 +74,20 @@ class _ReplayWriter(HistoryWriter):
         self._overlay: dict[bytes, KV | None] = {}
         self.start(revision)
 
-    def put(self, key: bytes, value: bytes, lease: int) -> None:
+    def put(self, key: bytes, value: bytes | None, lease: int) -> None:
         """Implement `HistoryWriter.put`."""
-        before = self.get(key)
-        super().put(key, value, lease)
-        create_revision = before[2] if before else self.next_revision
-        version = before[4] + 1 if before else 1
-        self._overlay[key] = (key, value, create_revision, self.next_revision, version, lease)
+        _, create_revision, version, _ = self.newest(key)
+        revision = self.revision = self.next_revision
+        self._overlay[key] = (
+            None
+            if value is None
+            else (key, value, create_revision or revision, revision, version + 1, lease)
+        )
 
-    def delete(self, key: bytes) -> None:
-        """Implement `HistoryWriter.delete`."""
-        super().delete(key)
-        self._overlay[key] = None
+    def newest(self, key: bytes) -> Latest:
+        """Implement `Reads.newest`. Only the revision of the row id is right."""
+        kv = self.get(key)
+        return NO_ROW if kv is None else (row_id(kv[3]), kv[2], kv[4], kv[5])
 
     def get(self, key: bytes, revision: int = 0) -> KV | None:
         """Implement `Reads.get`."""
@@ -94,7 +96,13 @@ class _ReplayWriter(HistoryWriter):
         return self._reads.get(key, revision or self._past)
 
     def scan(
-        self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
+        self,
+        key: bytes,
+        end: bytes | None,
+        revision: int = 0,
+        limit: int = 0,
+        *,
+        values: bool = True,
     ) -> Sequence[KV]:
         """Implement `Reads.scan`."""
         found = {kv[0]: kv for kv in self._reads.scan(key, end, revision or self._past)}
@@ -113,6 +121,3 @@ class _ReplayWriter(HistoryWriter):
     def has_lease(self, lease: int) -> bool:
         """Return True: the lease existed, because the request succeeded originally."""
         return True
-
-    def sync(self) -> None:
-        """Do nothing: the changes of a re-executed request must never reach the store."""

@@ -28,6 +28,8 @@ cannot reopen a closed session.
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Sequence
 from typing import Final
 
 from trouped.kv.batch import Batch
@@ -46,7 +48,7 @@ class Sessions:
     def __init__(self, store: Store, sessions: dict[int, Session]) -> None:
         self._store = store
         self._sessions = sessions
-        self._changed: dict[int, KeptResults] = {}
+        self._changed: dict[int, KeptResults] = defaultdict(list)
 
     def get(self, session_id: int) -> Session | None:
         """Return the session with this id if it is open; else None."""
@@ -118,22 +120,21 @@ class Sessions:
             answers[request_id] = None
         return answers
 
-    def keep(self, session: Session, first_id: int, results: list[Kept]) -> None:
+    def keep(self, session: Session, first_id: int, results: Sequence[Kept]) -> None:
         """Record the results of newly applied requests, so that a retry gets the same result."""
-        session.highest = max(session.highest, first_id + len(results) - 1)
-        changed = self._changed.get(session.id)
-        if changed is None:
-            self._changed[session.id] = [(first_id, results)]
-        else:
-            changed.append((first_id, results))
+        last_id = first_id + len(results) - 1
+        if last_id > session.highest:
+            session.highest = last_id
+        self._changed[session.id].append((first_id, results))
 
     def flush(self) -> None:
         """Write the changed sessions and their results to the store."""
         for session_id, runs in self._changed.items():
             session = self._sessions[session_id]
-            runs = [run for run in runs if run[0] + len(run[1]) > session.mark]
+            while runs and runs[0][0] + len(runs[0][1]) <= session.mark:
+                del runs[0]  # the gateway has answered these requests already
             if runs and not session.closed:
                 self._store.keep_results(session, runs)
             else:
                 self._store.save_session(session)
-        self._changed = {}
+        self._changed.clear()

@@ -35,6 +35,7 @@ Latest: TypeAlias = tuple[int, int, int, int]
 
 Version 0 marks a tombstone.
 """
+NO_ROW: Final[Latest] = (0, 0, 0, 0)
 
 HistoryRow: TypeAlias = tuple[int, bytes, int, int, int, int, bytes]
 """One change of a key: (row id, key, previous row id, create revision, version, lease, value).
@@ -55,7 +56,7 @@ Kept: TypeAlias = Result | tuple[int, int]
 A large result is reduced to (revision after the request, revision before the request).
 """
 
-KeptResults: TypeAlias = list[tuple[int, list[Kept]]]
+KeptResults: TypeAlias = list[tuple[int, Sequence[Kept]]]
 """Stored results, in groups with consecutive request ids: (first id, results)."""
 
 
@@ -143,10 +144,23 @@ class Reads(Protocol):
         """Return a key as it was at a revision, or None."""
         ...
 
+    def newest(self, key: bytes) -> Latest:
+        """Return a key's newest history row, or NO_ROW. This does not load the value."""
+        ...
+
     def scan(
-        self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
+        self,
+        key: bytes,
+        end: bytes | None,
+        revision: int = 0,
+        limit: int = 0,
+        *,
+        values: bool = True,
     ) -> Sequence[KV]:
-        """Return the keys in [key, end) in order, at most `limit` of them (0: all)."""
+        """Return the keys in [key, end) in order, at most `limit` of them (0: all).
+
+        Without `values`, the values may be left empty.
+        """
         ...
 
     def count(self, key: bytes, end: bytes | None, revision: int = 0) -> int:

@@ -18,33 +18,56 @@ Rules, following Txn in etcd 3.5's applierV3backend:
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Iterator
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, TypeAlias
 
 from trouped.etcdpb.rpc_pb2 import (
     Compare,
-    PutRequest,
     RangeRequest,
     RequestOp,
-    ResponseHeader,
+    ResponseOp,
     TxnRequest,
     TxnResponse,
 )
-from trouped.kv.apply import check_changes, delete_range, deletes, needs_previous, put, result_of
+from trouped.kv.apply import (
+    check_changes,
+    delete_range,
+    deletes,
+    needs_previous,
+    put,
+    result_of,
+    without_value,
+)
 from trouped.kv.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND, EtcdError
 from trouped.kv.range import is_small, range_bounds, range_response
 from trouped.kv.response_size import SizeBudget
 from trouped.kv.store import KV, Reads, Result
 from trouped.kv.writer import HistoryWriter
 
+Step: TypeAlias = tuple[str, Any, ResponseOp]
+"""An operation of a chosen branch: (its field in RequestOp, its request, its empty response)."""
+
+_PUT: Final = "request_put"
+_RANGE: Final = "request_range"
+_DELETE: Final = "request_delete_range"
+_VALUE: Final = Compare.VALUE
 _MISSING: Final[KV] = (b"", b"", 0, 0, 0, 0)
-_INTEGER_COLUMN: Final = {
+_OPERANDS: Final = {
+    Compare.VALUE: (1, "value"),
     Compare.CREATE: (2, "create_revision"),
     Compare.MOD: (3, "mod_revision"),
     Compare.VERSION: (4, "version"),
     Compare.LEASE: (5, "lease"),
 }
-EMPTY_HEADER: Final = ResponseHeader()
+"""For each target of a compare, its position in a KV and its field in the Compare."""
+_RELATIONS: Final[dict[int, Callable[[Any, Any], bool]]] = {
+    Compare.EQUAL: operator.eq,
+    Compare.NOT_EQUAL: operator.ne,
+    Compare.GREATER: operator.gt,
+    Compare.LESS: operator.lt,
+}
 CHECKS: Final = frozenset((KEY_NOT_FOUND, LEASE_NOT_FOUND, FUTURE_REV, COMPACTED))
 """The errors that checking a txn's operations can raise."""
 
@@ -80,102 +103,85 @@ def _both_branches(request: TxnRequest) -> Iterator[RequestOp]:
 # --- compares -------------------------------------------------------------------------------------
 
 
-def choose(reads: Reads, request: TxnRequest) -> list[bool]:
-    """Evaluate the compares; return True for each txn that takes its success branch.
+def _choose(reads: Reads, request: TxnRequest, response: TxnResponse) -> list[Step]:
+    """Evaluate the compares, and return the operations to run, with those of nested txns.
 
-    The list starts with this txn, followed by the nested txns that will run, depth first.
+    `response` gets the outcomes of the compares, and an empty response for each operation.
     """
-    path = [all(_holds_for_range(reads, compare) for compare in request.compare)]
-    for op in _branch(request, path[0]):
-        if op.HasField("request_txn"):
-            path += choose(reads, op.request_txn)
-    return path
+    for compare in request.compare:
+        if not _holds_now(reads, compare):
+            branch = request.failure
+            break
+    else:
+        branch = request.success
+        response.succeeded = True
+    steps: list[Step] = []
+    for op in branch:
+        answer = response.responses.add()
+        kind = op.WhichOneof("request")
+        if kind == "request_txn":
+            answer.response_txn.header.SetInParent()
+            steps += _choose(reads, op.request_txn, answer.response_txn)
+        elif kind is not None:
+            steps.append((kind, getattr(op, kind), answer))
+    return steps
 
 
-def _branch(request: TxnRequest, succeeded: bool) -> Any:
-    return request.success if succeeded else request.failure
-
-
-def _holds_for_range(reads: Reads, compare: Compare) -> bool:
-    """Return whether a compare holds for every key in its range.
-
-    If the range has no keys, the compare is evaluated against a missing key.
-    """
-    kvs: list[KV] = []
+def _holds_now(reads: Reads, compare: Compare) -> bool:
+    """Return whether a compare holds for every key in its range. Loads values only if needed."""
+    values = compare.target == _VALUE
     if compare.range_end:
-        kvs += reads.scan(compare.key, range_bounds(compare.range_end))
-    elif (kv := reads.get(compare.key)) is not None:
-        kvs.append(kv)
-    return all(holds(compare, kv) for kv in kvs) if kvs else holds_for_none(compare)
+        kvs = reads.scan(compare.key, range_bounds(compare.range_end), values=values)
+        return all(map(partial(holds, compare), kvs)) if kvs else holds_for_none(compare)
+    kv = reads.get(compare.key) if values else without_value(reads, compare.key)
+    return holds_for_none(compare) if kv is None else holds(compare, kv)
 
 
 def holds_for_none(compare: Compare) -> bool:
     """Evaluate a compare whose range has no keys."""
     # A missing value cannot be expressed, so comparing it fails (etcd's applyCompare).
-    return compare.target != Compare.VALUE and holds(compare, _MISSING)
+    return compare.target != _VALUE and holds(compare, _MISSING)
 
 
 def holds(compare: Compare, kv: KV) -> bool:
-    """Evaluate a compare against one key-value pair."""
-    order = 0
-    if compare.target == Compare.VALUE:
-        value = compare.value
-        order = (kv[1] > value) - (kv[1] < value)
-    elif compare.target in _INTEGER_COLUMN:
-        column, field = _INTEGER_COLUMN[compare.target]
-        number: int = getattr(compare, field)
-        have: Any = kv[column]
-        order = (have > number) - (have < number)
-    if compare.result == Compare.EQUAL:
-        return order == 0
-    if compare.result == Compare.NOT_EQUAL:
-        return order != 0
-    if compare.result == Compare.GREATER:
-        return order > 0
-    if compare.result == Compare.LESS:
-        return order < 0
-    return True
+    """Evaluate a compare against one key-value pair.
+
+    As in etcd, an unknown relation holds, and the operands of an unknown target are equal.
+    """
+    relation, operands = _RELATIONS.get(compare.result), _OPERANDS.get(compare.target)
+    if relation is None:
+        return True
+    if operands is None:
+        return relation(0, 0)
+    return relation(kv[operands[0]], getattr(compare, operands[1]))
 
 
 # --- checks ---------------------------------------------------------------------------------------
 
 
-def _chosen(request: TxnRequest, path: Iterator[bool]) -> Iterator[RequestOp]:
-    for op in _branch(request, next(path)):
-        if op.HasField("request_txn"):
-            yield from _chosen(op.request_txn, path)
-        else:
-            yield op
-
-
-def _check_writes(writer: HistoryWriter, request: TxnRequest, path: list[bool]) -> None:
-    """Validate the puts in a txn's chosen branches, and check that its changes fit one revision.
+def _check(writer: HistoryWriter, steps: list[Step], compact: int) -> None:
+    """Validate a txn's puts, check that its changes fit one revision, and validate its ranges.
 
     The number of changes is the number of puts plus the number of existing keys in each deleted
     range. Counting before the txn runs is safe: a delete cannot also remove a key that the txn
     puts, because api/v3/validate.py rejects such a txn.
     """
     changes = 0
-    for op in _chosen(request, iter(path)):
-        if op.HasField("request_put"):
-            _check_put(writer, op.request_put)
+    ranges = []
+    for kind, request, _ in steps:
+        if kind == _PUT:
+            if needs_previous(request) and without_value(writer, request.key) is None:
+                raise EtcdError(KEY_NOT_FOUND)
+            if request.lease and not writer.has_lease(request.lease):
+                raise EtcdError(LEASE_NOT_FOUND)
             changes += 1
-        elif op.HasField("request_delete_range"):
-            changes += deletes(writer, op.request_delete_range)
+        elif kind == _DELETE:
+            changes += deletes(writer, request)
+        else:
+            ranges.append(request)
     check_changes(changes)
-
-
-def _check_put(writer: HistoryWriter, request: PutRequest) -> None:
-    if needs_previous(request) and writer.get(request.key) is None:
-        raise EtcdError(KEY_NOT_FOUND)
-    if not writer.has_lease(request.lease):
-        raise EtcdError(LEASE_NOT_FOUND)
-
-
-def _check_ranges(request: TxnRequest, path: list[bool], current: int, compact: int) -> None:
-    for op in _chosen(request, iter(path)):
-        if op.HasField("request_range"):
-            _check_range(op.request_range, current, compact)
+    for request in ranges:
+        _check_range(request, writer.revision, compact)
 
 
 def _check_range(request: RangeRequest, current: int, compact: int) -> None:
@@ -208,14 +214,13 @@ def check_in_order(
     """
     if compares_ranges(request):
         return
-    for op in _chosen(request, iter(choose(reads, request))):
-        if op.HasField("request_range"):
-            _check_range(op.request_range, current, compact)
-        elif op.HasField("request_put"):
-            put = op.request_put
-            if put.lease and not has_lease(put.lease):
+    for kind, asked, _ in _choose(reads, request, TxnResponse()):
+        if kind == _RANGE:
+            _check_range(asked, current, compact)
+        elif kind == _PUT:
+            if asked.lease and not has_lease(asked.lease):
                 raise EtcdError(LEASE_NOT_FOUND)
-            if needs_previous(put) and reads.get(put.key) is None:
+            if needs_previous(asked) and without_value(reads, asked.key) is None:
                 raise EtcdError(KEY_NOT_FOUND)
 
 
@@ -234,45 +239,26 @@ def apply_txn(
     writer: HistoryWriter, request: TxnRequest, compact: int, budget: SizeBudget
 ) -> Result:
     """Apply a txn. Raises EtcdError, in which case nothing has changed."""
-    path = choose(writer, request)
-    _check_writes(writer, request, path)
-    _check_ranges(request, path, writer.revision, compact)
     response = TxnResponse()
-    _execute(writer, request, iter(path), compact, response, budget)
+    steps = _choose(writer, request, response)
+    _check(writer, steps, compact)
+    for kind, asked, answer in steps:
+        if kind == _PUT:
+            put_response = answer.response_put
+            put(writer, asked, put_response, budget)
+            put_response.header.revision = writer.revision
+        elif kind == _DELETE:
+            delete_range(writer, asked, answer.response_delete_range, budget)
+            answer.response_delete_range.header.revision = writer.revision
+        elif not budget.is_over:
+            _answer_range(answer, writer, asked, writer.revision, compact, budget)
     if len(response.responses) > 1:
         writer.counts.txns += 1
     return result_of(writer, response, budget)
 
 
-def _execute(
-    writer: HistoryWriter,
-    request: TxnRequest,
-    path: Iterator[bool],
-    compact: int,
-    response: TxnResponse,
-    budget: SizeBudget,
-) -> None:
-    response.succeeded = next(path)
-    for op in _branch(request, response.succeeded):
-        answer = response.responses.add()
-        kind = op.WhichOneof("request")
-        if kind == "request_put":
-            answer.response_put.CopyFrom(put(writer, op.request_put, budget))
-            answer.response_put.header.revision = writer.next_revision
-        elif kind == "request_range":
-            if not budget.is_over:
-                _answer_range(answer, writer, op.request_range, writer.revision, compact, budget)
-        elif kind == "request_delete_range":
-            deleted = delete_range(writer, op.request_delete_range, budget)
-            answer.response_delete_range.CopyFrom(deleted)
-            answer.response_delete_range.header.revision = writer.revision
-        elif kind == "request_txn":
-            answer.response_txn.header.CopyFrom(EMPTY_HEADER)
-            _execute(writer, op.request_txn, path, compact, answer.response_txn, budget)
-
-
 def _answer_range(
-    answer: Any,
+    answer: ResponseOp,
     reads: Reads,
     request: RangeRequest,
     current: int,
@@ -285,11 +271,13 @@ def _answer_range(
 
 def read_txn(reads: Reads, request: TxnRequest, current: int, compact: int) -> TxnResponse:
     """Answer a read-only txn without header. Raises EtcdError."""
-    path = choose(reads, request)
-    assert len(path) == 1, "a nested txn is not read-only"
-    response = TxnResponse(succeeded=path[0])
-    for asked in chosen_ranges(request, path[0], current, compact):
-        _answer_range(response.responses.add(), reads, asked, current, compact)
+    response = TxnResponse()
+    steps = _choose(reads, request, response)
+    for kind, asked, _ in steps:
+        assert kind == _RANGE, "the txn is not read-only"
+        _check_range(asked, current, compact)
+    for _, asked, answer in steps:
+        _answer_range(answer, reads, asked, current, compact)
     return response
 
 
@@ -297,5 +285,7 @@ def chosen_ranges(
     request: TxnRequest, succeeded: bool, current: int, compact: int
 ) -> list[RangeRequest]:
     """Return the ranges of a read-only txn's branch. Raises EtcdError if one can't be read."""
-    _check_ranges(request, [succeeded], current, compact)
-    return [op.request_range for op in _branch(request, succeeded)]
+    ranges = [op.request_range for op in (request.success if succeeded else request.failure)]
+    for asked in ranges:
+        _check_range(asked, current, compact)
+    return ranges

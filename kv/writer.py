@@ -1,14 +1,16 @@
 """Buffers changes to keys and writes them in bulk to the history table (one row per change).
 
-A put without options such as `prev_kv` returns only its revision, so it needs no database read and
-is just appended to a list of pending changes. The list is written before the next read or at the
-end of the transaction. One query then looks up the previous versions of all the listed keys,
-instead of one query per put.
+A change is only appended to a list. The list is written at the end of the transaction, when one
+query looks up the previous versions of all its keys, and a few statements insert all its rows.
+
+Reads see the buffered changes without writing them, so txns share statements just as puts do. Only
+a read of a past revision, and some reads of a key range, write the buffer first.
 
 Invariants:
 
 - The row ids of pending changes ascend.
-- All pending changes are written to the store before anything is read through the writer.
+- The writer remembers the rows and leases that it has looked up until the next `sync`. Code that
+  reads or changes keys in the store directly, or deletes a lease, must call `sync` first.
 - The writer keeps a running CRC of all history rows, which must be the same on every member. The
   CRC therefore omits each row's pointer to the key's previous row, because that pointer depends on
   how much compacted history this member has deleted. The CRC is extended row by row, so it does not
@@ -17,33 +19,34 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from operator import itemgetter
 from struct import Struct
 from typing import Final, TypeAlias
 from zlib import crc32
 
 from trouped.kv.counts import Counts
 from trouped.kv.errors import RevisionOverflowError
-from trouped.kv.store import KV, REVISION_MAX, SUB_BITS, SUB_MAX, HistoryRow, Latest, Store
+from trouped.kv.store import KV, NO_ROW, REVISION_MAX, SUB_BITS, SUB_MAX, HistoryRow, Latest, Store
 
 Change: TypeAlias = tuple[int, bytes, bytes | None, int]
 """A buffered change: (history row id, key, value, lease). A value of None is a delete."""
 
-NO_ROW: Final[Latest] = (0, 0, 0, 0)
-_HEAD: Final = Struct(">qqqqi")
-_HASHED = _HEAD.pack
+MERGED_KEYS_MAX: Final = 256
+"""With more changed keys than this, a range read writes the buffer instead of searching it."""
+_HASHED: Final = Struct(">qqqqi").pack
+_KEY_OF_CHANGE: Final = itemgetter(1)
 
 
 class HistoryWriter:
     """Buffers the puts and deletes of the open transaction, and writes them to the store in bulk.
 
-    It also implements kv.store.Reads. Each read first writes the buffered changes, and so sees
-    them.
+    It also implements kv.store.Reads.
     """
 
     __slots__ = (
-        *("_base", "_note_progress", "_store", "_sub", "_user"),
-        *("attached", "changes", "counts", "hash"),
+        *("_changed", "_changes", "_history", "_known", "_leases", "_note_progress", "_store"),
+        *("_sub", "_user", "attached", "counts", "hash", "next_revision", "revision", "values"),
     )
 
     def __init__(
@@ -63,112 +66,161 @@ class HistoryWriter:
         self._note_progress = note_progress or (lambda: None)
         self.counts = counts or Counts()
         self._store = store
-        self._base = 0
+        self.hash = rolling_hash
+        self.revision = 0
+        """The store's revision, including the current request's changes so far."""
+        self.next_revision = 1
+        """The revision of the current request's changes."""
         self._sub = 0
         self._user = ""
-        self.hash = rolling_hash
-        self.changes: list[Change] = []
+        self.values: dict[bytes, bytes | None] = {}
+        """The newest value of each key with a buffered change; None if the key is deleted."""
         self.attached: dict[int, set[str]] = {}
-        """Maps each lease to the users who have pending puts with that lease."""
+        """Maps each lease to the users who have buffered puts with that lease."""
+        self._changes: list[Change] = []  # `_link` turns these into rows of `_history`
+        self._history: list[HistoryRow] = []
+        self._changed: dict[bytes, Latest] = {}  # the newest row of each key in `_history`
+        self._known: dict[bytes, Latest] = {}  # the same, and the rows that were looked up
+        self._leases: set[int] = set()  # these were found in the store
 
-    # --- one request that may change several keys -------------------------------------------------
+    # --- changes ----------------------------------------------------------------------------------
+
+    def put_alone(self, revision: int, key: bytes, value: bytes) -> None:
+        """Buffer a put without a lease that is the only change of `revision`."""
+        self._changes.append((revision << SUB_BITS, key, value, 0))
+        self.values[key] = value
 
     def start(self, revision: int, user: str = "") -> None:
         """Begin a request of `user`. Its changes get the revision `revision + 1`."""
         if revision >= REVISION_MAX:
             raise RevisionOverflowError(f"revision {revision} is the last one")
-        self._base = revision
+        self.revision = revision
+        self.next_revision = revision + 1
         self._sub = 0
         self._user = user
 
-    @property
-    def revision(self) -> int:
-        """The store's revision, including this request's changes so far."""
-        return self._base + 1 if self._sub else self._base
-
-    @property
-    def next_revision(self) -> int:
-        """The revision assigned to this request's changes."""
-        return self._base + 1
-
-    def put(self, key: bytes, value: bytes, lease: int) -> None:
-        """Buffer a put."""
+    def put(self, key: bytes, value: bytes | None, lease: int) -> None:
+        """Buffer a change of the current request. A value of None deletes an existing key."""
+        if self._sub > SUB_MAX:
+            raise RevisionOverflowError(f"more than {SUB_MAX + 1} changes in one revision")
         if lease:
             self.attached.setdefault(lease, set()).add(self._user)
-        self._append(key, value, lease)
+        self.revision = self.next_revision
+        self._changes.append((self.revision << SUB_BITS | self._sub, key, value, lease))
+        self._sub += 1
+        self.values[key] = value
 
     def delete(self, key: bytes) -> None:
         """Buffer the deletion of an existing key."""
-        self._append(key, None, 0)
+        self.put(key, None, 0)
 
-    def _append(self, key: bytes, value: bytes | None, lease: int) -> None:
-        if self._sub > SUB_MAX:
-            raise RevisionOverflowError(f"more than {SUB_MAX + 1} changes in one revision")
-        self.changes.append((self._base + 1 << SUB_BITS | self._sub, key, value, lease))
-        self._sub += 1
+    # --- reads ------------------------------------------------------------------------------------
 
-    # --- kv.store.Reads ---------------------------------------------------------------------------
+    def prefetch(self, keys: Iterable[bytes]) -> None:
+        """Look up the newest rows of keys with one query, unless they are known already."""
+        if unknown := set(keys).difference(self._known):
+            self._known.update(dict.fromkeys(unknown, NO_ROW))
+            self._known.update(self._store.latest(unknown))
+
+    def newest(self, key: bytes) -> Latest:
+        """Implement `Reads.newest`."""
+        if key in self.values:
+            self._link()
+        elif key not in self._known:
+            self._known[key] = self._store.newest(key)
+        return self._known[key]
 
     def get(self, key: bytes, revision: int = 0) -> KV | None:
         """Implement `Reads.get`."""
-        self.sync()
-        return self._store.get(key, revision)
+        if revision:
+            self.sync()
+        if key not in self.values:
+            return self._store.get(key, revision)
+        value = self.values[key]
+        if value is None:
+            return None
+        row, create_revision, version, lease = self.newest(key)
+        return key, value, create_revision, row >> SUB_BITS, version, lease
 
     def scan(
-        self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
+        self,
+        key: bytes,
+        end: bytes | None,
+        revision: int = 0,
+        limit: int = 0,
+        *,
+        values: bool = True,
     ) -> Sequence[KV]:
         """Implement `Reads.scan`."""
-        self._note_progress()
-        self.sync()
-        return self._store.scan(key, end, revision, limit)
+        changed = self._begin_range(key, end, revision)
+        # Each changed key may hide a stored one, which then does not count towards the limit.
+        stored = self._store.scan(key, end, revision, limit and limit + len(changed), values=values)
+        if not changed:
+            return stored
+        kvs = [kv for kv in stored if kv[0] not in self.values]
+        kvs += filter(None, map(self.get, changed))
+        return sorted(kvs)[: limit or None]
 
     def count(self, key: bytes, end: bytes | None, revision: int = 0) -> int:
         """Implement `Reads.count`."""
-        self._note_progress()
-        self.sync()
+        if self._begin_range(key, end, revision):
+            self.sync()
         return self._store.count(key, end, revision)
 
+    def _begin_range(self, key: bytes, end: bytes | None, revision: int) -> list[bytes]:
+        """Prepare a read of [key, end), and return the keys in it that have buffered changes."""
+        self._note_progress()
+        if revision or len(self.values) > MERGED_KEYS_MAX:
+            self.sync()
+        return [one for one in self.values if key <= one and (end is None or one < end)]
+
     def has_lease(self, lease: int) -> bool:
-        """Return whether a put may use this lease id: the lease exists, or the id is 0."""
-        return not lease or self._store.lease(lease) is not None
+        """Return whether a lease exists."""
+        if lease not in self._leases and self._store.lease(lease) is not None:
+            self._leases.add(lease)
+        return lease in self._leases
 
     # --- towards the store ------------------------------------------------------------------------
 
     def sync(self) -> None:
-        """Write the pending changes into the store's transaction. This is not a disk sync."""
-        if not self.changes:
+        """Write the buffered changes into the store's transaction. This is not a disk sync."""
+        if self.values:
+            self._link()
+            self._store.write(self._history, self._changed)
+            self._history, self._changed, self.values, self.attached = [], {}, {}, {}
+        self._known, self._leases = {}, set()
+
+    def _link(self) -> None:
+        """Turn the buffered changes into history rows, each linked to its key's previous row."""
+        changes = self._changes
+        if not changes:
             return
-        changes, self.changes = self.changes, []
-        self.attached.clear()
-        latest = self._store.latest({change[1] for change in changes})
-        get = latest.get
-        history: list[HistoryRow] = []
-        add = history.append
+        self._changes = []
+        self.prefetch(map(_KEY_OF_CHANGE, changes))
+        known, changed, history = self._known, self._changed, self._history
         hashed: list[bytes] = []
-        deleted = deleted_bytes = 0
+        puts = put_bytes = 0
         for row, key, value, lease in changes:
-            previous, create_revision, version, _ = get(key, NO_ROW)
+            previous, create_revision, version, _ = known[key]
             if value is None:
                 create_revision = version = 0
                 value = b""
-                deleted += 1
-                deleted_bytes += len(key)
-            elif version:
-                version += 1
             else:
-                create_revision, version = row >> SUB_BITS, 1
-            latest[key] = (row, create_revision, version, lease)
-            add((row, key, previous, create_revision, version, lease, value))
+                if not version:
+                    create_revision = row >> SUB_BITS
+                version += 1
+                puts += 1
+                put_bytes += len(key) + len(value)
+            known[key] = changed[key] = (row, create_revision, version, lease)
+            history.append((row, key, previous, create_revision, version, lease, value))
             hashed += (_HASHED(row, create_revision, version, lease, len(key)), key, value)
-        data = b"".join(hashed)
-        self.hash = crc32(data, self.hash)
-        self.counts.puts += len(changes) - deleted
-        self.counts.put_bytes += len(data) - _HEAD.size * len(changes) - deleted_bytes
-        self._store.write(history, latest)
+        self.hash = crc32(b"".join(hashed), self.hash)
+        self.counts.puts += puts
+        self.counts.put_bytes += put_bytes
 
     def write_recorded(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
         """Write complete rows from another store (replay.py). No change may be pending."""
-        assert not self.changes
+        assert not self.values
         hashed: list[bytes] = []
         for row, key, _, create_revision, version, lease, value in history:
             hashed += (_HASHED(row, create_revision, version, lease, len(key)), key, value)

@@ -21,7 +21,7 @@ from trouped.kv.migration.state import (
     is_current,
 )
 from trouped.kv.replay import EventKind, ReplayError, Revisions, decode_revisions, replay
-from trouped.kv.writer import NO_ROW
+from trouped.kv.store import NO_ROW
 
 if TYPE_CHECKING:
     from trouped.kv.auth.management import AuthManager

@@ -15,8 +15,7 @@ import msgpack
 
 from trouped.etcdpb.auth_pb2 import Role, User
 from trouped.kv.auth.state import ROLE_ROW, USER_ROW
-from trouped.kv.store import REVISION_MAX, SUB_BITS, HistoryRow, Latest, Progress, row_id
-from trouped.kv.writer import NO_ROW
+from trouped.kv.store import NO_ROW, REVISION_MAX, SUB_BITS, HistoryRow, Latest, Progress, row_id
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import (

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import apsw
 
-from trouped.kv.store import KV, SUB_BITS, Latest
+from trouped.kv.store import KV, NO_ROW, SUB_BITS, Latest
 from trouped.storage.db.row_search import RowSearch, row_array
 
 SLICE_KEYS: Final = 256
@@ -84,13 +84,24 @@ class Queries:
         found: list[tuple[bytes, int, int, int, int]] = self.execute(NEWEST, (key,)).fetchall()
         return (key, *found[0]) if found else None
 
+    def newest(self, key: bytes) -> Latest:
+        """Implement `Reads.newest`."""
+        row: Latest | None = self.execute(_LATEST_ONE, (key,)).get
+        return row or NO_ROW
+
     def scan(
-        self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
+        self,
+        key: bytes,
+        end: bytes | None,
+        revision: int = 0,
+        limit: int = 0,
+        *,
+        values: bool = True,
     ) -> Sequence[KV]:
         """Implement `Reads.scan`."""
         if revision:
-            return list(islice(self._scan_old(key, end, revision), limit or None))
-        statement = scan_statement(bounded=end is not None, values=True)
+            return list(islice(self._scan_old(key, end, revision, values=values), limit or None))
+        statement = scan_statement(bounded=end is not None, values=values)
         kvs: Sequence[KV] = self.execute(statement, bindings(key, end, limit or -1)).fetchall()
         return kvs
 
@@ -120,8 +131,8 @@ class Queries:
         """Return the newest history row of each key that has one, including tombstones."""
         if len(keys) == 1:
             (only,) = keys
-            rows = self.execute(_LATEST_ONE, (only,)).fetchall()
-            return {only: rows[0]} if rows else {}
+            row = self.execute(_LATEST_ONE, (only,)).get
+            return {only: row} if row else {}
         # Sorted keys share B-tree pages with their neighbours while those are in the CPU cache.
         found = self.execute(_LATEST_MANY, (apsw.carray(tuple(sorted(keys))),)).fetchall()
         return {key: (row, create, version, lease) for key, row, create, version, lease in found}

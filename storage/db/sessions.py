@@ -12,7 +12,8 @@ obsolete row is deleted instead only if it exceeds 4 KiB or its session has more
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
+from operator import itemgetter
 from typing import Final
 
 import apsw
@@ -34,6 +35,7 @@ _UPSERT: Final = (
     "mark = excluded.mark, highest = excluded.highest, closed = excluded.closed"
 )
 _KEEP: Final = "INSERT OR REPLACE INTO session_results VALUES (?, ?, ?, ?, ?, ?)"
+_FIRST_ID: Final = itemgetter(0)
 
 
 class SessionTable(LeaseTable):
@@ -51,7 +53,7 @@ class SessionTable(LeaseTable):
 
     def __init__(self, connection: apsw.Connection) -> None:
         super().__init__(connection)
-        self._rows: dict[int, deque[tuple[int, int, int]]] = {}
+        self._rows: dict[int, deque[tuple[int, int, int]]] = defaultdict(deque)
         self._free: list[int] = []
         self._numbers = 0
 
@@ -69,7 +71,7 @@ class SessionTable(LeaseTable):
                 "SELECT id, member_id, slot, mark, highest, closed FROM sessions ORDER BY place"
             ).fetchall()
         }
-        self._rows = {}
+        self._rows.clear()
         numbers: set[int] = set()
         for number, name, mark, last_id, size in self.execute(
             "SELECT number, session, mark, last_id, length(results) FROM session_results "
@@ -80,7 +82,7 @@ class SessionTable(LeaseTable):
                 raise DatabaseError(f"the database has lost session {unsigned(name):x}")
             session.mark = max(session.mark, mark)
             session.highest = max(session.highest, last_id)
-            self._rows.setdefault(session.id, deque()).append((last_id, number, size))
+            self._rows[session.id].append((last_id, number, size))
             numbers.add(number)
         self._numbers = max(numbers, default=0)
         self._free = [number for number in range(1, self._numbers) if number not in numbers]
@@ -109,11 +111,11 @@ class SessionTable(LeaseTable):
 
     def keep_results(self, session: Session, results: KeptResults) -> None:
         """Implement `Store.keep_results`."""
-        first_id = min(first for first, _ in results)
-        last_id = max(first + len(run) - 1 for first, run in results)
+        runs = sorted(results, key=_FIRST_ID)
+        first_id, last_id = runs[0][0], runs[-1][0] + len(runs[-1][1]) - 1
         assert last_id >= session.mark, f"{last_id} has been answered, the mark is {session.mark}"
         packed = msgpack.packb(results)
-        rows = self._rows.setdefault(session.id, deque())
+        rows = self._rows[session.id]
         if rows and rows[0][0] < session.mark:
             number = rows.popleft()[1]
         elif self._free:

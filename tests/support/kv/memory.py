@@ -17,6 +17,7 @@ from trouped.base.records import slotted
 from trouped.kv.cluster import Member, Past
 from trouped.kv.store import (
     KV,
+    NO_ROW,
     SUB_BITS,
     HistoryRow,
     Kept,
@@ -88,8 +89,18 @@ class MemoryStore:
         _, _, _, create_revision, version, lease, value = found
         return key, value, create_revision, row >> SUB_BITS, version, lease
 
+    def newest(self, key: bytes) -> Latest:
+        """Implement `Reads.newest`."""
+        return self._data.latest.get(key, NO_ROW)
+
     def scan(
-        self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
+        self,
+        key: bytes,
+        end: bytes | None,
+        revision: int = 0,
+        limit: int = 0,
+        *,
+        values: bool = True,
     ) -> Sequence[KV]:
         """Implement `Reads.scan`."""
         keys = sorted(self._data.latest)

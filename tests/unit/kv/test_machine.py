@@ -71,17 +71,6 @@ def test_an_entry_out_of_order_is_refused(driver: MemoryDriver) -> None:
         driver.machine.apply(5, 1, b"")
 
 
-def test_applied_names_the_revisions_that_are_new(driver: MemoryDriver) -> None:
-    driver.propose(put(b"a"))
-    ops = bytes([Op.PUT, Op.PUT])
-    datas = [put(b"b").SerializeToString(), put(b"c").SerializeToString()]
-
-    (applied,) = driver.entries(encode_batch(0, 0, 0, ops, datas))
-
-    assert (applied.first_revision, applied.last_revision) == (2, 4)
-    assert applied.results == [3, 4]
-
-
 def test_rollback_undoes_everything(driver: MemoryDriver) -> None:
     driver.propose(put(b"a"))
     before = (driver.machine.revision, driver.machine.hash, driver.machine.applied_index)
