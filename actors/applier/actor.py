@@ -18,12 +18,12 @@ from __future__ import annotations
 
 import time
 from functools import partial
+from itertools import islice
 from typing import Any, Final
 
-from trouped.actors.applier.disk_space import DiskSpace
+from trouped.actors.applier.disk_space import DiskSpace, Waiting
 from trouped.actors.applier.maintenance import Maintenance
 from trouped.actors.applier.publisher import Publisher
-from trouped.actors.applier.transaction import OpenTransaction
 from trouped.actors.messages import Apply, Checkpointed, InstallSnapshot, Prune, Vacuum
 from trouped.actors.metrics.apply import ApplyTimes
 from trouped.actors.metrics.layout import ApplierMetric
@@ -34,7 +34,7 @@ from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine
 from trouped.kv.operations import operations_of
 from trouped.raft.conf_change import decode, next_conf_state
-from trouped.raft.state import Entry, EntryType
+from trouped.raft.state import EntryType
 from trouped.storage.archive.journal import JournaledStore
 from trouped.storage.db.database import (
     generation,
@@ -59,6 +59,7 @@ The limit bounds the work that is repeated if the applier is killed in the middl
 """
 LARGE_BYTES_MAX: Final = 64 << 20
 """The limit on the total size of the large responses that one transaction holds in memory."""
+_NORMAL: Final = EntryType.NORMAL
 
 
 class Applier(Actor):
@@ -68,12 +69,13 @@ class Applier(Actor):
 
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
-        self._waiting: list[Entry] = []  # received, and not executed yet
-        self._applied_index = 0  # as of the last COMMIT; the state machine may be ahead
-        self._uncounted_requests = 0
+        self._waiting: list[Waiting] = []  # received, and not executed yet
+        self._ops: list[bytes] = []  # the opcodes of each entry in the open transaction
+        self._applied_index = 0  # as of the last COMMIT
         self._store_class = JournaledStore if context.config.backup_url else SqliteStore
         self._shared = ApplierStateWriter(self.shm)
         self._publisher = Publisher(self, self._shared)
+        self._operations_slot = self._block + Cell.OPERATIONS
 
     def on_start(self) -> None:
         """Open or create the database. Runs on the actor's thread."""
@@ -132,18 +134,14 @@ class Applier(Actor):
 
         If earlier entries are missing, ask the raft node for a new stream instead.
         """
-        last = self._waiting[-1].index if self._waiting else self._machine.applied_index
-        if message.first_index > last + 1:
+        waiting, first = self._waiting, message.first_index
+        known = self._applied_index + len(waiting) + 1 - first
+        if known < 0:
             self.links.reopen("raft-node")
             return
-        first = message.first_index
-        self._waiting += [
-            Entry(term, index, data, kind)
-            for index, (term, kind, data) in enumerate(
-                zip(message.terms, message.types, message.datas, strict=True), start=first
-            )
-            if index > last
-        ]
+        indexes = range(first, first + len(message.datas))
+        entries = zip(indexes, message.terms, message.types, message.datas, strict=True)
+        waiting += islice(entries, known, None)
 
     @handles(Prune)
     def prune(self, message: Prune) -> None:
@@ -164,13 +162,11 @@ class Applier(Actor):
     @handles(Flush)
     def flush(self, _: Flush) -> None:
         """Apply the Raft log entries received since the last Flush, then run maintenance."""
-        self._apply_waiting()
         maintenance = self._maintenance
-        if maintenance.pending_prune is not None:
-            maintenance.prune()
-        maintenance.between_transactions()
-        if maintenance.compactor_is_new:
-            maintenance.update_new_compactor()
+        while self._waiting and (entries := self._disk.admit(self._store, self._waiting)):
+            self._apply_transaction(entries)
+            maintenance.after_transaction()
+        maintenance.serve_compactor()
 
     @handles(Tick)
     def tick(self, message: Tick) -> None:
@@ -180,111 +176,70 @@ class Applier(Actor):
         self._times.count()
         for slot, count in enumerate(self._machine.v2_counts, ApplierMetric.V2_COUNTS):
             self.metric(slot, count)
+        self.metric(ApplierMetric.APPLIED_TERM, self._machine.applied_term)
         self._publisher.report_applied_index(self._applied_index)
         self._disk.tick(self._store, entries_waiting=bool(self._waiting))
 
     # --- transactions -----------------------------------------------------------------------------
 
-    def _apply_waiting(self) -> None:
-        """Execute and commit the waiting entries, in as many transactions as they need."""
-        while self._waiting and self._disk.may_begin(self._store, self._waiting):
-            self._apply_transaction()
-            if self._waiting:
-                self._maintenance.between_transactions()
-
-    def _apply_transaction(self) -> None:
-        """Execute the first of the waiting entries in one transaction, and commit it."""
-        entries, machine = self._waiting, self._machine
-        started = time.monotonic_ns()
-        compact_revision = machine.compact_revision
+    def _apply_transaction(self, entries: list[Waiting]) -> None:
+        """Execute the first waiting entries in one transaction, commit it, and publish it."""
+        store, machine = self._store, self._machine
+        began_ns = time.monotonic_ns()
         try:
             failpoints.hit("beforeStartDBTxn")
-            self._store.begin()
+            store.begin()
             failpoints.hit("afterStartDBTxn")
-            batches, conf_changed, done = self._execute_entries(self._disk.fitting(entries))
+            answers = self._execute(entries, began_ns + APPLY_SECONDS_MAX * 1e9)
             machine.flush()
-        except DISK_ERRORS as error:
-            self._retry_if_disk_full(error)
-            return
-        entries, self._waiting = entries[:done], entries[done:]
-        requests = sum(len(batch[2]) for own in batches.values() for batch in own)
-        facts = machine.take_lease_facts()
-        took_ns = time.monotonic_ns() - started
-        self._times.took(took_ns, machine.counts.refused)
-        machine.counts.refused = b""
-        self._commit(
-            OpenTransaction(
-                entries, batches, requests, conf_changed, compact_revision, took_ns, facts
-            )
-        )
-
-    def _execute_entries(self, entries: list[Entry]) -> tuple[dict[str, list[Any]], bool, int]:
-        """Execute entries in order, stopping early at APPLY_SECONDS_MAX or LARGE_BYTES_MAX.
-
-        Returns the results by gateway, whether the configuration changed, and the number of entries
-        executed.
-        """
-        machine, sessions = self._machine, self._publisher.sessions
-        batches: dict[str, list[Any]] = {}
-        conf_changed = False
-        large_bytes = 0
-        end = time.monotonic() + APPLY_SECONDS_MAX
-        for done, entry in enumerate(entries):
-            if done and (large_bytes > LARGE_BYTES_MAX or time.monotonic() >= end):
-                return batches, conf_changed, done
-            if entry.type != EntryType.NORMAL:
-                failpoints.hit("beforeApplyOneConfChange")
-                self._execute_conf_change(entry)
-                conf_changed = True
-                continue
-            failpoints.hit("beforeApplyOneEntryNormal")
-            applied = machine.apply(entry.index, entry.term, entry.data)
-            self._uncounted_requests += len(applied.results)
-            large_bytes += machine.large_bytes
-            gateway = sessions.get(applied.session)
-            if gateway is not None:
-                batches.setdefault(gateway, []).append(
-                    [applied.session, applied.first_id, applied.results]
-                )
-        return batches, conf_changed, len(entries)
-
-    def _execute_conf_change(self, entry: Entry) -> None:
-        change = decode(entry.type, entry.data)
-        self._machine.apply_conf_change(
-            entry.index,
-            entry.term,
-            next_conf_state(self._machine.conf_state, change),
-            decode_member_change(change.context),
-        )
-
-    def _commit(self, transaction: OpenTransaction) -> None:
-        """Commit the open transaction, and then publish it."""
-        began = time.monotonic_ns()
-        try:
+            executed_ns = time.monotonic_ns()
             failpoints.hit("beforeCommit")
-            self._store.commit()
+            store.commit()
             failpoints.hit("afterCommit")
         except DISK_ERRORS as error:
             self._retry_if_disk_full(error)
-            self._waiting = transaction.entries + self._waiting
             return
-        self._applied_index = self._machine.applied_index
-        self._disk.committed(self._store)
-        transaction.took_ns += time.monotonic_ns() - began
-        self._publish(transaction)
+        took_ns = time.monotonic_ns() - began_ns
+        index = machine.applied_index
+        del self._waiting[: index - self._applied_index]
+        self._applied_index = index
+        ops = b"".join(self._ops)
+        self._ops.clear()
+        self._publisher.committed(machine, ops, answers, took_ns)
+        self._times.took(ops, machine.counts.refused, executed_ns - began_ns)
+        machine.counts.refused = b""
+        self._disk.committed(store)
 
-    def _publish(self, transaction: OpenTransaction) -> None:
-        """Send the results of a committed transaction first, and then do the bookkeeping."""
+    def _execute(self, entries: list[Waiting], end_ns: float) -> dict[str, list[Any]]:
+        """Execute entries in order, stopping early at the time `end_ns` or at LARGE_BYTES_MAX.
+
+        Returns the `batches` of the Applied message for each gateway that awaits results.
+        """
         machine, publisher = self._machine, self._publisher
-        publisher.send_results(machine, transaction)
-        publisher.publish_counters(machine)
-        self._disk.publish()
-        self._shared.requests += self._uncounted_requests
-        self._uncounted_requests = 0
-        publisher.record_commit(self._applied_index, transaction)
-        if machine.compact_revision != transaction.compact_revision:
-            self._maintenance.schedule_pruning()
-        self._maintenance.report_wal_size(time.monotonic())
+        answers: dict[str, list[Any]] = {}
+        large_bytes = 0
+        for index, term, kind, data in entries:
+            publisher.unreported_bytes += len(data)
+            if kind == _NORMAL:
+                failpoints.hit("beforeApplyOneEntryNormal")
+                applied = machine.apply(index, term, data)
+                large_bytes += machine.large_bytes
+                if applied.session in publisher.sessions:
+                    own = answers.setdefault(publisher.sessions[applied.session], [])
+                    own.append([applied.session, applied.first_id, applied.results])
+            else:
+                failpoints.hit("beforeApplyOneConfChange")
+                self._execute_conf_change(index, term, kind, data)
+            if large_bytes > LARGE_BYTES_MAX or time.monotonic_ns() >= end_ns:
+                break
+        return answers
+
+    def _execute_conf_change(self, index: int, term: int, kind: int, data: bytes) -> None:
+        change = decode(kind, data)
+        conf_state = next_conf_state(self._machine.conf_state, change)
+        member_change = decode_member_change(change.context)
+        self._machine.apply_conf_change(index, term, conf_state, member_change)
+        self._publisher.report_next_commit()
 
     def _retry_if_disk_full(self, error: Exception) -> None:
         """Roll back and schedule a retry if the disk is full; otherwise raise `error` again.
@@ -293,19 +248,15 @@ class Applier(Actor):
         """
         if not self._store.lacks_space(error):
             raise error
-        self._roll_back()
-        self._disk.schedule_retry(self._store, error)
-
-    def _roll_back(self) -> None:
-        """Discard everything since the last COMMIT, in SQLite and in the state machine."""
-        self._times.forget()
+        self._ops.clear()
         self._store.rollback()
         self._machine.reload()
+        self._disk.schedule_retry(self._store, error)
 
     def _begin_operations(self, ops: bytes) -> None:
         """Record the kinds of request that are about to execute, for tracing and timing."""
-        self._record_operations(operations_of(ops))
-        self._times.begins(ops)
+        self._ops.append(ops)
+        self._shm_slots[self._operations_slot] |= operations_of(ops)
 
     def _record_operations(self, bits: int) -> None:
         """Record in shared memory which kinds of operation are running, as Operation bits.
@@ -313,7 +264,7 @@ class Applier(Actor):
         The flight recorder, the actor's ring buffer of recent activity, reads the bits after the
         Flush.
         """
-        self._shm_slots[self._block + Cell.OPERATIONS] |= bits
+        self._shm_slots[self._operations_slot] |= bits
 
     # --- opening and replacing the database -------------------------------------------------------
 
@@ -377,7 +328,6 @@ class Applier(Actor):
         self._maintenance.attach(self._store, self._machine)
 
     def _publish_loaded_state(self) -> None:
-        self._publisher.publish_counters(self._machine)
         self._publisher.publish_state(self._machine)
         self._maintenance.publish_pruned_revision()
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from itertools import accumulate, takewhile
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.disk_reserve import Ballast
@@ -18,9 +18,11 @@ from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import LOG_BYTES_MAX
 from trouped.policy.volume import PARTS, Volume
-from trouped.raft.state import Entry
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.db.volume import allocate_for_checkpoint, measure
+
+Waiting: TypeAlias = tuple[int, int, int, bytes]
+"""An entry that waits to be applied: (index, term, type, data)."""
 
 RETRY_SECONDS_MIN: Final = 0.05
 RETRY_SECONDS_MAX: Final = 1.0
@@ -97,46 +99,43 @@ class DiskSpace:
         """Tell the gateways whether to refuse writes."""
         self._shared.no_space = self._is_full or not self.ballast.present
 
-    def may_begin(self, store: SqliteStore, entries: list[Entry]) -> bool:
-        """Return whether a transaction may begin now.
+    def admit(self, store: SqliteStore, entries: list[Waiting]) -> list[Waiting]:
+        """Return the first entries, as many as one transaction may take now; possibly none."""
+        if time.monotonic() < self.retry_at:
+            return []
+        if self._has_failed:
+            entries = entries[:1]
+        elif self.wal_limit_bytes < LOG_BYTES_MAX:
+            entries = _fitting(entries, self.wal_limit_bytes // 2)
+        if self._is_full and not self._can_checkpoint(store, entries):
+            return [] if self._holds_back() else entries
+        self._held_since = None
+        return entries
 
-        On a full disk, large entries wait a while for the space that their checkpoint will need.
+    def _holds_back(self) -> bool:
+        """Return whether large entries still wait for the space that their checkpoint will need.
+
         The Raft log gives up space only after a checkpoint, so one that cannot finish is final.
         """
         now = time.monotonic()
-        if now < self.retry_at:
-            return False
-        if not self._is_full or self._can_checkpoint(store, self.fitting(entries)):
-            self._held_since = None
-            return True
         if self._held_since is None:
             self._held_since = now
         if now >= self._held_since + HOLD_SECONDS:
-            return True
+            return False
         if now >= self._held_since + HOLD_SECONDS / 2:
             self.ballast.release()
         self.retry_at = now + RETRY_SECONDS_MIN
         self._actor.actor_inbox.wake_at(self.retry_at)
-        return False
+        return True
 
-    def _can_checkpoint(self, store: SqliteStore, entries: list[Entry]) -> bool:
-        added = sum(len(entry.data) for entry in entries)
+    def _can_checkpoint(self, store: SqliteStore, entries: list[Waiting]) -> bool:
+        added = sum(len(data) for *_, data in entries)
         size, used = store.sizes()
         needed = used + added + added // PARTS
         if added < HELD_BYTES_MIN or needed <= size:
             return True
         allocate_for_checkpoint(store.path, needed, above_bytes=0)
         return measure(store.path, needed, self._raft_log).available_bytes >= 0
-
-    def fitting(self, entries: list[Entry]) -> list[Entry]:
-        """Return the first entries, as many as the SQLite WAL can take in one transaction."""
-        if self._has_failed:
-            return entries[:1]
-        if self.wal_limit_bytes >= LOG_BYTES_MAX:
-            return entries
-        sizes = accumulate(len(entry.data) for entry in entries)
-        fit = takewhile(lambda size: size <= self.wal_limit_bytes // 2, sizes)
-        return entries[: max(1, len(list(fit)))]
 
     def free_or_sleep(self, error: Exception) -> None:
         """Handle a full disk during work that cannot be postponed, before the caller retries.
@@ -182,3 +181,10 @@ class DiskSpace:
         freed = self.ballast.release()
         self._actor.log.error("no space left for the database", freed_bytes=freed, error=str(error))
         return freed
+
+
+def _fitting(entries: list[Waiting], limit_bytes: int) -> list[Waiting]:
+    """Return the first entries whose total size is within a limit, and at least one."""
+    sizes = accumulate(len(data) for *_, data in entries)
+    fit = takewhile(lambda size: size <= limit_bytes, sizes)
+    return entries[: max(1, len(list(fit)))]

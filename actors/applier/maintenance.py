@@ -43,6 +43,8 @@ from trouped.storage.maintenance.vacuum import vacuum_slice
 REPORT_SECONDS: Final = 0.05
 REPEAT_SECONDS: Final = 1.0
 """The interval at which an unchanged report is repeated, in case the snapshotter has restarted."""
+UPKEEP_BYTES: Final = 128 << 10
+"""Between ticks, the upkeep runs whenever the SQLite WAL has grown by this much."""
 
 
 class Maintenance:
@@ -78,13 +80,35 @@ class Maintenance:
         self._checkpointed_bytes = 0  # of the SQLite WAL, as of the last checkpoint
         self._next_report = self._next_repeat = self._prune_retry_at = 0.0
         self._reported = (0, 0)
+        self._upkeep_bytes = 0  # the length of the SQLite WAL at the last upkeep
+        self._scheduled_revision = -1  # the compact revision that the compactor was sent
         self._wal_reset = WalReset(shared, self._request_checkpoint)
 
     def attach(self, store: SqliteStore, machine: Machine) -> None:
         """Work on this database from now on. Called whenever a database file is opened."""
         self._store, self._machine = store, machine
         self._checkpointed_bytes = 0
+        self._scheduled_revision = machine.compact_revision
         self.rewriting.attach(store)
+
+    def after_transaction(self) -> None:
+        """Do what the last transaction has made necessary, which is usually nothing."""
+        if self._machine.compact_revision != self._scheduled_revision:
+            self.schedule_pruning()
+        if (now := monotonic()) >= self._next_report:
+            self.report_wal_size(now)
+        if abs(self._store.wal_bytes() - self._upkeep_bytes) >= UPKEEP_BYTES:
+            self.between_transactions()
+
+    def serve_compactor(self) -> None:
+        """Run the compactor's pending requests, and tell a new compactor where to resume."""
+        if self.pending_prune is not None:
+            self.prune()
+        if self.pending_vacuum is not None:
+            self.between_transactions()
+        if self.compactor_is_new and self._actor.links.is_open("compactor"):
+            self.compactor_is_new = False
+            self.schedule_pruning()
 
     def between_transactions(self) -> None:
         """Run the database upkeep that is possible only while no transaction is open.
@@ -103,6 +127,7 @@ class Maintenance:
             self.rewriting.start_if_grown()
         if self.pending_vacuum is not None and not self.rewriting.running:
             self._vacuum(self.pending_vacuum)
+        self._upkeep_bytes = self._store.wal_bytes()
 
     def _fit_wal(self) -> None:
         disk = self._disk
@@ -123,19 +148,8 @@ class Maintenance:
 
     def schedule_pruning(self) -> None:
         """Send the compactor the compact revision, and how far history has been pruned."""
-        self._actor.send(
-            "compactor",
-            CompactionScheduled(self._machine.compact_revision, self._store.pruned_to()),
-        )
-
-    def update_new_compactor(self) -> None:
-        """Send a newly connected compactor the pruning progress, so that it can resume pruning.
-
-        Does nothing until the message stream to the compactor is open.
-        """
-        if self._actor.links.is_open("compactor"):
-            self.compactor_is_new = False
-            self.schedule_pruning()
+        revision = self._scheduled_revision = self._machine.compact_revision
+        self._actor.send("compactor", CompactionScheduled(revision, self._store.pruned_to()))
 
     def prune(self) -> None:
         """Delete the requested amount of compacted history, and answer the compactor.

@@ -7,21 +7,26 @@ write. Shared memory is therefore updated after COMMIT, and before any result is
 
 from __future__ import annotations
 
+from operator import itemgetter
 from typing import Any, Final
 
-from trouped.actors.applier.transaction import OpenTransaction
 from trouped.actors.messages import Applied, AppliedTo, LeaseFacts
 from trouped.actors.metrics.layout import ApplierMetric, Histogram
 from trouped.actors.metrics.lease import LeaseCounts
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.gateway_state import GatewayState
+from trouped.kv.batch import Op
+from trouped.kv.counts import Counts
 from trouped.kv.lease_ops import LeaseFact
 from trouped.kv.machine import Machine
-from trouped.raft.size import payload_size
 
 UNREPORTED_BYTES_MAX: Final = 1 << 20
 """After applying this many bytes without an AppliedTo, send the raft node one at once."""
+_KEY_OPS: Final = bytes((Op.PUT, Op.DELETE_RANGE, Op.TXN))
+_RESULTS: Final = itemgetter(2)  # of one of an Applied message's batches
+_PUTS: Final = int(ApplierMetric.PUTS)
+_PUT_BYTES: Final = int(ApplierMetric.PUT_BYTES)
 
 
 class Publisher:
@@ -34,7 +39,8 @@ class Publisher:
         """The name of the gateway that owns each of this member's sessions."""
         self._gateways: dict[str, GatewayState] = {}
         self._reported_index = 0
-        self._unreported_bytes = 0
+        self.unreported_bytes = 0
+        """The size of the entries that have been executed since the last AppliedTo."""
         self._commit_times = Histogram(actor.shm, actor.name, ApplierMetric.COMMIT)
         self._lease_counts = LeaseCounts(actor.shm, actor.name)
         self._slow_ns = int(actor.context.config.warning_apply_duration_seconds * 1e9)
@@ -45,37 +51,47 @@ class Publisher:
         self.sessions[session] = gateway
         self._gateways[gateway] = GatewayState(self._actor.shm, gateway)
 
-    def send_results(self, machine: Machine, transaction: OpenTransaction) -> None:
-        """Publish a committed transaction, and send its results to gateways and the lessor."""
-        self.publish_state(machine)
-        batches = transaction.batches
-        for gateway, state in self._gateways.items():
-            own = batches.get(gateway, [])
-            if own or state.subscribed:
-                self._send_applied(machine, gateway, own)
-        if transaction.lease_facts:
-            self._send_lease_facts(machine.applied_index, transaction.lease_facts)
+    def committed(
+        self, machine: Machine, ops: bytes, answers: dict[str, list[Any]], took_ns: int
+    ) -> None:
+        """Publish a committed transaction: first its results, and then the bookkeeping.
 
-    def record_commit(self, index: int, transaction: OpenTransaction) -> None:
-        """Record how long a committed transaction took, and notify the raft node if needed.
-
-        The raft node polls the applied index in shared memory, so most transactions need no
-        message. An AppliedTo is sent at once after a configuration change. It is also sent after
-        UNREPORTED_BYTES_MAX of entries, because the raft node limits the unapplied bytes that it
-        sends and may be waiting to send more.
+        `ops` has the opcodes of its requests, and `answers` the results for each gateway.
         """
-        self._commit_times.observe(transaction.took_ns)
-        if transaction.took_ns > self._slow_ns:
-            self._warn_slow(index, transaction)
-        self._unreported_bytes += payload_size(transaction.entries)
-        if transaction.conf_changed or self._unreported_bytes >= UNREPORTED_BYTES_MAX:
+        index, revision = machine.applied_index, machine.revision
+        changes_more_than_keys = ops.strip(_KEY_OPS)
+        if changes_more_than_keys:
+            self.publish_state(machine)
+        else:
+            self._shared.revision = revision
+            self._shared.applied_index = index
+        for gateway, state in self._gateways.items():
+            if gateway in answers:
+                own = answers[gateway]
+                count = sum(map(len, map(_RESULTS, own)))
+                self._actor.send(gateway, Applied(index, revision, own), count)
+            elif state.subscribed:
+                self._actor.send(gateway, Applied(index, revision, []), 0)
+        if changes_more_than_keys and (facts := machine.take_lease_facts()):
+            self._send_lease_facts(index, facts)
+        # The raft node polls the applied index. It needs a message only if it may be waiting.
+        if self.unreported_bytes >= UNREPORTED_BYTES_MAX:
             self._send_applied_to(index)
+        self._shared.requests += len(ops)
+        self._publish_counts(machine.counts)
+        self._commit_times.observe(took_ns)
+        if took_ns > self._slow_ns:
+            self._warn_slow(index, len(ops), took_ns)
+
+    def report_next_commit(self) -> None:
+        """Have the raft node told of the next commit at once, as a configuration change needs."""
+        self.unreported_bytes += UNREPORTED_BYTES_MAX
 
     def snapshot_installed(self, machine: Machine) -> None:
         """Notify the lessor, all gateways and the raft node that the database was replaced."""
         self._shared.lease_index = machine.applied_index
         for gateway in self._gateways:
-            self._send_applied(machine, gateway, [])
+            self._actor.send(gateway, Applied(machine.applied_index, machine.revision, []), 0)
         self._send_applied_to(machine.applied_index)
 
     def report_applied_index(self, index: int) -> None:
@@ -84,10 +100,11 @@ class Publisher:
             self._send_applied_to(index)
 
     def publish_state(self, machine: Machine) -> None:
-        """Write the auth state, revision, v2 store state and applied index to shared memory.
+        """Write the auth state, revisions, v2 store state and applied index to shared memory.
 
         The applied index is written last.
         """
+        self._actor.metric(ApplierMetric.COMPACT_REVISION, max(0, machine.compact_revision))
         self._shared.auth = machine.auth
         self._shared.revision = machine.revision
         v2_index, v2_expiry = machine.v2
@@ -96,23 +113,16 @@ class Publisher:
             self._shared.v2_index = v2_index
         self._shared.applied_index = machine.applied_index
 
-    def publish_counters(self, machine: Machine) -> None:
-        """Add the state machine's request counts to the metrics, and reset them."""
-        actor, counts = self._actor, machine.counts
-        actor.count(ApplierMetric.PUTS, counts.puts)
-        actor.count(ApplierMetric.PUT_BYTES, counts.put_bytes)
-        actor.count(ApplierMetric.DELETES, counts.deletes)
-        actor.count(ApplierMetric.TXNS, counts.txns)
-        counts.puts = counts.put_bytes = counts.deletes = counts.txns = 0
-        actor.metric(ApplierMetric.APPLIED_TERM, machine.applied_term)
-        actor.metric(ApplierMetric.COMPACT_REVISION, max(0, machine.compact_revision))
-
-    def _send_applied(self, machine: Machine, gateway: str, own: list[Any]) -> None:
-        self._actor.send(
-            gateway,
-            Applied(machine.applied_index, machine.revision, own),
-            sum([len(batch[2]) for batch in own]),
-        )
+    def _publish_counts(self, counts: Counts) -> None:
+        """Add the state machine's counts of operations to the metrics, and reset them."""
+        count = self._actor.count
+        count(_PUTS, counts.puts)
+        count(_PUT_BYTES, counts.put_bytes)
+        counts.puts = counts.put_bytes = 0
+        if counts.deletes or counts.txns:
+            count(ApplierMetric.DELETES, counts.deletes)
+            count(ApplierMetric.TXNS, counts.txns)
+            counts.deletes = counts.txns = 0
 
     def _send_lease_facts(self, index: int, facts: list[LeaseFact]) -> None:
         """Send the lessor the changes to leases that entries up to `index` have made.
@@ -128,16 +138,16 @@ class Publisher:
 
     def _send_applied_to(self, index: int) -> None:
         self._reported_index = index
-        self._unreported_bytes = 0
+        self.unreported_bytes = 0
         self._actor.send("raft-node", AppliedTo(index))
 
-    def _warn_slow(self, index: int, transaction: OpenTransaction) -> None:
+    def _warn_slow(self, index: int, requests: int, took_ns: int) -> None:
         """Count a slow transaction, and log it with etcd's message."""
         self._actor.count(ApplierMetric.SLOW_APPLIES)
         self._actor.log.warning(
             "apply request took too long",
-            took=f"{transaction.took_ns / 1e9:.6f}s",
+            took=f"{took_ns / 1e9:.6f}s",
             expected_duration=f"{self._slow_ns / 1e9:g}s",
-            requests=transaction.requests,
+            requests=requests,
             applied_index=index,
         )

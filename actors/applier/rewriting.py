@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.actors.runtime.base import Actor
+from trouped.storage.db import page_size
 from trouped.storage.db.migration import load_migration
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.factory import default_files
@@ -52,8 +53,9 @@ class Rewriting:
 
     def start_if_grown(self) -> None:
         """Start a rewrite if the database has doubled and would be smaller with other pages."""
-        bits = self._store.sizes()[1].bit_length()
-        has_grown = bits > self._size_bits
+        in_use = self._store.sizes()[1]
+        bits = in_use.bit_length()
+        has_grown = bits > self._size_bits and in_use >= page_size.DATABASE_BYTES_MIN
         if has_grown and not self.running and not load_migration(self._store).is_loading:
             self._size_bits = bits
             self.start_if_useful(defragments=False)

@@ -6,6 +6,8 @@ timed, and each request is counted with an equal share. The histograms are updat
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.metrics.histograms import doubling, timings
@@ -38,38 +40,30 @@ class ApplyTimes:
 
     def __init__(self, shm: SharedTable) -> None:
         self._timings = apply_timings(shm)
-        self._ops: list[bytes] = []
-        self._done: list[tuple[list[bytes], bytes, int]] = []
+        self._shares: dict[tuple[bytes, bytes, int], list[float]] = defaultdict(list)
 
-    def begins(self, ops: bytes) -> None:
-        """Record that an entry with these operations is being applied."""
-        self._ops.append(ops)
+    def took(self, ops: bytes, refused: bytes, nanoseconds: int) -> None:
+        """Record a transaction's time. `refused` holds the opcodes of the requests that failed.
 
-    def took(self, nanoseconds: int, refused: bytes) -> None:
-        """Record how long the applier took for the entries begun since the previous call.
-
-        `refused` holds the operation code of each request in those entries that failed.
+        Transactions with the same opcodes and the same bucket are later counted together.
         """
-        self._done.append((self._ops, refused, nanoseconds))
-        self._ops = []
-
-    def forget(self) -> None:
-        """Discard the entries begun since the last `took`, because they were rolled back."""
-        self._ops = []
+        if ops:
+            share = nanoseconds / 1e9 / len(ops)
+            self._shares[ops, refused, bisect_left(BOUNDS, share)].append(share)
 
     def count(self) -> None:
         """Add the collected times to the histograms in shared memory."""
-        done, self._done = self._done, []
-        for entries, refused, nanoseconds in done:
-            ops, refused = b"".join(entries).translate(EXPIRY), refused.translate(EXPIRY)
-            seconds = nanoseconds / 1e9 / max(1, len(ops))
+        while self._shares:
+            (ops, refused, _), shares = self._shares.popitem()
+            ops, refused = ops.translate(EXPIRY), refused.translate(EXPIRY)
+            seconds = sum(shares) / len(shares)
             while ops:
                 op = ops[0]
                 failed = refused.count(op)
                 if op in NAMES:
-                    self._timings.observe(2 * op, seconds, ops.count(op) - failed)
+                    self._timings.observe(2 * op, seconds, (ops.count(op) - failed) * len(shares))
                     if failed:
-                        self._timings.observe(2 * op + 1, seconds, failed)
+                        self._timings.observe(2 * op + 1, seconds, failed * len(shares))
                 ops = ops.translate(None, ops[:1])
 
 

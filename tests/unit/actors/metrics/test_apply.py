@@ -12,12 +12,11 @@ from trouped.kv.batch import Op
 def test_each_request_gets_its_share_and_failures_are_counted_separately(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     times = ApplyTimes(shm)
-    times.begins(bytes((Op.TXN,)))
-    times.forget()  # it was rolled back
+    ops = bytes((Op.PUT, Op.PUT, Op.LEASE_EXPIRE, Op.LEASE_REVOKE, Op.OPEN_SESSION))
 
-    times.begins(bytes((Op.PUT, Op.PUT, Op.LEASE_EXPIRE)))
-    times.begins(bytes((Op.LEASE_REVOKE, Op.OPEN_SESSION)))
-    times.took(5_000_000, bytes((Op.LEASE_REVOKE,)))
+    times.took(ops, bytes((Op.LEASE_REVOKE,)), 5_000_000)
+    times.took(bytes((Op.TXN,)), b"", 1_000_000)
+    times.took(bytes((Op.TXN,)), b"", 1_500_000)
     times.count()
 
     found = {
@@ -30,6 +29,8 @@ def test_each_request_gets_its_share_and_failures_are_counted_separately(tmp_pat
         if "le" not in sample.labels
     }
     assert found == {
+        ("Txn", "true", "count"): 2,
+        ("Txn", "true", "sum"): 0.0025,
         ("Put", "true", "count"): 2,
         ("Put", "true", "sum"): 0.002,
         ("LeaseRevoke", "true", "count"): 1,
