@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     from trouped.kv.batch import Caller
     from trouped.kv.cluster import Member
     from trouped.kv.lease_ops import LeaseFact
-    from trouped.kv.store import Session
+    from trouped.kv.store import HistoryRow, Session
     from trouped.kv.v2.rows import Rows
     from trouped.kv.v2.tree import Tree
     from trouped.raft.state import ConfState
@@ -274,14 +274,18 @@ class Machine:
             self._store.delete_member(member.id)
             self._sessions.close_member(member.id)
 
-    def flush(self) -> None:
-        """Write all buffered changes into the store's transaction, ready for the commit."""
-        self._writer.sync()
+    def flush(self) -> list[HistoryRow]:
+        """Write all buffered changes into the store's transaction, ready for the commit.
+
+        Returns the history rows that were still buffered, which are usually all of the transaction.
+        """
+        rows = self._writer.sync()
         self._progress.hash = self._writer.hash
         self._sessions.flush()
         if self._v2 is not None:
             self._v2.flush()
         self._store.save_progress(self._progress)
+        return rows
 
     # --- sessions ---------------------------------------------------------------------------------
 

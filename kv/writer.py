@@ -182,13 +182,18 @@ class HistoryWriter:
 
     # --- towards the store ------------------------------------------------------------------------
 
-    def sync(self) -> None:
-        """Write the buffered changes into the store's transaction. This is not a disk sync."""
-        if self.values:
-            self._link()
-            self._store.write(self._history, self._changed)
-            self._history, self._changed, self.values, self.attached = [], {}, {}, {}
-        self._known, self._leases = {}, set()
+    def sync(self) -> list[HistoryRow]:
+        """Write the buffered changes into the store's transaction, and return their rows.
+
+        This is not a disk sync.
+        """
+        self._link()
+        history = self._history
+        if history:
+            self._store.write(history, self._changed)
+        self._history, self._changed, self._known = [], {}, {}
+        self.values, self.attached, self._leases = {}, {}, set()
+        return history
 
     def _link(self) -> None:
         """Turn the buffered changes into history rows, each linked to its key's previous row."""

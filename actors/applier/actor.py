@@ -191,7 +191,7 @@ class Applier(Actor):
             store.begin()
             failpoints.hit("afterStartDBTxn")
             answers = self._execute(entries, began_ns + APPLY_SECONDS_MAX * 1e9)
-            machine.flush()
+            rows = machine.flush()
             executed_ns = time.monotonic_ns()
             failpoints.hit("beforeCommit")
             store.commit()
@@ -205,7 +205,7 @@ class Applier(Actor):
         self._applied_index = index
         ops = b"".join(self._ops)
         self._ops.clear()
-        self._publisher.committed(machine, ops, answers, took_ns)
+        self._publisher.committed(machine, ops, answers, rows, took_ns)
         self._times.took(ops, machine.counts.refused, executed_ns - began_ns)
         machine.counts.refused = b""
         self._disk.committed(store)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from operator import itemgetter
 from typing import Any, Final
 
+from trouped.actors.applier.watch_feed import WatchFeed
 from trouped.actors.messages import Applied, AppliedTo, LeaseFacts
 from trouped.actors.metrics.layout import ApplierMetric, Histogram
 from trouped.actors.metrics.lease import LeaseCounts
@@ -20,6 +21,7 @@ from trouped.kv.batch import Op
 from trouped.kv.counts import Counts
 from trouped.kv.lease_ops import LeaseFact
 from trouped.kv.machine import Machine
+from trouped.kv.store import SUB_BITS, HistoryRow
 
 UNREPORTED_BYTES_MAX: Final = 1 << 20
 """After applying this many bytes without an AppliedTo, send the raft node one at once."""
@@ -37,7 +39,8 @@ class Publisher:
         self._shared = shared
         self.sessions: dict[int, str] = {}
         """The name of the gateway that owns each of this member's sessions."""
-        self._gateways: dict[str, GatewayState] = {}
+        self._gateways: dict[str, WatchFeed] = {}
+        self._revision = self._auth = 0  # as last written to shared memory
         self._reported_index = 0
         self.unreported_bytes = 0
         """The size of the entries that have been executed since the last AppliedTo."""
@@ -49,29 +52,35 @@ class Publisher:
         """Route the results of `session` to a gateway, in place of its previous session."""
         self.sessions = {s: name for s, name in self.sessions.items() if name != gateway}
         self.sessions[session] = gateway
-        self._gateways[gateway] = GatewayState(self._actor.shm, gateway)
+        self._gateways[gateway] = WatchFeed(GatewayState(self._actor.shm, gateway))
 
     def committed(
-        self, machine: Machine, ops: bytes, answers: dict[str, list[Any]], took_ns: int
+        self,
+        machine: Machine,
+        ops: bytes,
+        answers: dict[str, list[Any]],
+        rows: list[HistoryRow],
+        took_ns: int,
     ) -> None:
         """Publish a committed transaction: first its results, and then the bookkeeping.
 
-        `ops` has the opcodes of its requests, and `answers` the results for each gateway.
+        `ops` has the opcodes of its requests, `answers` the results for each gateway, and `rows`
+        its last history rows.
         """
         index, revision = machine.applied_index, machine.revision
         changes_more_than_keys = ops.strip(_KEY_OPS)
+        if changes_more_than_keys or (rows and rows[0][0] != self._revision + 1 << SUB_BITS):
+            rows = []  # they are not all that watchers need to know
         if changes_more_than_keys:
             self.publish_state(machine)
         else:
-            self._shared.revision = revision
+            self._shared.revision = self._revision = revision
             self._shared.applied_index = index
-        for gateway, state in self._gateways.items():
-            if gateway in answers:
-                own = answers[gateway]
-                count = sum(map(len, map(_RESULTS, own)))
-                self._actor.send(gateway, Applied(index, revision, own), count)
-            elif state.subscribed:
-                self._actor.send(gateway, Applied(index, revision, []), 0)
+        for gateway, feed in self._gateways.items():
+            if gateway in answers or feed.gateway.subscribed:
+                own = answers.get(gateway, [])
+                applied = Applied(index, revision, own, 0, feed.admit(rows, revision), self._auth)
+                self._actor.send(gateway, applied, sum(map(len, map(_RESULTS, own))))
         if changes_more_than_keys and (facts := machine.take_lease_facts()):
             self._send_lease_facts(index, facts)
         # The raft node polls the applied index. It needs a message only if it may be waiting.
@@ -105,8 +114,8 @@ class Publisher:
         The applied index is written last.
         """
         self._actor.metric(ApplierMetric.COMPACT_REVISION, max(0, machine.compact_revision))
-        self._shared.auth = machine.auth
-        self._shared.revision = machine.revision
+        self._shared.auth = self._auth = machine.auth
+        self._shared.revision = self._revision = machine.revision
         v2_index, v2_expiry = machine.v2
         if v2_index:
             self._shared.v2_expiry = v2_expiry

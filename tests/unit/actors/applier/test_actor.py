@@ -109,7 +109,22 @@ def test_a_gateway_is_notified_of_other_commits_only_while_subscribed(bench: Ben
     bench.apply(put(2, b"k", b"w"))
 
     assert bench.told() == ["gateway-0", "gateway-0", "gateway-1"]
-    assert bench.sent[-1][1] == Applied(3, 3, [])
+    assert bench.sent[-1][1] == Applied(3, 3, [], auth=bench.word(ApplierState.auth))
+
+
+def test_a_gateway_with_watchers_gets_all_rows_of_a_commit_or_none(bench: Bench) -> None:
+    bench.actor.shm.set("gateway-0", GatewayState.unread_revision.cell, 2)
+    delete = DeleteRangeRequest(key=b"a", range_end=b"z").SerializeToString()
+    compact = CompactionRequest(revision=2).SerializeToString()
+
+    bench.apply(put(1, b"a", b"v"), put(2, b"b", b"w"))
+    # Counting the range writes the put before it.
+    bench.apply(put(3, b"c", b"v"), encode_batch(0, 0, 0, bytes([Op.DELETE_RANGE]), [delete]))
+    bench.apply(put(4, b"d", b"v"), encode_batch(0, 0, 0, bytes([Op.COMPACT]), [compact]))
+    bench.apply(put(5, b"e", b"v"))
+
+    sent = [message.rows for _, message in bench.sent if isinstance(message, Applied)]
+    assert [[row[1] for row in rows] for rows in sent] == [[b"a", b"b"], [], [], [b"e"]]
 
 
 def test_entries_are_neither_answered_nor_visible_before_the_commit(
