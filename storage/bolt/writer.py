@@ -34,6 +34,8 @@ from trouped.storage.bolt.pages import (
 PAGE_BYTES: Final = 4096
 ROOT_PAGE: Final = 2
 TRANSACTION: Final = 2
+PADDING_MAX: Final = 1 / 16
+"""A leaf overflows into further pages until its padding is at most this share of its content."""
 _READ_BYTES: Final = 1 << 20
 
 Entry = tuple[bytes, bytes]
@@ -91,12 +93,17 @@ class _Pages:
 
 
 def _leaves(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
-    """Split a bucket's entries into leaves; an empty bucket has one empty leaf."""
+    """Split a bucket's entries into leaves; an empty bucket has one empty leaf.
+
+    Large entries share a leaf, as in etcd's files. One leaf for each would double the size of a
+    backup of 4 KB values.
+    """
     rows: list[Entry] = []
     size = HEADER.size
     for entry in entries:
         more = LEAF.size + len(entry[0]) + len(entry[1])
-        if rows and size + more > PAGE_BYTES:
+        padding = -size % PAGE_BYTES
+        if more > padding and padding <= PADDING_MAX * size:
             yield rows
             rows, size = [], HEADER.size
         rows.append(entry)
@@ -133,8 +140,8 @@ def _leaf(number: int, rows: list[Entry], flags: int = 0) -> bytes:
     for key, value in rows:
         elements += (flags, distance, len(key), len(value))
         distance += len(key) + len(value) - LEAF.size
-    data = (pack(f"<{len(elements)}I", *elements), *chain.from_iterable(rows))
-    return _page(number, LEAF_PAGE, len(rows), b"".join(data))
+    data = [pack(f"<{len(elements)}I", *elements), *chain.from_iterable(rows)]
+    return _page(number, LEAF_PAGE, len(rows), data)
 
 
 def _branch(number: int, children: list[Child]) -> bytes:
@@ -143,16 +150,15 @@ def _branch(number: int, children: list[Child]) -> bytes:
     for key, page in children:
         elements.append(BRANCH.pack(distance, len(key), page))
         distance += len(key) - BRANCH.size
-    data = b"".join(chain(elements, (key for key, _ in children)))
-    return _page(number, BRANCH_PAGE, len(children), data)
+    return _page(number, BRANCH_PAGE, len(children), elements + [key for key, _ in children])
 
 
 def _meta(number: int, transaction: int, pages: int) -> bytes:
     fields = META.pack(MAGIC, VERSION, PAGE_BYTES, 0, ROOT_PAGE, 0, NO_FREELIST, pages, transaction)
-    return _page(number, META_PAGE, 0, fields + CHECKSUM.pack(fnv(fields)))
+    return _page(number, META_PAGE, 0, [fields, CHECKSUM.pack(fnv(fields))])
 
 
-def _page(number: int, kind: int, count: int, content: bytes) -> bytes:
-    pages = -(-(HEADER.size + len(content)) // PAGE_BYTES)
-    header = HEADER.pack(number, kind, count, pages - 1)
-    return (header + content).ljust(pages * PAGE_BYTES, b"\0")
+def _page(number: int, kind: int, count: int, content: list[bytes]) -> bytes:
+    size = HEADER.size + sum(map(len, content))
+    header = HEADER.pack(number, kind, count, (size - 1) // PAGE_BYTES)
+    return b"".join([header, *content, bytes(-size % PAGE_BYTES)])

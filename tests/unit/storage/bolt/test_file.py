@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.storage.bolt_file import Buckets, rows, written
 from trouped.pytest_trouped.member import distro_binary
-from trouped.storage.bolt.pages import BRANCH_PAGE, HEADER, BoltError
+from trouped.storage.bolt.pages import BRANCH_PAGE, HEADER, LEAF, BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import encode_change
 from trouped.storage.bolt.status import status_of
@@ -20,6 +20,7 @@ from trouped.storage.bolt.writer import PAGE_BYTES
 pytestmark = pytest.mark.thorough
 
 ETCDUTL = distro_binary("etcdutl")
+ONE_PER_LEAF = 3900  # the size of a value that nearly fills a page
 
 
 def read(path: Path) -> Buckets:
@@ -76,9 +77,10 @@ def test_the_hash_of_an_empty_store_is_etcds(tmp_path: Path) -> None:
         [(b"key", rows(1, 3 * PAGE_BYTES)), (b"meta", [(b"a", b"")])],
         [(b"key", rows(1, PAGE_BYTES - 16 - 16 - 17 - 15)), (b"meta", [])],
         [(b"key", rows(5000)), (b"lease", rows(3)), (b"meta", [])],
-        [(b"key", rows(250, 3000)), (b"meta", [])],
+        [(b"key", rows(250, ONE_PER_LEAF)), (b"meta", [])],
+        [(b"key", rows(50, PAGE_BYTES)), (b"meta", [])],
     ],
-    ids=["empty", "overflow", "full page", "one level of branches", "two levels"],
+    ids=["empty", "overflow", "full page", "one level of branches", "two levels", "shared leaves"],
 )
 def test_what_is_written_is_read_again(buckets: Buckets, tmp_path: Path) -> None:
     path = written(tmp_path / "db", buckets)
@@ -96,10 +98,19 @@ def test_what_is_written_is_read_again(buckets: Buckets, tmp_path: Path) -> None
 @pytest.mark.long
 def test_no_branch_has_a_single_child_however_many_leaves_there_are(tmp_path: Path) -> None:
     for count in range(118, 245):  # around one and two full branches
-        path = written(tmp_path / "db", [(b"key", rows(count, 3000))])
+        path = written(tmp_path / "db", [(b"key", rows(count, ONE_PER_LEAF))])
 
         assert all(count > 1 for _, kind, count in pages(path) if kind == BRANCH_PAGE)
     assert len(read(path)[0][1]) == 244
+
+
+@pytest.mark.parametrize("size", [256, 2100, 4096, 10_000, 70_000])
+def test_values_of_any_size_leave_little_padding(size: int, tmp_path: Path) -> None:
+    entries = rows(2_000_000 // size, size)
+
+    path = written(tmp_path / "db", [(b"key", entries)])
+
+    assert path.stat().st_size < 1.1 * sum(LEAF.size + len(k) + len(v) for k, v in entries)
 
 
 def test_large_keys_share_a_branch_that_outgrows_its_page(tmp_path: Path) -> None:
