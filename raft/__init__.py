@@ -9,14 +9,15 @@ the Raft thesis.
 The design, names and trace texts follow etcd-io/raft (https://github.com/etcd-io/raft), so its test
 data can be run against this package. That includes pre-vote, check-quorum, learners, joint
 consensus, leadership transfer and ReadIndex. The main addition is that a follower's ReadIndex
-request also confirms the leader's leadership (read_only.py).
+request also confirms the leader's leadership (read_only.py). There is no counterpart of
+AsyncStorageWrites: the driver syncs each Ready before it takes the next.
 
 Main modules:
 - raw_node.py is the public interface: feed in ticks and messages, and take out a `Ready` (ready.py)
-  that lists what to write, send and apply.
+  that lists what to write and send.
 - step.py dispatches each message to leader.py, candidate.py or follower.py.
 - node.py holds a node's state and its role transitions.
-- log.py, unstable.py and storage.py make up the Raft log.
+- log.py is the Raft log.
 - replication.py, progress.py, tracker.py and quorum.py track what followers have stored.
 - conf_change.py and membership.py change the set of members.
 

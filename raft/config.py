@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from trouped.base.records import slotted
 from trouped.raft.errors import ConfigError
-from trouped.raft.messages import NONE, is_local_target
+from trouped.raft.messages import NONE
 from trouped.raft.size import NO_LIMIT
-
-if TYPE_CHECKING:
-    from trouped.raft.storage import Storage
+from trouped.raft.state import ConfState, Entry, HardState, Snapshot
 
 DEBUG: Final = 0
 INFO: Final = 1
@@ -39,9 +37,26 @@ class ReadOnlyOption(IntEnum):
     """
 
 
+LEASE_BASED: Final = ReadOnlyOption.LEASE_BASED
+
+
+@slotted
+class StoredState:
+    """What a node starts from. Everything is empty for a new member."""
+
+    hard_state: HardState = HardState()
+    snapshot: Snapshot = Snapshot()
+    entries: Sequence[Entry] = ()
+    """The entries that follow the snapshot."""
+    applied: int = 0
+    """The last applied index. It may exceed HardState.commit, but not the last log index."""
+    conf_state: ConfState = ConfState()
+    """The configuration at the applied index."""
+
+
 @slotted(kw_only=True)
 class Config:
-    """The settings of one Raft node. `validate` replaces limits of 0 with their defaults."""
+    """The settings of one Raft node. `validate` replaces a limit of 0 with NO_LIMIT."""
 
     id: int
     """The id of this member; never 0."""
@@ -52,17 +67,8 @@ class Config:
     """
     heartbeat_tick: int
     """Ticks between heartbeats of a leader."""
-    storage: Storage
-    """Read access to the durable Raft log and state."""
     rng: Callable[[int], int]
     """Returns a random integer in [0, n). This is the core's only source of randomness."""
-    applied: int = 0
-    """The last applied index. It may exceed HardState.commit, but not the last log index."""
-    async_storage_writes: bool = False
-    """Whether Ready requests writes and applies as MsgStorageAppend and MsgStorageApply messages.
-
-    If this is set, advance() must not be called.
-    """
     lazy_replication: bool = False
     """Whether the driver decides when a leader contacts a follower that is keeping up.
 
@@ -74,10 +80,6 @@ class Config:
     """
     max_size_per_msg: int = NO_LIMIT
     """The most bytes of entries in one MsgApp; 0 means at most one entry."""
-    max_committed_size_per_ready: int = 0
-    """The most bytes of entries being applied at a time; 0 uses max_size_per_msg."""
-    max_uncommitted_entries_size: int = 0
-    """The most bytes of uncommitted data before a leader drops proposals; 0 means no limit."""
     max_inflight_msgs: int = 256
     """The most MsgApps in flight to one follower."""
     max_inflight_bytes: int = 0
@@ -90,8 +92,6 @@ class Config:
     This keeps a partitioned member from deposing the leader when it rejoins (Raft thesis, 9.6).
     """
     read_only_option: ReadOnlyOption = ReadOnlyOption.SAFE
-    disable_proposal_forwarding: bool = False
-    """Whether a follower drops proposals instead of forwarding them to the leader."""
     disable_conf_change_validation: bool = False
     """Whether the leader skips its checks of proposed configuration changes.
 
@@ -103,21 +103,15 @@ class Config:
     """Receives log messages, with etcd's texts."""
 
     def validate(self) -> None:
-        """Check the settings and replace limits of 0 with their defaults. Raises ConfigError."""
+        """Check the settings and replace a limit of 0 with NO_LIMIT. Raises ConfigError."""
         if self.id == NONE:
             raise ConfigError("cannot use none as id")
-        if is_local_target(self.id):
-            raise ConfigError("cannot use local target as id")
         if self.heartbeat_tick <= 0:
             raise ConfigError("heartbeat tick must be greater than 0")
         if self.election_tick <= self.heartbeat_tick:
             raise ConfigError("election tick must be greater than heartbeat tick")
         if self.max_inflight_msgs <= 0:
             raise ConfigError("max inflight messages must be greater than 0")
-        self.max_uncommitted_entries_size = self.max_uncommitted_entries_size or NO_LIMIT
-        self.max_committed_size_per_ready = (
-            self.max_committed_size_per_ready or self.max_size_per_msg
-        )
         self.max_inflight_bytes = self.max_inflight_bytes or NO_LIMIT
         # An unlimited window fits any message, even if the message size is unlimited too.
         if self.max_inflight_bytes < self.max_size_per_msg:

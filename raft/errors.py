@@ -10,7 +10,7 @@ class RaftError(Exception):
 class ProposalDroppedError(RaftError):
     """The proposal was dropped and can be retried.
 
-    There is no leader, a leadership transfer is in progress, or too much data is uncommitted.
+    There is no leader, or a leadership transfer is in progress.
     """
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class ConfigError(RaftError, ValueError):
 
 
 class StorageError(RaftError):
-    """Storage cannot provide the requested entry or snapshot."""
+    """The Raft log on disk cannot provide the requested entry."""
 
 
 class CompactedError(StorageError):
@@ -55,20 +55,6 @@ class UnavailableError(StorageError):
 
     def __init__(self) -> None:
         super().__init__("requested entry at index is unavailable")
-
-
-class SnapshotOutOfDateError(StorageError):
-    """Storage already has a snapshot that is at least as new as the given one."""
-
-    def __init__(self) -> None:
-        super().__init__("requested index is older than the existing snapshot")
-
-
-class SnapshotTemporarilyUnavailableError(StorageError):
-    """A snapshot is still being created; Raft will request it again later."""
-
-    def __init__(self) -> None:
-        super().__init__("snapshot is temporarily unavailable")
 
 
 class InvariantError(AssertionError):

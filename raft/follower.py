@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from trouped.base.records import replaced
 from trouped.raft import membership
-from trouped.raft.config import DEBUG, ERROR, INFO, WARN, ReadOnlyOption
+from trouped.raft.config import DEBUG, ERROR, INFO, LEASE_BASED, WARN
 from trouped.raft.describe import describe_conf_state
 from trouped.raft.errors import ProposalDroppedError
 from trouped.raft.messages import (
@@ -30,12 +30,6 @@ def on_prop(r: Raft, message: MsgProp) -> None:
     """Forward a proposal to the leader. Raises ProposalDroppedError."""
     if r.lead == NONE:
         r.trace(INFO, f"{r.id:x} no leader at term {r.term}; dropping proposal")
-        raise ProposalDroppedError
-    if r.disable_proposal_forwarding:
-        r.trace(
-            INFO,
-            f"{r.id:x} not forwarding to leader {r.lead:x} at term {r.term}; dropping proposal",
-        )
         raise ProposalDroppedError
     r.send(MsgProp(r.lead, message.from_ or r.id, 0, message.entries))
 
@@ -77,7 +71,7 @@ def on_forget_leader(r: Raft, _: MsgForgetLeader) -> None:
     The term does not change. The message is ignored if reads are lease-based, because those reads
     rely on followers not voting until an election timeout has passed.
     """
-    if r.read_only.option is ReadOnlyOption.LEASE_BASED:
+    if r.read_only.option is LEASE_BASED:
         r.trace(ERROR, "ignoring MsgForgetLeader due to ReadOnlyLeaseBased")
         return
     if r.lead != NONE:
@@ -150,14 +144,14 @@ def handle_append_entries(r: Raft, message: MsgApp) -> None:
         return
     r.trace(
         DEBUG,
-        f"{r.id:x} [logterm: {log.term_or_zero(message.index)}, index: {message.index}] rejected "
+        f"{r.id:x} [logterm: {log.term(message.index) or 0}, index: {message.index}] rejected "
         f"MsgApp [logterm: {message.log_term}, index: {message.index}] from {message.from_:x}",
     )
     # The leader's entries up to `index` have terms of at most log_term, so local entries with a
     # higher term cannot match.
-    hint = min(message.index, log.last_index())
+    hint = min(message.index, log.last_index)
     hint, hint_term = log.find_conflict_by_term(hint, message.log_term)
-    r.msgs_after_append.append(
+    r.responses.append(
         MsgAppResp(message.from_, r.id, r.term, message.index, True, hint, hint_term)
     )
 
@@ -177,11 +171,11 @@ def handle_snapshot(r: Raft, message: MsgSnap) -> None:
         f"{r.id:x} [commit: {r.log.committed}] {'restored' if restored else 'ignored'} snapshot "
         f"[index: {metadata.index}, term: {metadata.term}]",
     )
-    _acknowledge(r, message.from_, r.log.last_index() if restored else r.log.committed)
+    _acknowledge(r, message.from_, r.log.last_index if restored else r.log.committed)
 
 
 def _acknowledge(r: Raft, to: int, index: int) -> None:
-    r.msgs_after_append.append(MsgAppResp(to, r.id, r.term, index))
+    r.responses.append(MsgAppResp(to, r.id, r.term, index))
 
 
 def restore(r: Raft, snapshot: Snapshot) -> bool:
@@ -206,11 +200,11 @@ def restore(r: Raft, snapshot: Snapshot) -> bool:
             f"{describe_conf_state(conf_state)}; should never happen",
         )
         return False
-    if log.match_term(metadata.index, metadata.term):
+    if log.term(metadata.index) == metadata.term:
         r.trace(
             INFO,
-            f"{r.id:x} [commit: {log.committed}, lastindex: {log.last_index()}, lastterm: "
-            f"{log.last_term()}] fast-forwarded commit to snapshot [index: {metadata.index}, "
+            f"{r.id:x} [commit: {log.committed}, lastindex: {log.last_index}, lastterm: "
+            f"{log.last_term}] fast-forwarded commit to snapshot [index: {metadata.index}, "
             f"term: {metadata.term}]",
         )
         log.commit_to(metadata.index)
@@ -219,7 +213,7 @@ def restore(r: Raft, snapshot: Snapshot) -> bool:
     membership.restore(r, conf_state)
     r.trace(
         INFO,
-        f"{r.id:x} [commit: {log.committed}, lastindex: {log.last_index()}, lastterm: "
-        f"{log.last_term()}] restored snapshot [index: {metadata.index}, term: {metadata.term}]",
+        f"{r.id:x} [commit: {log.committed}, lastindex: {log.last_index}, lastterm: "
+        f"{log.last_term}] restored snapshot [index: {metadata.index}, term: {metadata.term}]",
     )
     return True

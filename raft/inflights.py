@@ -21,44 +21,45 @@ class Inflights:
       then no more are added.
     """
 
-    __slots__ = ("_window", "bytes", "max_bytes", "max_messages")
+    __slots__ = ("_window", "bytes", "is_full", "max_bytes", "max_messages")
 
     def __init__(self, max_messages: int, max_bytes: int = NO_LIMIT) -> None:
         self.max_messages = max_messages
         self.max_bytes = max_bytes or NO_LIMIT
         self.bytes = 0
+        self.is_full = False
+        """Whether the window is full, so that no more entries may be sent."""
         self._window: deque[tuple[int, int]] = deque()
 
     def __len__(self) -> int:
         return len(self._window)
 
-    def full(self) -> bool:
-        """Return whether the window is full, so that no more entries may be sent."""
-        return len(self._window) >= self.max_messages or self.bytes >= self.max_bytes
-
     def add(self, index: int, size: int) -> None:
         """Record a sent message whose last entry is at `index` and whose data has `size` bytes."""
-        if self.full():
+        window = self._window
+        if self.is_full:
             raise InvariantError("cannot add into a Full inflights")
-        if self._window and self._window[-1][0] > index:
-            raise InvariantError(f"inflight {index} is sent after {self._window[-1][0]}")
-        self._window.append((index, size))
+        if window and window[-1][0] > index:
+            raise InvariantError(f"inflight {index} is sent after {window[-1][0]}")
+        window.append((index, size))
         self.bytes += size
+        self.is_full = len(window) >= self.max_messages or self.bytes >= self.max_bytes
 
     def free_le(self, index: int) -> None:
         """Remove the acknowledged messages, up to and including `index`."""
         window = self._window
         while window and window[0][0] <= index:
             self.bytes -= window.popleft()[1]
+            self.is_full = self.bytes >= self.max_bytes
 
     def reset(self) -> None:
         """Empty the window."""
         self._window.clear()
-        self.bytes = 0
+        self.bytes, self.is_full = 0, False
 
     def clone(self) -> Inflights:
         """Return an independent copy of the window, for use in a status report."""
         copy = Inflights(self.max_messages, self.max_bytes)
-        copy.bytes = self.bytes
+        copy.bytes, copy.is_full = self.bytes, self.is_full
         copy._window.extend(self._window)
         return copy

@@ -1,6 +1,6 @@
 """Tells a member that is slower than its peers from one that is as slow as they are.
 
-Syncing and applying both work through the Raft log in order. `Lag` notes the tick at which each
+An applier works through the Raft log in order. `Lag` notes the tick at which each
 index became due, and so knows how long this member has been waiting for the oldest unfinished one.
 A long wait alone proves nothing: every disk may be slow, or every applier may be executing the same
 huge request. The member is *behind* only if its peers have finished that index, and its wait is
@@ -60,7 +60,3 @@ class Lag:
         self._shared_ticks = max(self._shared_ticks, self._now - since - self._report_ticks)
         limit = max(self._patience_ticks, SLOWER_FACTOR * self._shared_ticks)
         return done_by_peers >= self.awaited and self.waited_ticks > limit
-
-    def clear(self) -> None:
-        """Forget the unfinished work, because its indexes have lost their meaning."""
-        self._due.clear()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trouped.raft.conf_change_codec import Change, ConfChangeV2, as_v2, decode
-from trouped.raft.config import DEBUG, INFO, WARN, ReadOnlyOption
+from trouped.raft.config import DEBUG, INFO, LEASE_BASED, WARN
 from trouped.raft.describe import describe_conf_change
 from trouped.raft.errors import InvariantError, ProposalDroppedError
 from trouped.raft.messages import (
@@ -23,7 +23,6 @@ from trouped.raft.messages import (
 )
 from trouped.raft.node import TYPE_NORMAL, Raft
 from trouped.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
-from trouped.raft.quorum import VoteResult
 from trouped.raft.replication import (
     bcast_append,
     bcast_heartbeat,
@@ -71,14 +70,11 @@ def on_prop(r: Raft, message: MsgProp) -> None:
             "progress; dropping proposal",
         )
         raise ProposalDroppedError
-    pending_conf_index = r.pending_conf_index
     for entry in entries:
         if entry.type != TYPE_NORMAL:
             entries = tuple(_check_conf_change(r, i, each) for i, each in enumerate(entries))
             break
-    if not r.append_entries(entries):
-        r.pending_conf_index = pending_conf_index
-        raise ProposalDroppedError
+    r.append_entries(entries)
     bcast_append(r)
 
 
@@ -94,7 +90,7 @@ def _check_conf_change(r: Raft, place: int, entry: Entry) -> Entry:
     if refusal and not r.disable_conf_change_validation:
         _trace_refusal(r, change, refusal)
         return Entry(0, 0)
-    r.pending_conf_index = r.log.last_index() + place + 1
+    r.pending_conf_index = r.log.last_index + place + 1
     return entry
 
 
@@ -129,7 +125,8 @@ def on_app_resp(r: Raft, message: MsgAppResp) -> None:
 
     The leader also receives this message from itself, once its own write of the entries is durable.
     """
-    progress = r.tracker.progress.get(message.from_)
+    from_, index, log = message.from_, message.index, r.log
+    progress = r.tracker.progress.get(from_)
     if progress is None:
         _trace_unknown_peer(r, message)
         return
@@ -137,41 +134,39 @@ def on_app_resp(r: Raft, message: MsgAppResp) -> None:
     if message.reject:
         _on_app_rejected(r, progress, message)
         return
-    if message.index > r.log.last_index():
+    if index > log.last_index:
         r.trace(INFO, f"{r.id:x} ignoring an acknowledgement of what was not sent: {message}")
         return
-    was_blocked = progress.state is not REPLICATE or progress.inflights.full()
-    if not progress.maybe_update(message.index) and not (
-        # A probe that finds the logs equal advances nothing, but still ends the probing.
-        progress.match == message.index and progress.state is PROBE
-    ):
+    is_replicating = progress.state is REPLICATE
+    was_blocked = not is_replicating or progress.inflights.is_full
+    # A probe that finds the logs equal advances nothing, but still ends the probing.
+    if not progress.maybe_update(index) and (progress.match, progress.state) != (index, PROBE):
         return
-    _advance_state(r, progress, message)
-    if message.index > r.log.committed and maybe_commit(r):
-        release_pending_reads(r)
+    if is_replicating:
+        progress.inflights.free_le(index)
+    else:
+        _resume_replication(r, progress, message)
+    if index > log.committed and maybe_commit(r):
+        if r.pending_read_index_messages:
+            _release_pending_reads(r)
         bcast_append(r)
-    elif message.from_ != r.id and progress.can_bump_commit(r.log.committed):
-        owe_append(r, message.from_, progress)
-    if message.from_ == r.id:
+    elif from_ != r.id and progress.can_bump_commit(log.committed):
+        owe_append(r, from_, progress)
+    if from_ == r.id:
         return
     # The inflight window may now have space for several messages.
     if was_blocked or not r.lazy_replication:
-        while maybe_send_append(r, message.from_, send_if_empty=False):
+        while maybe_send_append(r, from_, send_if_empty=False):
             pass
-    if message.from_ == r.lead_transferee and progress.match == r.log.last_index():
-        r.trace(
-            INFO,
-            f"{r.id:x} sent MsgTimeoutNow to {message.from_:x} after received MsgAppResp",
-        )
-        send_timeout_now(r, message.from_)
+    if from_ == r.lead_transferee and progress.match == log.last_index:
+        r.trace(INFO, f"{r.id:x} sent MsgTimeoutNow to {from_:x} after received MsgAppResp")
+        send_timeout_now(r, from_)
 
 
-def _advance_state(r: Raft, progress: Progress, message: MsgAppResp) -> None:
-    if progress.state is REPLICATE:
-        progress.inflights.free_le(message.index)
-    elif progress.state is PROBE:
+def _resume_replication(r: Raft, progress: Progress, message: MsgAppResp) -> None:
+    if progress.state is PROBE:
         progress.become_replicate()
-    elif progress.match + 1 >= r.log.first_index():
+    elif progress.match + 1 >= r.log.first_index:
         # A snapshot has brought the follower up to the start of the leader's log. It need not be
         # the snapshot that this leader sent.
         r.trace(
@@ -212,9 +207,10 @@ def on_heartbeat_resp(r: Raft, message: MsgHeartbeatResp) -> None:
     progress.recent_active = True
     progress.msg_app_flow_paused = False
     # Send a probe even if the follower lacks nothing, because its answer ends the probing.
-    if progress.match < r.log.last_index() or progress.state is PROBE:
+    if progress.match < r.log.last_index or progress.state is PROBE:
         owe_append(r, message.from_, progress)
-    _acknowledge_reads(r, message.from_, message.context)
+    if message.context:
+        _acknowledge_reads(r, message.from_, message.context)
 
 
 def on_snap_status(r: Raft, message: MsgSnapStatus) -> None:
@@ -289,7 +285,7 @@ def on_transfer_leader(r: Raft, message: MsgTransferLeader) -> None:
     # The transfer must complete within one election timeout.
     r.election_elapsed = 0
     r.lead_transferee = successor
-    if progress.match == r.log.last_index():
+    if progress.match == r.log.last_index:
         send_timeout_now(r, successor)
         r.trace(
             INFO,
@@ -310,7 +306,7 @@ def on_read_index(r: Raft, message: MsgReadIndex) -> None:
     committed (Raft thesis, 6.4). Reads therefore wait for the first commit of the term, even with a
     single voter.
     """
-    if message.follows == r.term:
+    if message.acknowledges and message.follows == r.term:
         _acknowledge_reads(r, message.from_, message.acknowledges)
     if r.committed_entry_in_current_term():
         _confirm_read(r, message)
@@ -318,12 +314,11 @@ def on_read_index(r: Raft, message: MsgReadIndex) -> None:
         r.pending_read_index_messages.append(message)
 
 
-def release_pending_reads(r: Raft) -> None:
+def _release_pending_reads(r: Raft) -> None:
     """Process the reads that were waiting for the first commit of this term."""
-    if r.pending_read_index_messages and r.committed_entry_in_current_term():
-        waiting, r.pending_read_index_messages = r.pending_read_index_messages, []
-        for message in waiting:
-            _confirm_read(r, message)
+    waiting, r.pending_read_index_messages = r.pending_read_index_messages, []
+    for message in waiting:
+        _confirm_read(r, message)
 
 
 def needs_round(r: Raft, message: MsgReadIndex) -> bool:
@@ -333,11 +328,9 @@ def needs_round(r: Raft, message: MsgReadIndex) -> bool:
     only voter, if reads are lease-based, or if the request comes from a follower in the current
     term that forms a quorum with the leader (see read_only.py).
     """
-    if r.tracker.singleton == r.id or r.read_only.option is ReadOnlyOption.LEASE_BASED:
+    if r.tracker.singleton == r.id or r.read_only.option is LEASE_BASED:
         return False
-    if message.follows != r.term:
-        return True
-    return r.tracker.vote_result({r.id: True, message.from_: True}) is not VoteResult.WON
+    return message.follows != r.term or not r.tracker.is_quorum({r.id, message.from_})
 
 
 def _confirm_read(r: Raft, message: MsgReadIndex) -> None:
@@ -345,17 +338,13 @@ def _confirm_read(r: Raft, message: MsgReadIndex) -> None:
     if not needs_round(r, message):
         respond_to_read(r, message, committed)
         return
-    r.read_only.add_request(committed, message)
-    r.read_only.recv_ack(r.id, r.read_only.newest())
+    r.read_only.add_request(r.id, committed, message)
     if not r.lazy_replication:
         bcast_heartbeat(r)
 
 
 def _acknowledge_reads(r: Raft, from_: int, position: bytes) -> None:
-    if r.read_only.option is not ReadOnlyOption.SAFE or not position:
-        return
-    r.read_only.recv_ack(from_, position)
-    for request, index in r.read_only.maybe_advance(r.tracker.config):
+    for request, index in r.read_only.acknowledge(from_, position, r.tracker.config):
         respond_to_read(r, request, index)
 
 
@@ -364,7 +353,7 @@ def respond_to_read(r: Raft, request: MsgReadIndex, index: int) -> None:
     if request.from_ in (NONE, r.id):
         r.read_states.append(ReadState(index, request.context))
     else:
-        newest = r.read_only.newest()
+        newest = r.read_only.newest
         r.send(MsgReadIndexResp(request.from_, r.id, r.term, index, request.context, newest))
 
 

@@ -25,7 +25,7 @@ def restore(r: Raft, conf_state: ConfState) -> None:
     r.tracker = Tracker(r.tracker.max_inflight, r.tracker.max_inflight_bytes)
     configured = restore_configuration(
         conf_state,
-        last_index=r.log.last_index(),
+        last_index=r.log.last_index,
         max_inflight=r.tracker.max_inflight,
         max_inflight_bytes=r.tracker.max_inflight_bytes,
     )
@@ -40,7 +40,7 @@ def apply_conf_change(r: Raft, change: Change) -> ConfState:
     changer = Changer(
         r.tracker.config,
         r.tracker.progress,
-        last_index=r.log.last_index(),
+        last_index=r.log.last_index,
         max_inflight=r.tracker.max_inflight,
         max_inflight_bytes=r.tracker.max_inflight_bytes,
     )

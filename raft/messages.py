@@ -16,13 +16,9 @@ from __future__ import annotations
 from typing import Final, TypeAlias
 
 from trouped.base.records import message
-from trouped.raft.state import Entry, HardState, Snapshot
+from trouped.raft.state import Entry, Snapshot
 
 NONE: Final = 0
-LOCAL_APPEND_THREAD: Final = (1 << 64) - 1
-"""The recipient of MsgStorageAppend: the thread that writes this member's Raft log."""
-LOCAL_APPLY_THREAD: Final = (1 << 64) - 2
-"""The recipient of MsgStorageApply: the thread or actor that applies committed entries."""
 CAMPAIGN_TRANSFER: Final = b"CampaignTransfer"
 """The `context` of a MsgVote in a leadership transfer.
 
@@ -268,63 +264,7 @@ class MsgReadIndexResp:
     newest: bytes = b""
 
 
-@message
-class MsgStorageAppendResp:
-    """The log-writing thread's report that the Raft log is durable up to (`index`, `log_term`).
-
-    Index 0 confirms no entries. If `snapshot` is set, that snapshot is also durable and applied.
-    """
-
-    to: int
-    from_: int
-    term: int
-    index: int = 0
-    log_term: int = 0
-    snapshot: Snapshot | None = None
-
-
-@message
-class MsgStorageApplyResp:
-    """The report to Raft, from the thread that applies entries, that `entries` are now applied."""
-
-    to: int
-    from_: int
-    term: int
-    entries: tuple[Entry, ...] = ()
-
-
-@message
-class MsgStorageAppend:
-    """Asks the log-writing thread to make `hard_state`, `entries` and `snapshot` durable.
-
-    The thread then delivers `responses`, in order. `term` repeats hard_state.term, and is 0 when
-    there is no hard state to write.
-    """
-
-    to: int
-    from_: int
-    term: int
-    hard_state: HardState | None = None
-    entries: tuple[Entry, ...] = ()
-    snapshot: Snapshot | None = None
-    responses: tuple[AfterAppend, ...] = ()
-
-
-@message
-class MsgStorageApply:
-    """Asks the thread that applies entries to apply the committed `entries`.
-
-    The thread then delivers the messages in `responses`.
-    """
-
-    to: int
-    from_: int
-    term: int
-    entries: tuple[Entry, ...] = ()
-    responses: tuple[MsgStorageApplyResp, ...] = ()
-
-
-AfterAppend: TypeAlias = MsgAppResp | MsgVoteResp | MsgPreVoteResp | MsgStorageAppendResp
+AfterAppend: TypeAlias = MsgAppResp | MsgVoteResp | MsgPreVoteResp
 PeerMessage: TypeAlias = (
     MsgProp
     | MsgApp
@@ -343,16 +283,7 @@ PeerMessage: TypeAlias = (
 )
 """The messages that are sent between members."""
 LocalMessage: TypeAlias = (
-    MsgHup
-    | MsgBeat
-    | MsgCheckQuorum
-    | MsgUnreachable
-    | MsgSnapStatus
-    | MsgForgetLeader
-    | MsgStorageAppend
-    | MsgStorageAppendResp
-    | MsgStorageApply
-    | MsgStorageApplyResp
+    MsgHup | MsgBeat | MsgCheckQuorum | MsgUnreachable | MsgSnapStatus | MsgForgetLeader
 )
 """The messages that never leave a member."""
 Message: TypeAlias = PeerMessage | LocalMessage
@@ -375,34 +306,8 @@ PEER_MESSAGES: Final[tuple[type[PeerMessage], ...]] = (
 )
 AFTER_APPEND: Final[frozenset[type[Message]]] = frozenset({MsgAppResp, MsgVoteResp, MsgPreVoteResp})
 LOCAL_MESSAGES: Final[frozenset[type[Message]]] = frozenset(
-    {
-        MsgHup,
-        MsgBeat,
-        MsgUnreachable,
-        MsgSnapStatus,
-        MsgCheckQuorum,
-        MsgStorageAppend,
-        MsgStorageAppendResp,
-        MsgStorageApply,
-        MsgStorageApplyResp,
-    }
+    {MsgHup, MsgBeat, MsgUnreachable, MsgSnapStatus, MsgCheckQuorum}
 )
-"""The message types that RawNode.step refuses unless a local storage thread sent them."""
-RESPONSES: Final[frozenset[type[Message]]] = frozenset(
-    {
-        MsgAppResp,
-        MsgVoteResp,
-        MsgHeartbeatResp,
-        MsgUnreachable,
-        MsgReadIndexResp,
-        MsgPreVoteResp,
-        MsgStorageAppendResp,
-        MsgStorageApplyResp,
-    }
-)
+"""The message types that RawNode.step refuses."""
+RESPONSES: Final[frozenset[type[Message]]] = AFTER_APPEND | {MsgHeartbeatResp, MsgReadIndexResp}
 """The response types, which RawNode.step refuses from a member outside the configuration."""
-
-
-def is_local_target(id_: int) -> bool:
-    """Return whether `id_` is the special address of the local log-writing or apply thread."""
-    return id_ >= LOCAL_APPLY_THREAD

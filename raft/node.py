@@ -9,23 +9,25 @@ injected, and outgoing messages collect in `msgs` until a Ready takes them.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
-from trouped.raft.config import DEBUG, INFO, WARN, Config, Trace
+from trouped.raft.config import DEBUG, INFO, WARN, Config, StoredState, Trace
 from trouped.raft.errors import InvariantError
 from trouped.raft.inflights import Inflights
 from trouped.raft.log import RaftLog
 from trouped.raft.messages import (
+    AFTER_APPEND,
     CAMPAIGN_TRANSFER,
     NONE,
     AfterAppend,
-    Message,
     MsgAppResp,
     MsgPreVote,
     MsgPreVoteResp,
     MsgReadIndex,
     MsgVote,
     MsgVoteResp,
+    PeerMessage,
 )
 from trouped.raft.progress import Progress
 from trouped.raft.read_only import ReadOnly
@@ -39,12 +41,10 @@ from trouped.raft.roles import (
     SoftState,
     StateType,
 )
-from trouped.raft.size import payload_size
 from trouped.raft.state import Entry, EntryType, HardState
 from trouped.raft.tracker import Tracker
 
 TYPE_NORMAL: Final = EntryType.NORMAL
-WAITING: Final = frozenset({MsgAppResp, MsgVoteResp, MsgPreVoteResp})
 
 
 class Raft:
@@ -55,18 +55,17 @@ class Raft:
     - `lead` is this node's id exactly when its role is leader.
     - A leader appends no configuration change until everything up to `pending_conf_index` is
       applied. That index is within the log, and at least that of the last configuration change.
-    - `uncommitted_size` is the bytes proposed in this term and not yet applied. It exceeds
-      max_uncommitted_size by at most one proposal; only append_entries increases it.
-    - `msgs_after_append` holds the messages that must wait for the disk, and `msgs` the rest.
+    - `responses` holds the messages for peers that must wait for the disk, and `msgs` the rest.
+      `own_responses` holds this node's vote and acknowledgements, which wait in the same way.
 
-    check() verifies these, and the invariants of the components, before every Ready.
+    check() verifies these, and the invariants of the components, on every tick and whenever the
+    term, vote or role has changed.
     """
 
     __slots__ = (
         "check_quorum",
         "deferred",
         "disable_conf_change_validation",
-        "disable_proposal_forwarding",
         "election_elapsed",
         "election_timeout",
         "heartbeat_elapsed",
@@ -78,26 +77,25 @@ class Raft:
         "lead_transferee",
         "log",
         "max_msg_size",
-        "max_uncommitted_size",
         "msgs",
-        "msgs_after_append",
+        "own_responses",
         "pending_conf_index",
         "pending_read_index_messages",
         "pre_vote",
         "randomized_election_timeout",
         "read_only",
         "read_states",
+        "responses",
         "rng",
         "state",
         "step_down_on_removal",
         "term",
         "trace",
         "tracker",
-        "uncommitted_size",
         "vote",
     )
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, stored: StoredState) -> None:
         """Create a node with no members and no term. Raises ConfigError.
 
         `RawNode` then restores the stored membership and calls `start`.
@@ -107,10 +105,8 @@ class Raft:
         self.trace: Trace = config.trace
         self.rng = config.rng
         self.max_msg_size = config.max_size_per_msg
-        self.max_uncommitted_size = config.max_uncommitted_entries_size
         self.check_quorum = config.check_quorum
         self.pre_vote = config.pre_vote
-        self.disable_proposal_forwarding = config.disable_proposal_forwarding
         self.disable_conf_change_validation = config.disable_conf_change_validation
         self.step_down_on_removal = config.step_down_on_removal
         self.lazy_replication = config.lazy_replication
@@ -118,19 +114,20 @@ class Raft:
         """With lazy replication, the followers that are owed a MsgApp."""
         self.election_timeout = config.election_tick
         self.heartbeat_timeout = config.heartbeat_tick
-        self.log = RaftLog(config.storage, config.trace, config.max_committed_size_per_ready)
+        self.log = RaftLog(stored.snapshot, stored.entries, config.trace)
         self.tracker = Tracker(config.max_inflight_msgs, config.max_inflight_bytes)
         self.read_only = ReadOnly(config.read_only_option)
         self.read_states: list[ReadState] = []
         self.pending_read_index_messages: list[MsgReadIndex] = []
-        self.msgs: list[Message] = []
-        self.msgs_after_append: list[AfterAppend] = []
+        self.msgs: list[PeerMessage] = []
+        self.responses: list[AfterAppend] = []
+        self.own_responses: list[AfterAppend] = []
         self.term = self.vote = 0
         self.lead = self.lead_transferee = NONE
         self.state: StateType = FOLLOWER
         self.is_learner = False
         self.election_elapsed = self.heartbeat_elapsed = self.randomized_election_timeout = 0
-        self.pending_conf_index = self.uncommitted_size = 0
+        self.pending_conf_index = 0
 
     def start(self, hard_state: HardState, applied: int) -> None:
         """Load the stored state and become a follower with no known leader."""
@@ -141,7 +138,7 @@ class Raft:
             INFO,
             f"newRaft {self.id:x} [peers: [{peers}], term: {self.term}, "
             f"commit: {self.log.committed}, applied: {self.log.applied}, "
-            f"lastindex: {self.log.last_index()}, lastterm: {self.log.last_term()}]",
+            f"lastindex: {self.log.last_index}, lastterm: {self.log.last_term}]",
         )
 
     def _load(self, hard_state: HardState, applied: int) -> None:
@@ -153,16 +150,14 @@ class Raft:
         """
         log = self.log
         if hard_state != HardState():
-            if hard_state.commit > log.last_index():
+            if hard_state.commit > log.last_index:
                 raise InvariantError(
                     f"{self.id:x} state.commit {hard_state.commit} is out of range "
-                    f"[{log.committed}, {log.last_index()}]"
+                    f"[{log.committed}, {log.last_index}]"
                 )
             log.committed = max(log.committed, hard_state.commit)
             self.term, self.vote = hard_state.term, hard_state.vote
-        if applied > 0:
-            log.commit_to(applied)
-            log.applied_to(applied, 0)
+        log.applied_to(applied)
 
     def check(self) -> None:
         """Raise InvariantError if an invariant of the node or of its components is broken.
@@ -177,10 +172,10 @@ class Raft:
             self.read_only.check()
             for progress in self.tracker.progress.values():
                 progress.check()
-            if self.pending_conf_index > self.log.last_index():
+            if self.pending_conf_index > self.log.last_index:
                 raise InvariantError(f"configuration change {self.pending_conf_index} not in log")
-        for waiting in self.msgs_after_append:
-            if type(waiting) not in WAITING:
+        for waiting in self.responses:
+            if type(waiting) not in AFTER_APPEND:
                 raise InvariantError(f"a {type(waiting).__name__} need not wait for the disk")
 
     def soft_state(self) -> SoftState:
@@ -191,13 +186,13 @@ class Raft:
         """Return the state that must be durable: term, vote and commit index."""
         return HardState(self.term, self.vote, self.log.committed)
 
-    def send(self, message: Message) -> None:
+    def send(self, message: PeerMessage) -> None:
         """Queue an outgoing message that may be sent before pending writes are durable."""
         if message.to == self.id:
             raise InvariantError(
                 f"message should not be self-addressed when sending {type(message).__name__}"
             )
-        if type(message) in WAITING:
+        if type(message) in AFTER_APPEND:
             raise InvariantError(f"a {type(message).__name__} must wait for the disk")
         self.msgs.append(message)
 
@@ -221,15 +216,17 @@ class Raft:
         tracker = self.tracker
         tracker.reset_votes()
         self.deferred.clear()
-        last = self.log.last_index()
-        for id_, old in tracker.progress.items():
-            tracker.progress[id_] = Progress(
+        last = self.log.last_index
+        tracker.progress = {
+            id_: Progress(
                 last if id_ == self.id else 0,
                 last + 1,
                 Inflights(tracker.max_inflight, tracker.max_inflight_bytes),
                 is_learner=old.is_learner,
             )
-        self.pending_conf_index = self.uncommitted_size = 0
+            for id_, old in tracker.progress.items()
+        }
+        self.pending_conf_index = 0
         self.read_only = ReadOnly(self.read_only.option)
         # Drop the waiting reads; their requesters retry. Keeping them for a later term would need
         # unbounded memory.
@@ -271,9 +268,8 @@ class Raft:
         ours.become_replicate()
         ours.recent_active = True
         # Conservatively assume that the log holds an unapplied configuration change.
-        self.pending_conf_index = self.log.last_index()
-        if not self.append_entries((Entry(0, 0),)):
-            raise InvariantError("empty entry was dropped")
+        self.pending_conf_index = self.log.last_index
+        self.append_entries((Entry(0, 0),))
         self.trace(INFO, f"{self.id:x} became leader at term {self.term}")
 
     # Campaigning
@@ -286,7 +282,7 @@ class Raft:
         progress = self.tracker.progress.get(self.id)
         if progress is None or progress.is_learner:
             return False
-        return not self.log.has_next_or_in_progress_snapshot()
+        return not self.log.is_snapshot_pending
 
     def hup(self, campaign_type: CampaignType) -> None:
         """Start an election campaign, unless this node is not allowed to.
@@ -298,7 +294,7 @@ class Raft:
             self.trace(DEBUG, f"{self.id:x} ignoring MsgHup because already leader")
         elif not self.promotable():
             self.trace(WARN, f"{self.id:x} is unpromotable and can not campaign")
-        elif self._has_unapplied_conf_changes():
+        elif self.log.conf_indexes and self.log.conf_indexes[0] <= self.log.committed:
             self.trace(
                 WARN,
                 f"{self.id:x} cannot campaign at term {self.term} since there are still "
@@ -307,13 +303,6 @@ class Raft:
         else:
             self.trace(INFO, f"{self.id:x} is starting a new election at term {self.term}")
             self.campaign(campaign_type)
-
-    def _has_unapplied_conf_changes(self) -> bool:
-        log = self.log
-        if log.applied >= log.committed:
-            return False
-        pages = log.scan(log.applied + 1, log.committed + 1, log.max_applying_size)
-        return any(entry.type != TYPE_NORMAL for page in pages for entry in page)
 
     def campaign(self, campaign_type: CampaignType) -> None:
         """Become a candidate or pre-candidate, and request votes."""
@@ -330,13 +319,13 @@ class Raft:
         """
         pre = campaign_type is CampaignType.PRE_ELECTION
         term = self.term + 1 if pre else self.term
-        index, log_term = self.log.last_index(), self.log.last_term()
+        index, log_term = self.log.last_index, self.log.last_term
         context = CAMPAIGN_TRANSFER if campaign_type is CampaignType.TRANSFER else b""
         request = MsgPreVote if pre else MsgVote
         response = MsgPreVoteResp if pre else MsgVoteResp
         for id_ in sorted(self.tracker.config.all_voters()):
             if id_ == self.id:
-                self.msgs_after_append.append(response(id_, id_, term))
+                self.own_responses.append(response(id_, id_, term))
                 continue
             self.trace(
                 INFO,
@@ -347,56 +336,20 @@ class Raft:
 
     # The log
 
-    def append_entries(self, entries: tuple[Entry, ...]) -> bool:
-        """Append entries as the leader, assigning their term and index.
-
-        Returns False if they would exceed the limit on uncommitted data.
-        """
-        size = payload_size(entries)
-        if not self._increase_uncommitted_size(size):
-            self.trace(
-                WARN,
-                f"{self.id:x} appending new entries to log would exceed uncommitted "
-                "entry size limit; dropping proposal",
-            )
-            return False
-        term = self.term
-        index = self.log.last_index()
+    def append_entries(self, entries: Sequence[Entry]) -> None:
+        """Append entries as the leader, assigning their term and index."""
+        term, index = self.term, self.log.last_index
         placed = []
         for entry in entries:
             index += 1
             placed.append(Entry(term, index, entry.data, entry.type))
         self.log.append(placed)
         # The leader counts towards the quorum for these entries once its own write is durable.
-        self.msgs_after_append.append(MsgAppResp(self.id, self.id, term, index))
-        return True
-
-    def _increase_uncommitted_size(self, size: int) -> bool:
-        """Count `size` more bytes as uncommitted; return False if that would exceed the limit.
-
-        A proposal is always accepted if it is empty, or if no other data is uncommitted.
-        """
-        total = self.uncommitted_size + size
-        if self.uncommitted_size > 0 and size > 0 and total > self.max_uncommitted_size:
-            return False
-        self.uncommitted_size = total
-        return True
-
-    def reduce_uncommitted_size(self, size: int) -> None:
-        """Subtract `size` bytes of applied entries from the count of uncommitted data.
-
-        The count stops at 0, because entries from before this node became leader were never added
-        to it.
-        """
-        self.uncommitted_size = max(self.uncommitted_size - size, 0)
+        self.own_responses.append(MsgAppResp(self.id, self.id, term, index))
 
     def committed_entry_in_current_term(self) -> bool:
         """Return whether an entry of the current term has been committed."""
-        return self.log.term_or_zero(self.log.committed) == self.term
-
-    def applied_to(self, index: int, size: int) -> None:
-        """Record that entries up to `index`, of `size` bytes in total, have been applied."""
-        self.log.applied_to(max(index, self.log.applied), size)
+        return self.log.term(self.log.committed) == self.term
 
     def may_leave_joint(self) -> bool:
         """Return whether this leader should now leave a joint configuration automatically."""

@@ -142,15 +142,13 @@ class Progress:
         self._check()
 
     def sent_entries(self, count: int, size: int) -> None:
-        """Record a sent MsgApp with `count` entries and `size` bytes of data."""
+        """Record a sent MsgApp with `count` entries, at least one, and `size` bytes of data."""
         if self.state is REPLICATE:
-            if count > 0:
-                self.next += count
-                self.inflights.add(self.next - 1, size)
-            self.msg_app_flow_paused = self.inflights.full()
+            self.next += count
+            self.inflights.add(self.next - 1, size)
+            self.msg_app_flow_paused = self.inflights.is_full
         elif self.state is PROBE:
-            if count > 0:
-                self.msg_app_flow_paused = True
+            self.msg_app_flow_paused = True
         else:
             raise InvariantError(f"sending append in unhandled state {self.state}")
 
@@ -202,5 +200,5 @@ class Progress:
         if not self.recent_active:
             parts.append("inactive")
         if count := len(self.inflights):
-            parts.append(f"inflight={count}" + ("[full]" if self.inflights.full() else ""))
+            parts.append(f"inflight={count}" + ("[full]" if self.inflights.is_full else ""))
         return " ".join(parts)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from enum import IntEnum
+from itertools import repeat
 from typing import Final
 
 INFINITY: Final = (1 << 64) - 1
@@ -31,11 +32,9 @@ def majority_committed_index(voters: Collection[int], acked: Mapping[int, int]) 
 
     A voter that is missing from `acked` counts as having acknowledged index 0.
     """
-    count = len(voters)
-    if count == 0:
+    if not voters:
         return INFINITY
-    indexes = sorted([acked.get(voter, 0) for voter in voters])
-    return indexes[count - (count // 2 + 1)]
+    return sorted(map(acked.get, voters, repeat(0)))[(len(voters) - 1) // 2]
 
 
 def majority_vote_result(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResult:

@@ -39,71 +39,55 @@ class ReadOnly:
 
     Invariants:
 
-    - The pending reads have the positions confirmed+1 .. confirmed+len(unconfirmed), in order.
+    - The pending reads have the positions confirmed+1 .. asked, in order.
     - An acknowledgement never exceeds the last position.
     """
 
-    __slots__ = ("_acks", "_confirmed", "_unconfirmed", "heard", "option")
+    __slots__ = ("acks", "asked", "confirmed", "heard", "newest", "option", "pending")
 
     def __init__(self, option: ReadOnlyOption) -> None:
         self.option = option
-        self._acks: dict[int, int] = {}
-        self._confirmed = 0
-        self._unconfirmed: deque[tuple[MsgReadIndex, int]] = deque()
+        self.pending: deque[tuple[MsgReadIndex, int]] = deque()
+        """The unconfirmed reads, each with the commit index at its arrival."""
+        self.asked = 0
+        """The position of the most recently queued read."""
+        self.confirmed = 0
+        """The position of the last read that a quorum has confirmed."""
+        self.acks: dict[int, int] = {}
+        """The position of the last read that each member has acknowledged."""
+        self.newest = b""
+        """`asked`, encoded for a heartbeat's `context`; empty if no read is pending."""
         self.heard = b""
         """On a follower: the newest read position that the leader has sent in this term."""
 
-    @property
-    def confirmed(self) -> int:
-        """The position (sequence number) of the last read that a quorum has confirmed."""
-        return self._confirmed
-
     def check(self) -> None:
         """Raise InvariantError if a member has acknowledged a read that was never queued."""
-        last = self._confirmed + len(self._unconfirmed)
-        if self._acks and max(self._acks.values()) > last:
-            raise InvariantError(f"acknowledged {self._acks}, but the last position is {last}")
+        last = self.confirmed + len(self.pending)
+        if max(self.acks.values(), default=0) > last or self.asked != last:
+            raise InvariantError(f"acknowledged {self.acks}, but the last position is {last}")
 
-    @property
-    def asked(self) -> int:
-        """The position (sequence number) of the most recently queued read."""
-        return self._confirmed + len(self._unconfirmed)
+    def add_request(self, leader: int, index: int, request: MsgReadIndex) -> None:
+        """Queue a read that arrived while the commit index was `index`. The leader confirms it."""
+        self.pending.append((request, index))
+        self.acks[leader] = self.asked = self.asked + 1
+        self.newest = self.asked.to_bytes(8, "little")
 
-    def has_pending(self) -> bool:
-        """Return whether any read is waiting for confirmation."""
-        return bool(self._unconfirmed)
+    def acknowledge(
+        self, member: int, context: bytes, config: TrackerConfig
+    ) -> list[tuple[MsgReadIndex, int]]:
+        """Record that a member has acknowledged all reads up to the position in `context`.
 
-    def acknowledged(self, member: int) -> int:
-        """Return the position of the last read that a member has acknowledged."""
-        return self._acks.get(member, 0)
-
-    def add_request(self, index: int, request: MsgReadIndex) -> None:
-        """Queue a read that arrived while the commit index was `index`."""
-        self._unconfirmed.append((request, index))
-
-    def newest(self) -> bytes:
-        """Return the newest pending read's sequence number, encoded for a heartbeat's `context`.
-
-        The result is empty if no read is pending.
-        """
-        if not self._unconfirmed:
-            return b""
-        return (self._confirmed + len(self._unconfirmed)).to_bytes(8, "little")
-
-    def recv_ack(self, from_: int, context: bytes) -> None:
-        """Record that a member has acknowledged all reads up to the sequence number in `context`.
-
-        A number beyond the newest read was never sent by this leader, and is ignored.
+        Removes and returns the reads that a quorum has now confirmed. A position beyond the newest
+        read was never sent by this leader, and is ignored.
         """
         position = int.from_bytes(context, "little")
-        if position <= self._confirmed + len(self._unconfirmed):
-            self._acks[from_] = max(self._acks.get(from_, 0), position)
-
-    def maybe_advance(self, config: TrackerConfig) -> list[tuple[MsgReadIndex, int]]:
-        """Remove and return the reads that a quorum has newly confirmed, with their indexes."""
-        confirmed = joint_committed_index(config.voters, config.voters_outgoing, self._acks)
-        count = confirmed - self._confirmed
-        if count <= 0:
-            return []
-        self._confirmed = confirmed
-        return [self._unconfirmed.popleft() for _ in range(count)]
+        if self.acks.get(member, 0) < position <= self.asked:
+            self.acks[member] = position
+        confirmed = joint_committed_index(config.voters, config.voters_outgoing, self.acks)
+        reads = []
+        while self.confirmed < confirmed:
+            self.confirmed += 1
+            reads.append(self.pending.popleft())
+        if not self.pending:
+            self.newest = b""
+        return reads

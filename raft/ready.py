@@ -1,9 +1,9 @@
-"""Defines Ready, the batch of writes, messages and applies that Raft asks its caller to do."""
+"""Defines Ready, the batch of writes and messages that Raft asks its caller to do."""
 
 from __future__ import annotations
 
 from trouped.base.records import slotted
-from trouped.raft.messages import Message
+from trouped.raft.messages import AfterAppend, PeerMessage
 from trouped.raft.roles import ReadState, SoftState
 from trouped.raft.state import Entry, HardState, Snapshot
 
@@ -12,27 +12,25 @@ from trouped.raft.state import Entry, HardState, Snapshot
 class Ready:
     """A batch of work that a Raft node hands to its driver, the code that does the I/O.
 
-    The driver writes, sends and applies, in that order, and then calls advance():
+    The driver does the following, and gives the node no messages or ticks meanwhile:
 
-    - Write hard_state, snapshot and entries. Sync only if must_sync is set; it is safe to lose a
-      change of the commit index alone.
-    - Send the message types in messages.AFTER_APPEND only after that write. The others, notably
-      MsgApp, may be sent before it.
-    - Apply committed_entries after the write, because some may be among this Ready's entries.
+    1. It writes `snapshot`, `entries` and `hard_state`, and syncs them if `must_sync` is set. It
+       is safe to lose a change of the commit index alone.
+    2. It sends `messages`, which need not wait for the sync.
+    3. After the sync it sends `responses`, and calls `RawNode.advance`.
 
-    With async_storage_writes, `messages` contains a MsgStorageAppend and a MsgStorageApply that
-    describe the same work. Committed entries are then always durable, and advance() is not called.
-    Requests of each kind must be processed in order. A snapshot may overtake entries that are
-    waiting to be applied; the entries at or below its index are skipped but still acknowledged.
+    The driver reads committed entries from `Raft.log` at its own pace, and applies only those that
+    it has synced. It reports its progress with `RawNode.applied_to`.
     """
 
-    soft_state: SoftState | None = None
-    """The leader and role, if they changed since the last Ready."""
+    messages: list[PeerMessage]
+    responses: list[AfterAppend]
+    """The votes and acknowledgements for peers, which promise that the writes are durable."""
+    read_states: list[ReadState]
+    entries: tuple[Entry, ...] = ()
+    must_sync: bool = False
     hard_state: HardState | None = None
     """The term, vote and commit index, if they changed since the last Ready."""
-    read_states: tuple[ReadState, ...] = ()
-    entries: tuple[Entry, ...] = ()
+    soft_state: SoftState | None = None
+    """The leader and role, if they changed since the last Ready."""
     snapshot: Snapshot | None = None
-    committed_entries: tuple[Entry, ...] = ()
-    messages: tuple[Message, ...] = ()
-    must_sync: bool = False

@@ -5,16 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from trouped.raft.config import DEBUG
-from trouped.raft.errors import (
-    CompactedError,
-    InvariantError,
-    SnapshotTemporarilyUnavailableError,
-    UnavailableError,
-)
+from trouped.raft.errors import InvariantError
 from trouped.raft.messages import MsgApp, MsgHeartbeat, MsgSnap, MsgTimeoutNow
-from trouped.raft.progress import REPLICATE, Progress
+from trouped.raft.progress import REPLICATE, SNAPSHOT, Progress
 from trouped.raft.size import payload_size
-from trouped.raft.state import Entry
 
 if TYPE_CHECKING:
     from trouped.raft.node import Raft
@@ -48,7 +42,7 @@ def bcast_append(r: Raft) -> None:
 def send_backlog(r: Raft, to: int) -> None:
     """Send a follower the commit index, and as many of the entries it lacks as may be in flight."""
     r.deferred.discard(to)
-    progress, last = r.tracker.progress[to], r.log.last_index()
+    progress, last = r.tracker.progress[to], r.log.last_index
     while maybe_send_append(r, to, send_if_empty=True) and progress.next <= last:
         pass
 
@@ -58,27 +52,24 @@ def maybe_send_append(r: Raft, to: int, *, send_if_empty: bool) -> bool:
 
     Returns whether a message was sent.
     """
-    progress = r.tracker.progress[to]
-    if progress.is_paused():
+    progress, log = r.tracker.progress[to], r.log
+    if progress.msg_app_flow_paused or progress.state is SNAPSHOT:
         return False
     prev_index = progress.next - 1
-    has_all = prev_index == r.log.last_index()
-    if has_all and not send_if_empty:
-        return False
-    entries: tuple[Entry, ...] = ()
-    try:
-        prev_term = r.log.term(prev_index)
-        # A full window still allows an empty MsgApp, which carries the commit index.
-        if not has_all and (progress.state is not REPLICATE or not progress.inflights.full()):
-            entries = r.log.entries(progress.next, r.max_msg_size)
-    except (CompactedError, UnavailableError):
+    prev_term = log.term(prev_index)
+    if prev_term is None:
         return _maybe_send_snapshot(r, to, progress)
-    if not entries and not send_if_empty:
+    # A full window still allows an empty MsgApp, which carries the commit index.
+    if prev_index < log.last_index and not progress.inflights.is_full:
+        entries = log.entries(progress.next, log.last_index, r.max_msg_size)
+        progress.sent_entries(len(entries), payload_size(entries))
+    elif send_if_empty:
+        entries = ()
+        progress.msg_app_flow_paused = progress.inflights.is_full
+    else:
         return False
-    committed = r.log.committed
-    r.send(MsgApp(to, r.id, r.term, prev_term, prev_index, entries, committed))
-    progress.sent_entries(len(entries), payload_size(entries))
-    progress.sent_commit = committed
+    progress.sent_commit = log.committed
+    r.msgs.append(MsgApp(to, r.id, r.term, prev_term, prev_index, entries, log.committed))
     return True
 
 
@@ -86,21 +77,13 @@ def _maybe_send_snapshot(r: Raft, to: int, progress: Progress) -> bool:
     if not progress.recent_active:
         r.trace(DEBUG, f"ignore sending snapshot to {to:x} since it is not recently active")
         return False
-    try:
-        snapshot = r.log.snapshot()
-    except SnapshotTemporarilyUnavailableError:
-        r.trace(
-            DEBUG,
-            f"{r.id:x} failed to send snapshot to {to:x} because snapshot is "
-            "temporarily unavailable",
-        )
-        return False
+    snapshot = r.log.snapshot
     metadata = snapshot.metadata
     if metadata.index == 0:
         raise InvariantError("need non-empty snapshot")
     r.trace(
         DEBUG,
-        f"{r.id:x} [firstindex: {r.log.first_index()}, commit: {r.log.committed}] sent "
+        f"{r.id:x} [firstindex: {r.log.first_index}, commit: {r.log.committed}] sent "
         f"snapshot[index: {metadata.index}, term: {metadata.term}] to {to:x} [{progress}]",
     )
     progress.become_snapshot(metadata.index)
@@ -124,7 +107,7 @@ def send_heartbeat(r: Raft, to: int) -> None:
     progress = r.tracker.progress[to]
     # Never send a commit index beyond what the follower has acknowledged; it may lack the rest.
     progress.sent_commit = commit = min(progress.match, r.log.committed)
-    r.send(MsgHeartbeat(to, r.id, r.term, commit, r.read_only.newest()))
+    r.send(MsgHeartbeat(to, r.id, r.term, commit, r.read_only.newest))
 
 
 def send_timeout_now(r: Raft, to: int) -> None:

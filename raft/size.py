@@ -24,15 +24,10 @@ def entry_size(entry: Entry) -> int:
     return size
 
 
-def entries_size(entries: Sequence[Entry]) -> int:
-    """Return the total encoded size of entries."""
-    return sum(map(entry_size, entries))
-
-
 def payload_size(entries: Sequence[Entry]) -> int:
     """Return the total size of the entries' data, without their headers.
 
-    The limits on in-flight bytes and on uncommitted bytes are measured this way.
+    The limit on in-flight bytes is measured this way.
     """
     size = 0
     for entry in entries:

@@ -73,6 +73,6 @@ def status(r: Raft) -> Status:
         applied=r.log.applied,
         lead_transferee=r.lead_transferee,
         config=r.tracker.config,
-        last_index=r.log.last_index(),
+        last_index=r.log.last_index,
         progress=progress,
     )

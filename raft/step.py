@@ -6,8 +6,8 @@
    (Raft thesis, 4.2.3 and 9.6).
 3. A message with a lower term is ignored. A stale leader or pre-candidate may be answered with the
    current term, so that it does not stay in its old term.
-4. Vote requests, and acknowledgements from local storage, are handled the same in every role. Other
-   messages go to the handlers of the current role.
+4. Vote requests are handled the same in every role. Other messages go to the handlers of the
+   current role.
 """
 
 from __future__ import annotations
@@ -38,8 +38,6 @@ from trouped.raft.messages import (
     MsgReadIndexResp,
     MsgSnap,
     MsgSnapStatus,
-    MsgStorageAppendResp,
-    MsgStorageApplyResp,
     MsgTimeoutNow,
     MsgTransferLeader,
     MsgUnreachable,
@@ -48,8 +46,7 @@ from trouped.raft.messages import (
 )
 from trouped.raft.node import Raft
 from trouped.raft.roles import LEADER, CampaignType, StateType
-from trouped.raft.size import NO_LIMIT, entries_size, payload_size
-from trouped.raft.state import Entry, Snapshot
+from trouped.raft.state import Entry
 
 Handlers = Mapping[type[Message], Callable[[Raft, Any], None]]
 
@@ -128,22 +125,11 @@ def _on_lower_term(r: Raft, message: Message) -> None:
     if isinstance(message, MsgApp | MsgHeartbeat) and (r.check_quorum or r.pre_vote):
         # With check-quorum or pre-vote, this node's vote requests cannot depose that stale leader,
         # so the leader might never learn of the higher term. This response makes it step down.
-        r.msgs_after_append.append(MsgAppResp(message.from_, r.id, r.term))
+        r.responses.append(MsgAppResp(message.from_, r.id, r.term))
     elif isinstance(message, MsgPreVote):
         # The sender may have the longer log but be stuck at a lower term.
         _trace_vote(r, "rejected", message)
-        r.msgs_after_append.append(MsgPreVoteResp(message.from_, r.id, r.term, True))
-    elif isinstance(message, MsgStorageAppendResp):
-        # Entries written in an earlier term may have been replaced; a later response will cover
-        # them.
-        if message.index:
-            r.trace(
-                INFO,
-                f"{r.id:x} [term: {r.term}] ignored entry appends from a MsgStorageAppendResp "
-                f"message with lower term [term: {message.term}]",
-            )
-        if message.snapshot is not None:
-            _applied_snapshot(r, message.snapshot)
+        r.responses.append(MsgPreVoteResp(message.from_, r.id, r.term, True))
     else:
         r.trace(
             INFO,
@@ -177,40 +163,18 @@ def on_vote(r: Raft, message: MsgVote | MsgPreVote) -> None:
     if can_vote and r.log.is_up_to_date(message.index, message.log_term):
         _trace_vote(r, "cast", message)
         # Respond with the requested term, because a pre-vote concerns a term we are not in.
-        r.msgs_after_append.append(response(message.from_, r.id, message.term))
+        r.responses.append(response(message.from_, r.id, message.term))
         if not pre:
             r.election_elapsed = 0
             r.vote = message.from_
     else:
         _trace_vote(r, "rejected", message)
-        r.msgs_after_append.append(response(message.from_, r.id, r.term, True))
+        r.responses.append(response(message.from_, r.id, r.term, True))
 
 
-def on_storage_append_resp(r: Raft, message: MsgStorageAppendResp) -> None:
-    """Mark entries or a snapshot as stable, now that the local write is durable."""
-    if message.index:
-        r.log.unstable.stable_to(message.index, message.log_term)
-    if message.snapshot is not None:
-        _applied_snapshot(r, message.snapshot)
-
-
-def on_storage_apply_resp(r: Raft, message: MsgStorageApplyResp) -> None:
-    """Advance the applied index, now that the local state machine has applied entries."""
-    entries = message.entries
-    if entries:
-        size = 0 if r.log.max_applying_size >= NO_LIMIT else entries_size(entries)
-        _applied_to(r, entries[-1].index, size)
-        r.reduce_uncommitted_size(payload_size(entries))
-
-
-def _applied_snapshot(r: Raft, snapshot: Snapshot) -> None:
-    index = snapshot.metadata.index
-    r.log.unstable.stable_snap_to(index)
-    _applied_to(r, index, 0)
-
-
-def _applied_to(r: Raft, index: int, size: int) -> None:
-    r.applied_to(index, size)
+def applied_to(r: Raft, index: int) -> None:
+    """Advance the applied index, and leave a joint configuration if that is then due."""
+    r.log.applied_to(index)
     if r.may_leave_joint():
         _leave_joint(r)
 
@@ -233,10 +197,10 @@ def _leave_joint(r: Raft) -> None:
 
 
 def _trace_vote(r: Raft, verb: str, message: MsgVote | MsgPreVote, reason: str = "") -> None:
-    last = r.log.last_index()
+    last = r.log.last_index
     r.trace(
         INFO,
-        f"{r.id:x} [logterm: {r.log.last_term()}, index: {last}, vote: {r.vote:x}] {verb} "
+        f"{r.id:x} [logterm: {r.log.last_term}, index: {last}, vote: {r.vote:x}] {verb} "
         f"{type(message).__name__} {'for' if verb == 'cast' else 'from'} {message.from_:x} "
         f"[logterm: {message.log_term}, index: {message.index}] at term {r.term}"
         + (f": {reason}" if reason else ""),
@@ -247,8 +211,6 @@ _ANY: Final[Handlers] = {
     MsgHup: on_hup,
     MsgVote: on_vote,
     MsgPreVote: on_vote,
-    MsgStorageAppendResp: on_storage_append_resp,
-    MsgStorageApplyResp: on_storage_apply_resp,
 }
 _FOLLOWER: Final[Handlers] = {
     MsgProp: follower.on_prop,

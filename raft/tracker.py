@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
+from operator import attrgetter
 from typing import Final
 
 from trouped.base.records import message
@@ -17,6 +18,7 @@ from trouped.raft.quorum import (
 from trouped.raft.state import ConfState
 
 NO_MEMBERS: Final[frozenset[int]] = frozenset()
+_MATCH: Final = attrgetter("match")
 
 
 @message
@@ -69,6 +71,7 @@ class Tracker:
 
     Invariants:
     - `progress` has exactly the members of the configuration, in ascending order of id.
+    - `progress` is a new dictionary in each term, role and configuration.
     - `singleton` is the id of the only voter, or 0 if there is not exactly one.
     """
 
@@ -96,14 +99,20 @@ class Tracker:
         """Return the highest index that a quorum has acknowledged."""
         if self.singleton:
             return self.progress[self.singleton].match
-        matches = {id_: progress.match for id_, progress in self.progress.items()}
+        matches = dict(zip(self.progress, map(_MATCH, self.progress.values()), strict=True))
         config = self.config
         return joint_committed_index(config.voters, config.voters_outgoing, matches)
 
     def quorum_active(self) -> bool:
         """Return whether a quorum has responded since the last quorum check."""
-        votes = {i: p.recent_active for i, p in self.progress.items() if not p.is_learner}
-        return self.vote_result(votes) is VoteResult.WON
+        return self.is_quorum({id_ for id_, each in self.progress.items() if each.recent_active})
+
+    def is_quorum(self, members: Set[int]) -> bool:
+        """Return whether `members` include a majority of the voters, in each half if joint."""
+        voters, outgoing = self.config.voters, self.config.voters_outgoing
+        return 2 * len(voters & members) > len(voters) and (
+            not outgoing or 2 * len(outgoing & members) > len(outgoing)
+        )
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
         """Return whether `votes` wins, loses or is still pending in the active configuration."""

@@ -6,14 +6,15 @@ Receives  Propose, ProposeChange, ReadIndex and TransferLeader from gateways; Ap
           applier; Durable, SnapshotStatus and SnapshotReceived from the snapshotter; PeerReceived,
           PeerLinks and PeerPlaces from the transport; Propose from the lessor and the compactor;
           Flush, Tick.
-Sends     Apply and InstallSnapshot to the applier (apply_queue.py); ReadStates and LeaderIs to
-          gateways; Grant to the lessor and the compactor; SendSnapshot to the snapshotter;
-          PeerMessages and PeersChanged to the transport.
+Sends     Apply and InstallSnapshot to the applier (apply_queue.py);
+          ReadStates and LeaderIs to gateways; Grant to the lessor and the compactor; SendSnapshot
+          to the snapshotter; PeerMessages and PeersChanged to the transport.
 Crashes   on a failed sync (the page cache cannot be trusted after one), on a Raft log that ends
           before the database's applied index, and on any other message.
 
-This module builds the components and feeds messages and time into the core. ready.py processes the
-core's output. Most handlers only queue work: `flush` does it once per batch of messages.
+Handlers step the core or queue a request. `flush` then does the work of the whole batch of
+messages: it submits the queued requests, sends what is due, and carries out the core's output
+(ready.py). Everything else runs on the Raft tick, or when its own input changes.
 """
 
 from __future__ import annotations
@@ -41,20 +42,20 @@ from trouped.actors.messages import (
     SnapshotStatus,
     TransferLeader,
 )
-from trouped.actors.metrics.layout import Histogram, RaftMetric
+from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.peering.admission import Admission
 from trouped.actors.peering.codec import decode_peer
 from trouped.actors.raft_node.applied import AppliedProgress
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.batching.client_activity import CONTEXT, ClientActivity
+from trouped.actors.raft_node.batching.proposals import Proposals
+from trouped.actors.raft_node.batching.reads import PendingReads
 from trouped.actors.raft_node.batching.replication import Replicator
-from trouped.actors.raft_node.batching.rounds import RequestBatcher
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.core import make_core
 from trouped.actors.raft_node.elections import Elections, Leave
 from trouped.actors.raft_node.leadership import Leadership
-from trouped.actors.raft_node.log import BACKLOG_BYTES_MAX, RaftLog, SyncHistogram
-from trouped.actors.raft_node.log_writer import LogWriter
+from trouped.actors.raft_node.log import BACKLOG_BYTES_MAX, DurableLog
 from trouped.actors.raft_node.peer_receiver import PeerReceiver
 from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.ready import ReadyProcessor
@@ -65,15 +66,14 @@ from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.raft_node.stalls import Stalls
 from trouped.actors.runtime.base import Actor, handles, run
-from trouped.actors.runtime.disk_reserve import LogSpace
+from trouped.actors.runtime.batching import LAZY_SECONDS
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState
 from trouped.raft.election_timer import ElectionTimer
-from trouped.raft.errors import InvariantError, ProposalDroppedError, StepPeerNotFoundError
+from trouped.raft.errors import InvariantError, StepPeerNotFoundError
 from trouped.raft.messages import (
-    Message,
     MsgApp,
     MsgAppResp,
     MsgHeartbeatResp,
@@ -81,6 +81,7 @@ from trouped.raft.messages import (
     MsgReadIndex,
     PeerMessage,
 )
+from trouped.raft.roles import LEADER
 from trouped.raft.state import Entry, EntryType
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Flush, Tick
@@ -88,6 +89,7 @@ from trouped.transport.local.streams import Welcome
 
 ADMISSION_SECONDS: Final = 0.02
 """How often a starting member checks whether its peers have admitted it."""
+LAZY_NS: Final = int(LAZY_SECONDS * 1e9)
 
 
 class RaftNode(Actor):
@@ -106,7 +108,6 @@ class RaftNode(Actor):
         self._clients = ClientActivity(self.shm)
         self._reject_log = RejectLog(self.log, self.count)
         self._random = random.SystemRandom()
-        self._transport_is_new = False
         self._refuses_entries = False
         self._sole_voter = SoleVoter(self._shared)
 
@@ -118,114 +119,85 @@ class RaftNode(Actor):
         recovered = recover(self.context, self.log, self._shared.wal_resume_at)
         self._id = recovered.member_id
         self._cluster_id = recovered.cluster_id
-        self._log = self._open_log(recovered)
-        self._storage = self._log.storage
+        self._node = make_core(
+            self._id,
+            recovered.stored,
+            election_ticks=round(self._election_timeout / self._tick_length),
+            pre_vote=config.pre_vote,
+            rng=self._random.randrange,
+        )
+        self._raft = self._node.raft
         # A new Raft log has one entry per initial member, and none if the member is joining. With
         # exactly one entry there is no peer to ask for admission.
-        asks = recovered.is_first and self._storage.last_index() != 1
+        asks = recovered.is_first and self._raft.log.last_index != 1
         self._admission = Admission(
             self._id,
             lambda: self._transport.standing,
             asks=asks and not config.unsafe_rejoin,
         )
-        self._node = make_core(
-            self._id,
-            self._storage,
-            recovered.applied_index,
-            election_ticks=round(self._election_timeout / self._tick_length),
-            pre_vote=config.pre_vote,
-            rng=self._random.randrange,
-        )
-        self._build_components(recovered)
+        self._build_write_path(recovered)
         self._shared.is_first = int(recovered.is_first)
         self._shared.member_id = self._id
         self._shared.cluster_id = self._cluster_id
-        self.metric(RaftMetric.SNAPSHOT_INDEX, self._log.snapshot_index)
         self._elections = Elections(
             self._node,
-            force_window_seconds=self._leadership.role_status.take_force_window(
-                self._leadership.term
-            ),
+            force_window_seconds=self._leadership.role_status.take_force_window(self._raft.term),
             fast_forward=config.initial_election_tick_advance,
             heartbeat_interval=self._tick_length,
             election_timeout=self._election_timeout,
-            round_trip=lambda: self._peers.longest_round_trip() + self._log.sync_ns / 1e9,
+            round_trip=lambda: self._peers.longest_round_trip() + self._disk.sync_ns / 1e9,
         )
         self._election_timer = ElectionTimer(
             self._node,
             lambda: self._peers.answered_after(time.monotonic() - self._election_timeout),
+            lambda: self._disk.time_sync() / self._tick_length,
         )
         self._stalls = Stalls(self, self._node, self._tick_length)
-        self._elections.alone(self._applied.conf_state.voters)
-        while self._ready.process():
+        self._elections.alone(recovered.stored.conf_state.voters)
+        while self._ready.process(time.monotonic()):
             pass
 
-    def _open_log(self, recovered: Recovered) -> RaftLog:
-        config = self.context.config
-
-        def watch(descriptor: int) -> None:
-            self.actor_inbox.watch(descriptor, self._writer.sync_finished)
-
-        def publish_sync_start(since_ns: int) -> None:
-            self._shared.sync_since_ns = since_ns
-
-        return RaftLog(
-            recovered,
-            snapshot_count=config.snapshot_count,
-            catchup=config.snapshot_catchup_entries,
-            max_wals=config.max_wals,
-            out_of_space=LogSpace(self._shared, self.note_progress, self.log),
-            watch=watch,
-            syncs=SyncHistogram(self.shm, self.name, self.observer),
-            writes=Histogram(self.shm, self.name, RaftMetric.WAL_WRITE),
-            syncing=publish_sync_start,
-        )
-
-    def _build_components(self, recovered: Recovered) -> None:
-        node, log, sole_voter = self._node, self._log, self._sole_voter
-        self._apply_queue = apply_queue = ApplyQueue(
-            self._storage, partial(self.send, "applier"), lambda: self.links.is_open("applier")
-        )
-        apply_queue.may_apply = recovered.applied_index
+    def _build_write_path(self, recovered: Recovered) -> None:
+        node, raft = self._node, self._raft
+        self._disk = DurableLog(self, recovered.wal, raft.log, recovered.stored.conf_state)
         self._receiver = PeerReceiver(self, self._id, self._reject_log, self._step_peer_messages)
-        self._sender = sender = PeerSender(self, node, (self._cluster_id, self._id), self._receiver)
+        self._sender = PeerSender(self, node, (self._cluster_id, self._id), self._receiver)
+        self._apply_queue = ApplyQueue(
+            raft,
+            self._clients,
+            partial(self.send, "applier"),
+            partial(self.links.is_open, "applier"),
+        )
         self._snapshot_sends = SnapshotSends(node, self._send_snapshot, self.log)
         self._leadership = Leadership(self, node, self._tick_length, self._election_timeout)
-        conf_change_filter = ConfChangeFilter(node, self.context, self._peers)
         self._replicator = Replicator(node)
-        self._batcher = RequestBatcher(
-            node, self._replicator, self._step, apply_queue.remind, conf_change_filter
+        self._reads = PendingReads(node)
+        self._proposals = Proposals(
+            node,
+            self._replicator,
+            may_append=ConfChangeFilter(node, self.context, self._peers),
+            remind=self._apply_queue.remind,
+            dropped=partial(self.count, RaftMetric.PROPOSALS_FAILED),
         )
         self._applied = AppliedProgress(
-            self,
-            recovered,
+            self._applier,
             node=node,
-            log=log,
-            sender=sender,
+            disk=self._disk,
+            sender=self._sender,
+            apply_queue=self._apply_queue,
             snapshot_sends=self._snapshot_sends,
-            sole_voter=sole_voter,
             admission=self._admission,
-        )
-        self._writer = LogWriter(
-            self,
-            node=node,
-            log=log,
-            sender=sender,
-            applied=self._applied,
-            sole_voter=sole_voter,
         )
         self._ready = ReadyProcessor(
             self,
             node=node,
-            log=log,
-            writer=self._writer,
-            apply_queue=apply_queue,
-            outbox=self._writer.outbox,
+            disk=self._disk,
+            sender=self._sender,
+            apply_queue=self._apply_queue,
             snapshot_sends=self._snapshot_sends,
-            reads=self._batcher.reads,
-            clients=self._clients,
+            reads=self._reads,
             leadership=self._leadership,
-            sole_voter=sole_voter,
+            sole_voter=self._sole_voter,
         )
 
     def welcome(self, receiver: str, have: int) -> list[int]:
@@ -234,12 +206,14 @@ class RaftNode(Actor):
         If the receiver is the applier, `have` is the applier's applied index, and the raft node
         resumes sending entries after that index.
         """
+        term = self._raft.term
         if receiver == "applier":
             self._apply_queue.start(have)
             # This replaces any AppliedTo that was lost, or was sent to an earlier raft node.
-            self._applied.advance_to(min(have, self._storage.last_index()))
+            self._applied.advance_to(have)
         elif receiver == "transport":
-            self._transport_is_new = True
+            if self._elections.connected():
+                self.log.info("campaigning at once: led this term a moment ago", term=term)
         elif receiver == "lessor":
             # A new lessor cannot serve requests until it has a leader lease.
             self._leadership.renew_lease(time.monotonic())
@@ -260,14 +234,14 @@ class RaftNode(Actor):
         A batch without a session, such as the lessor's lease expiries, goes to the front of the
         queue.
         """
-        self._batcher.proposals.add(message.batch, urgent=not message.session)
+        self._proposals.add(message.batch, urgent=not message.session)
         self._clients.proposed(message.session)
         self.count(RaftMetric.REQUESTS, message.count)
 
     @handles(ReadIndex)
     def read_index(self, message: ReadIndex) -> None:
         """Queue a gateway's reads. The next Flush starts one ReadIndex round for all gateways."""
-        self._batcher.reads.note(message.gateway, message.id)
+        self._reads.add(message.gateway, message.id)
 
     @handles(TransferLeader)
     def transfer_leader(self, message: TransferLeader) -> None:
@@ -277,7 +251,8 @@ class RaftNode(Actor):
     @handles(ProposeChange)
     def propose_change(self, message: ProposeChange) -> None:
         """Queue a membership change. The leader decides whether it is valid (conf_changes.py)."""
-        self._batcher.change(Entry(0, 0, message.data, EntryType(message.kind)))
+        entry = Entry(0, 0, message.data, EntryType(message.kind))
+        self._proposals.add_other(MsgProp(self._id, self._id, 0, (entry,)))
 
     @handles(AppliedTo)
     def applied_to(self, message: AppliedTo) -> None:
@@ -290,7 +265,7 @@ class RaftNode(Actor):
     @handles(Durable)
     def durable(self, message: Durable) -> None:
         """Compact the Raft log, if due, up to an index that the database now holds durably."""
-        self._applied.database_durable(message)
+        self._applied.database_durable(message.applied_index)
 
     # --- peers -----------------------------------------------------------------------------------
 
@@ -302,28 +277,22 @@ class RaftNode(Actor):
     def _step_peer_messages(self, messages: list[PeerMessage]) -> None:
         if not self._admission.granted():
             return
-        for received in messages:
-            if type(received) is MsgProp:
-                self._batcher.forwarded_proposal(received)
-            elif type(received) is MsgReadIndex:
-                self._batcher.forwarded_read(received, time.monotonic())
-            elif not (self._refuses_entries and type(received) is MsgApp):
-                self._step(received)
-                if type(received) is MsgAppResp:
-                    self._replicator.acknowledged_entries(received.from_, time.monotonic())
-                elif type(received) is MsgHeartbeatResp:
-                    self._replicator.acknowledged_reads(received.from_, time.monotonic())
-
-    def _step(self, received: Message) -> None:
-        try:
-            self._node.step(received)
-        except ProposalDroppedError:  # its gateway will propose it again
-            self.count(RaftMetric.PROPOSALS_FAILED)
-        except StepPeerNotFoundError:  # the sender was removed, or its addition is not applied yet
-            self._reject_log.note(received.from_, "not in the configuration")
-        except InvariantError:
-            check_not_rolled_back(self.context, received, self._node.raft.log.last_index())
-            raise
+        for message in messages:
+            if type(message) is MsgProp:
+                self._proposals.add_other(message)
+            elif type(message) is MsgReadIndex:
+                self._replicator.has_readers(message.from_, time.monotonic())
+                self._reads.add_forwarded(message)
+            elif not (self._refuses_entries and type(message) is MsgApp):
+                try:
+                    self._node.step(message)
+                except StepPeerNotFoundError:  # it was removed, or its addition is not applied yet
+                    self._reject_log.note(message.from_, "not in the configuration")
+                except InvariantError:
+                    check_not_rolled_back(self.context, message, self._raft.log.last_index)
+                    raise
+                if type(message) is MsgAppResp or type(message) is MsgHeartbeatResp:
+                    self._replicator.responded(message, time.monotonic())
 
     @handles(PeerPlaces)
     def peer_places(self, message: PeerPlaces) -> None:
@@ -353,8 +322,7 @@ class RaftNode(Actor):
 
         The core ignores the snapshot if it is outdated.
         """
-        if self._admission.granted():
-            self._step(decode_peer(message.payload))
+        self._step_peer_messages([decode_peer(message.payload)])
 
     # --- timers and shutdown ---------------------------------------------------------------------
 
@@ -362,7 +330,7 @@ class RaftNode(Actor):
     def tick(self, message: Tick) -> None:
         """Run timers, and tick Raft once per heartbeat interval. Missed ticks are not made up."""
         now = message.now
-        campaign_at = self._elections.tick(now) if self._election_timer.may_campaign else None
+        campaign_at = None if self._stalls.is_applier_behind else self._elections.tick(now)
         if now >= self._next_tick and not self._admission.granted():
             self._next_tick = now + ADMISSION_SECONDS
         elif now >= self._next_tick:
@@ -377,15 +345,23 @@ class RaftNode(Actor):
 
     def _tick_raft(self, now: float) -> None:
         self._admission.check_removed(now)
-        self._stalls.tick(self._apply_queue.may_apply, self._applier.applied_index)
+        self._applied.poll()
+        self._proposals.copies.forget_applied()
+        self._replicator.rank(now)
+        log, disk = self._raft.log, self._disk
+        self._stalls.tick(log.committed, self._applier.applied_index)
         is_behind = self._stalls.is_applier_behind
-        self._election_timer.tick(*self._log.sync_counts(), is_applier_behind=is_behind)
-        self._refuses_entries = is_behind and self._log.memory_bytes > BACKLOG_BYTES_MAX
+        self._election_timer.tick(
+            disk.sync_ns / 1e9 / self._tick_length,
+            (now - disk.synced_at_ns / 1e9) / self._tick_length,
+            is_applier_behind=is_behind,
+        )
+        self._refuses_entries = is_behind and log.size_bytes > BACKLOG_BYTES_MAX
         self._elections.raft_ticked(self._transport.active_peers)
         self._leadership.tick(now)
         if not self._node.is_leader and self._clients.signal_due(now):
             self._node.read_index(CONTEXT)
-        self._log.prepare()
+        disk.prepare()
         self._snapshot_sends.tick(now)
         self._reject_log.flush(now)
         self._sender.tick(now)
@@ -406,79 +382,39 @@ class RaftNode(Actor):
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:
-        """Do the work that the handlers have queued, now that the mailbox is empty.
-
-        Proposals and reads go to the core, new entries are appended and synced, and committed
-        entries are sent to the applier.
-        """
-        log = self._log
-        if log.has_synced:
-            self._writer.sync_finished()
-        self._poll_applier()
-        if not self._sole_voter.active and len(self._applied.conf_state.voters) == 1:
+        """Submit the queued requests, carry out the core's output, and feed the applier."""
+        raft, log = self._raft, self._raft.log
+        if raft.tracker.singleton and not self._sole_voter.active:
             self._lead_alone()
-        if self._transport_is_new:
-            self._transport_is_new = False
-            if self._elections.connected():
-                term = self._leadership.term
-                self.log.info("campaigning at once: led this term a moment ago", term=term)
-        self._advance_raft()
-        self._writer.send_queued()
-        self._send_committed_entries()
-        if not log.settled and log.wake_when_synced(wanted=self._writer.is_sync_awaited()):
-            self.actor_inbox.wake_at(time.monotonic())
-
-    def _poll_applier(self) -> None:
-        """Read the applied index from shared memory, and acknowledge its entries to the core."""
-        index = self._applier.applied_index
-        if index > self._applied.index:
-            self._applied.advance_to(min(index, self._storage.last_index()))
-        for response in self._apply_queue.applied(self._applied.index):
-            self._node.step(response)
+        more = True
+        while more:  # the output may elect this member, or end a round for which requests wait
+            now = time.monotonic()
+            again = self._proposals.submit(now) if self._proposals.has_work else inf
+            if self._reads.has_work:
+                again = min(again, self._reads.submit(now))
+            if raft.state is LEADER and (raft.deferred or raft.read_only.pending):
+                hurry = self._disk.sync_ns > LAZY_NS
+                again = min(again, self._replicator.send_due(now, hurry=hurry))
+            more = self._ready.process(now)
+        if self._apply_queue.sent_index < log.committed:
+            again = min(again, self._apply_queue.send_due(log.committed, now))
+        if again < inf:
+            self.actor_inbox.wake_at(again)
 
     def _lead_alone(self) -> None:
         """Campaign if this member is the only voter, and enable the single-member fast path."""
-        applied, first_index = self._applied, self._leadership.term_first_index
-        self._elections.alone(applied.conf_state.voters)
-        self._sole_voter.activate_if_safe(
-            self._node, self._log, applied.conf_state, applied.index, first_index
-        )
-
-    def _advance_raft(self) -> None:
-        """Pass queued requests to the core and process its output, until neither has more to do.
-
-        The output may elect this member or end a round, so that more requests can be submitted.
-        """
-        while True:
-            now, again = time.monotonic(), inf
-            if self._batcher.has_work:
-                dropped, again = self._batcher.submit_pending(now)
-                if dropped:
-                    self.count(RaftMetric.PROPOSALS_FAILED, dropped)
-            if self._node.is_leader:
-                changing = bool(self._log.conf_indexes)
-                again = min(again, self._replicator.send_due(now, hurry=changing))
-            if not self._ready.process():
-                self.actor_inbox.wake_at(again)
-                return
-
-    def _send_committed_entries(self) -> None:
-        if self._apply_queue.is_drained:
-            return
-        # A leader never lags, because its lessor answers for the leases of the whole cluster.
-        hurry = (
-            self._node.is_leader or bool(self._log.conf_indexes) or self._clients.has_subscribers()
-        )
-        self.actor_inbox.wake_at(self._apply_queue.pull(time.monotonic(), hurry=hurry))
+        self._applied.poll()
+        self._elections.alone(self._raft.tracker.config.conf_state().voters)
+        self._sole_voter.activate_if_safe(self._node, self._leadership.term_first_index)
 
     def stats(self) -> dict[str, Any]:
         """Return the term, role and indexes and, on a leader, the progress of each follower."""
         return describe(self._node, self._id) | {
-            "applied_index": self._applied.index,
+            "applied_index": self._raft.log.applied,
             "sent_index": self._apply_queue.sent_index,
-            "last_index": self._storage.last_index(),
+            "last_index": self._raft.log.last_index,
             "outstanding_bytes": self._apply_queue.outstanding_bytes,
-            "copies_dropped": self._batcher.copies.dropped,
+            "copies_dropped": self._proposals.copies.dropped,
         }
 
 

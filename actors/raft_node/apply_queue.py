@@ -1,57 +1,56 @@
-"""Sends Raft log entries to the applier, with flow control.
+"""Sends committed Raft log entries to the applier, with flow control.
 
-Whenever the stream to the applier is opened, sending starts after the applier's applied index.
+Whenever the stream to the applier is opened, sending starts after the applier's applied index. A
+follower sends entries at most once per LAZY_SECONDS, unless one of its clients waits for them
+(actors/runtime/batching.py). A leader never lags, because its lessor answers for the leases of the
+whole cluster.
 
 Invariants:
 
-- Entries are sent in order, and each is sent once per stream.
-- Only entries that are committed and durable are sent.
+- Entries are sent in order, once per stream, and only when they are committed and durable here.
 - The bytes that are sent but not yet applied never exceed APPLY_BYTES_MAX by more than one batch.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from math import inf
 from typing import Final
 
 from trouped.actors.messages import Apply, InstallSnapshot
 from trouped.actors.peering.codec import columns
+from trouped.actors.raft_node.batching.client_activity import ClientActivity
 from trouped.actors.runtime.batching import LAZY_SECONDS
-from trouped.raft.messages import MsgStorageApply, MsgStorageApplyResp
-from trouped.raft.state import Entry
-from trouped.raft.storage import MemoryStorage
+from trouped.raft.node import Raft
+from trouped.raft.ready import Ready
+from trouped.raft.roles import LEADER
 
 APPLY_BYTES_MAX: Final = 16 << 20
 
 
 class ApplyQueue:
-    """Tracks which entries the applier may apply, has been sent, and has applied."""
+    """Tracks which entries the applier has been sent, and which of them it has applied."""
 
     def __init__(
         self,
-        storage: MemoryStorage,
+        raft: Raft,
+        clients: ClientActivity,
         send: Callable[[object, int], bool],
         is_open: Callable[[], bool],
     ) -> None:
         """`send(message, items)` sends to the applier; `is_open()` checks the stream to it."""
-        self._storage = storage
+        self._raft = raft
+        self._log = raft.log
+        self._clients = clients
         self._send = send
         self._is_open = is_open
-        self.may_apply = 0
-        """The index up to which all entries are committed and durable."""
-        self._awaited_index = 0
+        self._first_awaited = inf  # clients wait for this unsent entry, and for later ones
+        self._last_awaited = 0
         self.sent_index = 0
         self.outstanding_bytes = 0
         self._outstanding: deque[tuple[int, int]] = deque()
-        self._responses: deque[tuple[int, MsgStorageApplyResp]] = deque()
         self._lazy_until = 0.0
-
-    @property
-    def is_drained(self) -> bool:
-        """Whether `pull` has nothing to send."""
-        return self.may_apply <= self.sent_index >= self._storage.first_index() - 1
 
     def start(self, have: int) -> None:
         """Start a new stream to an applier that has applied everything up to `have`."""
@@ -59,76 +58,71 @@ class ApplyQueue:
         self.outstanding_bytes = 0
         self.sent_index = have
 
+    def applied(self, index: int) -> None:
+        """Record the applied index, which lets more entries be sent."""
+        while self._outstanding and self._outstanding[0][0] <= index:
+            self.outstanding_bytes -= self._outstanding.popleft()[1]
+
+    def awaited(self, index: int) -> None:
+        """Record that a client of this member waits for the entries up to `index`."""
+        if index > self.sent_index:
+            self._first_awaited = min(self._first_awaited, index)
+            self._last_awaited = max(self._last_awaited, index)
+
+    def before_sync(self, ready: Ready, now: float) -> None:
+        """Note which of the new entries are awaited, and send what need not wait for their sync."""
+        entries, log = ready.entries, self._log
+        if not entries:
+            return
+        if self._raft.state is not LEADER and self._clients.awaits(entries):
+            self.awaited(log.last_index)
+        # A new leader's commit index, or one that commits a membership change, is synced first.
+        if self.sent_index < log.committed and not (log.conf_indexes or ready.soft_state):
+            self.send_due(min(log.committed, entries[0].index - 1), now)
+
+    def send_due(self, last: int, now: float) -> float:
+        """Send the entries up to `last`, which are committed and durable, as flow control allows.
+
+        Returns the time at which to call this method again, or inf.
+        """
+        log = self._log
+        if (
+            self._raft.state is not LEADER
+            and last < self._first_awaited
+            and now < self._lazy_until
+            and not (log.conf_indexes or self._clients.has_subscribers())
+        ):
+            return self._lazy_until
+        if not self._is_open():
+            return inf
+        self._lazy_until = now + LAZY_SECONDS
+        if self.sent_index + 1 < log.first_index:
+            self._install()
+        while self.sent_index < last and self.outstanding_bytes < APPLY_BYTES_MAX:
+            first = self.sent_index + 1
+            terms, kinds, datas = columns(log.entries(first, last, APPLY_BYTES_MAX))
+            self.sent_index += len(datas)
+            sent = self._send(Apply(self.sent_index, first, terms, kinds, datas), len(datas))
+            assert sent, "the edge to the applier is full, though its bytes are bounded"
+            size = sum(map(len, datas))
+            self._outstanding.append((self.sent_index, size))
+            self.outstanding_bytes += size
+        if self._first_awaited <= self.sent_index:
+            self._first_awaited = inf if self._last_awaited <= self.sent_index else self.sent_index
+        return inf
+
     def _install(self) -> None:
         """Make the applier install the latest snapshot, because its next entries are compacted."""
-        metadata = self._storage.snapshot().metadata
-        self.may_apply = max(self.may_apply, metadata.index)
+        metadata = self._log.snapshot.metadata
         self.start(metadata.index)
         self._send(InstallSnapshot(metadata.index, metadata.term), 0)
 
-    def allow(self, request: MsgStorageApply) -> None:
-        """Allow the committed, durable entries of `request` to be sent to the applier.
-
-        The request's response is kept, and `applied` returns it once the entries are applied.
-        """
-        self.may_apply = max(self.may_apply, request.entries[-1].index)
-        (response,) = request.responses
-        self._responses.append((request.entries[-1].index, response))
-
-    def awaited(self, index: int) -> None:
-        """Record that a client of this member waits for the entries up to a committed index."""
-        self._awaited_index = max(self._awaited_index, index)
-
-    def applied(self, index: int) -> list[MsgStorageApplyResp]:
-        """Record the applied index, and return the acknowledgements to pass to the Raft core.
-
-        The result has one MsgStorageApplyResp for each MsgStorageApply whose entries are now all
-        applied.
-        """
-        while self._outstanding and self._outstanding[0][0] <= index:
-            self.outstanding_bytes -= self._outstanding.popleft()[1]
-        due = []
-        while self._responses and self._responses[0][0] <= index:
-            due.append(self._responses.popleft()[1])
-        return due
-
-    def pull(self, now: float, *, hurry: bool) -> float:
-        """Send committed entries to the applier, up to the flow-control limit.
-
-        Returns the time at which to call this method again, or inf. Unless `hurry` is set or
-        a client waits for one of them, entries are sent at most once per LAZY_SECONDS.
-        """
-        if not self._is_open():
-            return inf
-        if self.sent_index < self._storage.first_index() - 1:
-            self._install()
-        may_apply = self.may_apply
-        if self.sent_index >= may_apply:
-            return inf
-        if not hurry and self._awaited_index <= self.sent_index and now < self._lazy_until:
-            return self._lazy_until
-        self._lazy_until = now + LAZY_SECONDS
-        while self.sent_index < may_apply and self.outstanding_bytes < APPLY_BYTES_MAX:
-            first = self.sent_index + 1
-            self._send_entries(self._storage.entries(first, may_apply + 1, APPLY_BYTES_MAX))
-        return inf
-
-    def _send_entries(self, entries: Sequence[Entry]) -> None:
-        terms, kinds, datas = columns(entries)
-        size = sum(map(len, datas))
-        apply = Apply(self.may_apply, entries[0].index, terms, kinds, datas)
-        sent = self._send(apply, len(entries))
-        assert sent, "the edge to the applier is full, though its bytes are bounded"
-        self.sent_index = entries[-1].index
-        self._outstanding.append((self.sent_index, size))
-        self.outstanding_bytes += size
-
     def remind(self) -> None:
-        """Send the applier an Apply without entries, so that it can detect a lost Apply message.
+        """Send the applier an empty Apply, so that it can detect a lost one.
 
         Called when a gateway retries a proposal that was already sent to the applier, which
         suggests that the Apply message was lost. The applier notices a gap in its message stream
         only when a later message arrives, and an idle member might not send one.
         """
         if self._outstanding:
-            self._send(Apply(self.may_apply, self.sent_index + 1, [], [], []), 0)
+            self._send(Apply(self.sent_index, self.sent_index + 1, [], [], []), 0)

@@ -1,14 +1,12 @@
-"""Configures the Raft core: asynchronous storage writes, CheckQuorum and flow-control limits."""
+"""Configures the Raft core: lazy replication, CheckQuorum and flow-control limits."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final
 
-from trouped.raft.config import Config
+from trouped.raft.config import Config, StoredState
 from trouped.raft.raw_node import RawNode
-from trouped.raft.size import NO_LIMIT
-from trouped.raft.storage import MemoryStorage
 
 MSG_BYTES_MAX: Final = 512 << 10
 INFLIGHT_MAX: Final = 512
@@ -17,14 +15,13 @@ INFLIGHT_BYTES_MAX: Final = 8 << 20  # so that catching up a follower does not d
 
 def make_core(
     member_id: int,
-    storage: MemoryStorage,
-    applied_index: int,
+    stored: StoredState,
     *,
     election_ticks: int,
     pre_vote: bool,
     rng: Callable[[int], int],
 ) -> RawNode:
-    """Return a Raft core for a log that is applied up to `applied_index`.
+    """Return a Raft core that starts from the `stored` state.
 
     One tick is one heartbeat interval. `rng(n)` returns a random integer from 0 to n - 1.
     """
@@ -33,17 +30,14 @@ def make_core(
             id=member_id,
             election_tick=max(2, election_ticks),
             heartbeat_tick=1,
-            storage=storage,
-            applied=applied_index,
-            async_storage_writes=True,
             lazy_replication=True,  # batching/replication.py decides when to send
             max_size_per_msg=MSG_BYTES_MAX,
-            max_committed_size_per_ready=NO_LIMIT,  # apply_queue.py does the flow control
             max_inflight_msgs=INFLIGHT_MAX,
             max_inflight_bytes=INFLIGHT_BYTES_MAX,
             check_quorum=True,
             pre_vote=pre_vote,
             step_down_on_removal=True,
             rng=rng,
-        )
+        ),
+        stored,
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 
 from trouped.actors.messages import Grant, LeaderIs
 from trouped.actors.metrics.layout import RaftMetric
@@ -10,7 +11,8 @@ from trouped.actors.raft_node.leader_lease import LeaderLease
 from trouped.actors.raft_node.roles import RoleStatus
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.raft.raw_node import RawNode, Ready
+from trouped.raft.raw_node import RawNode
+from trouped.raft.state import Entry
 
 
 class Leadership:
@@ -26,34 +28,27 @@ class Leadership:
         self.role_status = RoleStatus(
             self._shared, actor.count, actor.log, heartbeat_seconds, election_timeout_seconds
         )
-        self.term = node.raft.term
+        self.term = self._shared.term = node.raft.term
         self.term_first_index = 0
         """The index of the entry that this member appended when it last became leader."""
 
-    def publish_term(self, ready: Ready) -> None:
-        """Write a Ready's term and commit index to shared memory."""
-        if ready.hard_state is not None:
-            self.term = ready.hard_state.term
-            self._shared.term = ready.hard_state.term
-            self._shared.committed_index = ready.hard_state.commit
-        if ready.soft_state is not None and self._node.is_leader:
-            term = self._node.raft.term
-            own = (entry.index for entry in ready.entries if entry.term == term)
-            self.term_first_index = next(own, self.term_first_index)
+    def publish_term(self) -> None:
+        """Write a new term to shared memory."""
+        self.term = self._shared.term = self._node.raft.term
 
-    def publish_role(self, leader: int) -> None:
-        """Write the new leader and this member's role to shared memory."""
-        if leader:
-            self._actor.count(RaftMetric.LEADER_CHANGES)
-        self.role_status.publish(self._node)
+    def publish_role(self, entries: Sequence[Entry]) -> None:
+        """Publish a new leader or role, and start or end the leader lease.
 
-    def announce_leader(self, leader: int) -> None:
-        """Start or end the leader lease, and tell the gateways which member leads.
-
-        The gateways then propose their unanswered requests again.
+        `entries` were appended with that change. The gateways are told which member leads, and then
+        propose their unanswered requests again.
         """
-        actor = self._actor
+        actor, leader = self._actor, self._node.raft.lead
+        if leader:
+            actor.count(RaftMetric.LEADER_CHANGES)
+        self.role_status.publish(self._node)
         if self._node.is_leader:
+            own = (entry.index for entry in entries if entry.term == self.term)
+            self.term_first_index = next(own, self.term_first_index)
             self.renew_lease(time.monotonic())
         else:
             self._send_grant(self.lease.ended(self.term))
@@ -72,18 +67,14 @@ class Leadership:
         if self._node.is_leader:
             self._node.read_index(self.lease.ask(now))
 
-    def confirm_lease(self, context: bytes) -> bool:
+    def confirm_lease(self, context: bytes) -> None:
         """Extend the leader lease if the confirmed ReadIndex request `context` was a renewal.
 
-        The new deadline goes to the lessor and the compactor in a Grant message. Returns whether
-        the request was a renewal.
+        The new deadline goes to the lessor and the compactor in a Grant message.
         """
         grant = self.lease.answered(context, self.term, self.term_first_index)
-        if grant is None:
-            return False
-        if self._node.is_leader:
+        if grant is not None and self._node.is_leader:
             self._send_grant(grant)
-        return True
 
     def _send_grant(self, grant: Grant) -> None:
         for receiver in ("lessor", "compactor"):

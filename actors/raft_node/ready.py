@@ -1,8 +1,11 @@
-"""Processes the output of the Raft core.
+"""Carries out the Raft core's output: writes, sends and syncs, in the order that Raft needs.
 
-The core performs no I/O. It returns a Ready, which lists what to append, apply and send, and this
-module hands each item to the component that performs it. Messages for peers are only queued here.
-log_writer.py decides the order of writes, syncs and sends.
+1. New entries are written, so that a killed process never lacks an entry that it has sent.
+2. Messages leave before the sync, so that a leader and its followers sync in parallel. Committed
+   entries and confirmed reads do not wait for the sync either.
+3. One fdatasync covers the whole batch (group commit). It blocks the raft node, as in etcd, so a
+   leader whose disk hangs falls silent and is replaced.
+4. Only then do votes and acknowledgements leave, and does the leader count itself.
 """
 
 from __future__ import annotations
@@ -10,90 +13,116 @@ from __future__ import annotations
 from trouped.actors.messages import ReadStates
 from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.raft_node.apply_queue import ApplyQueue
-from trouped.actors.raft_node.batching.client_activity import ClientActivity
 from trouped.actors.raft_node.batching.reads import PendingReads
 from trouped.actors.raft_node.leadership import Leadership
-from trouped.actors.raft_node.log import RaftLog
-from trouped.actors.raft_node.log_writer import LogWriter
+from trouped.actors.raft_node.log import DurableLog
+from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.runtime.base import Actor
-from trouped.raft.messages import MsgSnap, MsgStorageAppend, MsgStorageApply, PeerMessage
-from trouped.raft.raw_node import RawNode
+from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.raft.messages import MsgSnap, PeerMessage
+from trouped.raft.raw_node import RawNode, Ready
+from trouped.raft.roles import ReadState
+from trouped.raft.state import HardState, Snapshot
 
 
 class ReadyProcessor:
-    """Carries out each Ready, the Raft core's list of what to append, apply and send.
-
-    New entries go to the log writer, and committed entries to the applier's queue. Messages for
-    peers are queued for sending, and confirmed read indexes are sent to the gateways.
-    """
+    """Carries out each Ready, the Raft core's list of what to write and send."""
 
     def __init__(
         self,
         actor: Actor,
         *,
         node: RawNode,
-        log: RaftLog,
-        writer: LogWriter,
+        disk: DurableLog,
+        sender: PeerSender,
         apply_queue: ApplyQueue,
-        outbox: list[PeerMessage],
         snapshot_sends: SnapshotSends,
         reads: PendingReads,
-        clients: ClientActivity,
         leadership: Leadership,
         sole_voter: SoleVoter,
     ) -> None:
         self._actor = actor
         self._node = node
-        self._log = log
-        self._writer = writer
+        self._log = node.raft.log
+        self._disk = disk
+        self._sender = sender
         self._apply_queue = apply_queue
-        self._outbox = outbox
         self._snapshot_sends = snapshot_sends
         self._reads = reads
-        self._clients = clients
         self._leadership = leadership
         self._sole_voter = sole_voter
+        self._shared = RaftStateWriter(actor.shm)
+        self._unwritten: HardState | None = None  # a new commit index waits for the next record
 
-    def process(self) -> bool:
-        """Process the core's next Ready. Return False if the core has no output."""
-        node = self._node
-        if not node.has_ready():
-            return False
-        ready = node.ready()
-        append: MsgStorageAppend | None = None
-        for message in ready.messages:
-            if type(message) is MsgStorageAppend:
-                append = message
-            elif type(message) is MsgStorageApply:
-                self._apply_queue.allow(message)
-                if self._clients.awaits(message.entries):
-                    self._apply_queue.awaited(message.entries[-1].index)
-            elif type(message) is MsgSnap:
-                self._snapshot_sends.begin(message)
-            else:
-                self._outbox.append(message)  # type: ignore[arg-type]
-        self._leadership.publish_term(ready)
-        if append is not None:
-            commits_conf_change = self._log.commits_change(append.hard_state)
-            self._writer.store(append, must_sync=ready.must_sync or commits_conf_change)
-        if ready.soft_state is not None:
-            self._role_changed(ready.soft_state.lead)
-        for state in ready.read_states:
-            self._answer_reads(state.context, state.index)
-        return True
+    def process(self, now: float) -> bool:
+        """Process the core's next Ready. Return whether that may have caused more work."""
+        ready, log = self._node.ready(), self._log
+        if ready.hard_state is not None:
+            self._unwritten = ready.hard_state
+            self._shared.committed_index = log.committed
+            if ready.hard_state.term != self._leadership.term:
+                self._leadership.publish_term()
+            if ready.snapshot is not None:
+                self._install(ready.snapshot)
+        if log.conf_indexes:
+            self._prepare_conf_change(ready)
+        if ready.must_sync:
+            self._disk.write(ready.entries, self._unwritten)
+            self._unwritten = None
+        if ready.messages:
+            self._send(ready.messages)
+        again = ready.soft_state is not None
+        if again:
+            self._role_changed(ready)
+        if ready.read_states:
+            self._answer_reads(ready.read_states)
+            again = again or self._reads.has_work
+        if ready.must_sync:
+            self._apply_queue.before_sync(ready, now)
+            self._disk.sync()
+        if ready.responses:
+            self._sender.send(ready.responses)
+        return self._node.advance(ready) or again
 
-    def _role_changed(self, leader: int) -> None:
-        self._leadership.publish_role(leader)
+    def _prepare_conf_change(self, ready: Ready) -> None:
+        """End the single-member fast path, and sync a commit index that commits the change.
+
+        A new commit index normally needs no sync, because a member can learn it again from its
+        peers. But suppose that a removal leaves a single member, which then loses its commit index
+        in a crash. That member would still count the removed member as a voter, and so could not
+        become leader. No peer would be left to tell it that the removal was committed.
+        """
+        self._sole_voter.deactivate()
+        if ready.hard_state is not None and ready.hard_state.commit >= self._log.conf_indexes[0]:
+            ready.must_sync = True
+
+    def _install(self, snapshot: Snapshot) -> None:
+        self._disk.install(snapshot)
+        self._actor.log.info("installed a snapshot of the leader", index=snapshot.metadata.index)
+        self._sender.membership_changed(snapshot.metadata.index)
+
+    def _send(self, messages: list[PeerMessage]) -> None:
+        if MsgSnap in map(type, messages):
+            for message in messages:
+                if type(message) is MsgSnap:
+                    self._snapshot_sends.begin(message)
+            messages = [message for message in messages if type(message) is not MsgSnap]
+        if messages:
+            self._sender.send(messages)
+
+    def _role_changed(self, ready: Ready) -> None:
         if not self._node.is_leader:
             self._sole_voter.deactivate()
-        self._leadership.announce_leader(leader)
+        self._leadership.publish_role(ready.entries)
 
-    def _answer_reads(self, context: bytes, index: int) -> None:
-        if self._leadership.confirm_lease(context):
-            return
-        self._apply_queue.awaited(index)
-        for gateway, read_id in self._reads.answered(context).items():
-            self._actor.send(gateway, ReadStates(read_id, index))
-            self._actor.count(RaftMetric.READ_INDEXES)
+    def _answer_reads(self, states: list[ReadState]) -> None:
+        for state in states:
+            waiting = self._reads.answered(state.context)
+            if not waiting:
+                self._leadership.confirm_lease(state.context)
+            self._apply_queue.awaited(state.index)
+            for gateway, read_id in waiting.items():
+                self._actor.send(gateway, ReadStates(read_id, state.index))
+                self._actor.count(RaftMetric.READ_INDEXES)

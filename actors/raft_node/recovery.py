@@ -31,9 +31,9 @@ from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.kv.identity import cluster_id as cluster_id_of
 from trouped.kv.identity import member_id as member_id_of
 from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
+from trouped.raft.config import StoredState
 from trouped.raft.messages import Message, MsgHeartbeat
-from trouped.raft.state import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
-from trouped.raft.storage import MemoryStorage
+from trouped.raft.state import ConfState, Entry, HardState, Snapshot
 from trouped.storage.db.database import exists, snapshot_name
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import LogMismatchError, LostDataError, retry_while_disk_full
@@ -59,10 +59,7 @@ class Recovered:
     member_id: int
     cluster_id: int
     wal: Wal
-    storage: MemoryStorage
-    applied_index: int
-    snapshot: SnapshotMetadata
-    conf_state: ConfState
+    stored: StoredState
     is_first: bool = False
     """Whether this member has seen no election yet, so that this may be its first start."""
 
@@ -98,35 +95,35 @@ def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered
     member_id, cluster_id = msgpack.unpackb(replay.metadata)
     reading = partial(_applied, database, member_id)
     applied_index, conf_state = retry_while_disk_full(reading, wait)
-    storage = _storage_of(replay)
-    if storage.first_index() > applied_index + 1:
-        _check_snapshot(database, replay, storage.first_index(), applied_index)
-        applied_index, conf_state = replay.snapshot.index, replay.snapshot.conf_state
-    if storage.last_index() < applied_index:
-        raise LogMismatchError(
-            f"the log ends at index {storage.last_index()}, "
-            f"but the database has applied up to {applied_index}"
-        )
-    if applied_index:
-        storage.set_conf_state(conf_state)
-    else:
-        conf_state = ConfState()
+    if replay.snapshot.index > applied_index:
+        _check_snapshot(database, replay, applied_index)
+    stored = stored_state(replay, applied_index, conf_state)
     log.info(
         "starting local member" if is_new else "restarting local member",
         **{"local-member-id": f"{member_id:x}", "cluster-id": f"{cluster_id:x}"},
         commit_index=replay.hard_state.commit,
-        applied_index=applied_index,
+        applied_index=stored.applied,
     )
-    return Recovered(
-        member_id,
-        cluster_id,
-        wal,
-        storage,
-        applied_index,
-        replay.snapshot,
-        conf_state,
-        is_first=replay.hard_state.term <= 1 and not replay.hard_state.vote,
-    )
+    is_first = replay.hard_state.term <= 1 and not replay.hard_state.vote
+    return Recovered(member_id, cluster_id, wal, stored, is_first)
+
+
+def stored_state(replay: Replay, applied_index: int, conf_state: ConfState) -> StoredState:
+    """Combine the Raft log with the database's applied index and configuration.
+
+    A snapshot that is recorded but not yet installed takes the place of the database.
+    """
+    if replay.snapshot.index > applied_index:
+        applied_index, conf_state = replay.snapshot.index, replay.snapshot.conf_state
+    last_index = max(replay.snapshot.index, replay.entries[-1].index if replay.entries else 0)
+    if last_index < applied_index:
+        raise LogMismatchError(
+            f"the log ends at index {last_index}, "
+            f"but the database has applied up to {applied_index}"
+        )
+    snapshot = Snapshot(b"", replay.snapshot)
+    conf_state = conf_state if applied_index else ConfState()
+    return StoredState(replay.hard_state, snapshot, replay.entries, applied_index, conf_state)
 
 
 def check_not_rolled_back(context: ActorContext, received: Message, last_index: int) -> None:
@@ -161,11 +158,11 @@ def _check_unused(database: Path, directory: Path) -> None:
         )
 
 
-def _check_snapshot(database: Path, replay: Replay, first_index: int, applied_index: int) -> None:
+def _check_snapshot(database: Path, replay: Replay, applied_index: int) -> None:
     """Require the file of a snapshot that was recorded, but not yet installed by the applier."""
     if not (database / snapshot_name(replay.snapshot.term, replay.snapshot.index)).exists():
         raise LogMismatchError(
-            f"the log begins at index {first_index}, "
+            f"the log begins at index {replay.snapshot.index + 1}, "
             f"but the database has applied only up to {applied_index}"
         )
 
@@ -259,12 +256,3 @@ def _applied(directory: Path, member_id: int) -> tuple[int, ConfState]:
             return view.applied_index, view.conf_state
     finally:
         reader.close()
-
-
-def _storage_of(replay: Replay) -> MemoryStorage:
-    storage = MemoryStorage()
-    if replay.snapshot.index:
-        storage.apply_snapshot(Snapshot(b"", replay.snapshot))
-    storage.set_hard_state(replay.hard_state)
-    storage.append(replay.entries)
-    return storage

@@ -69,7 +69,7 @@ class SnapshotSends:
             return
         if kept is not None:
             kept.index = max(kept.index, status.index)
-            kept.goal = self._node.raft.log.last_index()
+            kept.goal = self._node.raft.log.last_index
             kept.until = now + KEPT_SECONDS
         self._node.report_snapshot(status.to, True)
 

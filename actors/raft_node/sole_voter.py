@@ -8,10 +8,8 @@ second, and adds 30 % with 100 in flight.
 
 from __future__ import annotations
 
-from trouped.actors.raft_node.log import RaftLog
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.raw_node import RawNode
-from trouped.raft.state import ConfState
 
 
 class SoleVoter:
@@ -22,25 +20,19 @@ class SoleVoter:
         self.active = False
         shared.sole_voter = 0
 
-    def activate_if_safe(
-        self,
-        node: RawNode,
-        log: RaftLog,
-        conf_state: ConfState,
-        applied_index: int,
-        term_first_index: int,
-    ) -> None:
+    def activate_if_safe(self, node: RawNode, term_first_index: int) -> None:
         """Turn the fast path on if this member leads alone and has applied an entry of its term."""
+        raft = node.raft
         if (
             node.is_leader
             # There must be no learner either: a learner may acknowledge a write to its client
             # before this member has applied it.
-            and conf_state == ConfState(voters=(node.raft.id,))
-            and not log.conf_indexes
-            and applied_index >= term_first_index > 0
+            and raft.tracker.progress.keys() == {raft.id}
+            and not raft.log.conf_indexes
+            and raft.log.applied >= term_first_index > 0
         ):
             self.active = True
-            self._shared.sole_voter = applied_index
+            self._shared.sole_voter = raft.log.applied
 
     def deactivate(self) -> None:
         """Turn the fast path off. Must be called before a membership change is written or sent."""

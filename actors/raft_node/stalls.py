@@ -1,12 +1,9 @@
 """Makes a leader that is alive but cannot do its job hand over to a member that can.
 
-Heartbeats do not wait for the disk or for other actors, so Raft's own timeouts never depose such a
-leader. Its followers still commit, but leases expire and are renewed only on the leader, and its
-own clients get no answers. The leader therefore transfers leadership if
-
-- its sync of the Raft log is behind that of followers who form a quorum without it,
-- its applier is behind another voter's, or
-- its lessor or its transport has stopped, and a restart of that actor will not help.
+Heartbeats do not wait for other actors, so Raft's own timeouts never depose such a leader. Its
+followers still commit, but leases expire and are renewed only on the leader, and its own clients
+get no answers. The leader therefore transfers leadership if its applier is behind another voter's,
+or if its lessor or its transport has stopped and a restart of that actor will not help.
 
 "Behind" is relative (raft/lag.py), so a cluster whose members are all slow keeps its leader. All
 waits are counted in Raft ticks, and so exclude the time in which the raft node itself did not run.
@@ -21,7 +18,6 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.process_state import ProcessState
 from trouped.raft.lag import Lag
-from trouped.raft.quorum import joint_committed_index
 from trouped.raft.raw_node import RawNode
 from trouped.transport.peers.timing import PING_HEARTBEATS
 from trouped.transport.shm.table import SharedTable
@@ -79,7 +75,7 @@ class _Neighbours:
 
 
 class Stalls:
-    """Watches this member's syncs, applier, lessor and transport, and hands over if one stalls."""
+    """Watches this member's applier, lessor and transport, and hands over if one stalls."""
 
     def __init__(self, actor: Actor, node: RawNode, tick_seconds: float) -> None:
         self._node = node
@@ -87,7 +83,6 @@ class Stalls:
         self._peers = PeerStatus(actor.shm)
         self._tick_seconds = tick_seconds
         patience = ceil(PATIENCE_ELECTION_TIMEOUTS * node.raft.election_timeout)
-        self._syncs = Lag(patience)
         self._applies = Lag(patience, report_ticks=PING_HEARTBEATS)
         self._neighbours = _Neighbours(actor.shm, max(patience, ceil(IDLE_SECONDS / tick_seconds)))
         self._tried: set[int] = set()  # the successors that did not take over in this term
@@ -98,12 +93,9 @@ class Stalls:
         """Advance by one Raft tick, and start a leadership transfer if this leader is stalled."""
         self._check_applier(applicable_index, applied_index)
         stopped = self._neighbours.tick(leads=self._node.is_leader)
-        syncs, applies = self._syncs, self._applies
+        applies = self._applies
         if not self._node.is_leader:
-            syncs.clear()
             self._tried.clear()
-        elif self._is_sync_behind():
-            self._hand_over(syncs.awaited, f"the Raft log's sync has taken {self._seconds(syncs)}")
         elif self.is_applier_behind:
             self._hand_over(applies.awaited, f"the applier is {self._seconds(applies)} behind")
         elif stopped:
@@ -124,20 +116,6 @@ class Stalls:
                 waited=self._seconds(applies),
                 applied_index=applied_index,
             )
-
-    def _is_sync_behind(self) -> bool:
-        raft = self._node.raft
-        own = raft.tracker.progress.get(raft.id)
-        if own is None:
-            return False
-        self._syncs.tick(raft.log.last_index(), own.match)
-        if not self._syncs.waited_ticks:
-            return False
-        config, progress = raft.tracker.config, raft.tracker.progress
-        synced = {voter: progress[voter].match for voter in self._other_voters()}
-        return self._syncs.is_behind(
-            joint_committed_index(config.voters, config.voters_outgoing, synced)
-        )
 
     def _hand_over(self, index: int, reason: str) -> None:
         """Start a transfer to the voter that has synced `index` and applied the most, if any."""

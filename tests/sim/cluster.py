@@ -194,7 +194,7 @@ class Cluster:
         raft = leader.node.core.raft
         if raft.tracker.config.voters_outgoing:
             return False
-        last = raft.log.last_index()
+        last = raft.log.last_index
         return all(
             self.members[id_].database.store.committed.state.progress.applied_index == last
             for id_ in self.voters()

@@ -8,19 +8,20 @@ that a client put once is never put twice.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from tests.sim.world import InvariantBrokenError, World
 from trouped.kv.store import SUB_BITS, HistoryRow
-from trouped.raft.messages import Message, MsgAppResp, MsgStorageAppend, MsgVoteResp
+from trouped.raft.config import StoredState
+from trouped.raft.log import RaftLog
+from trouped.raft.messages import Message, MsgAppResp, MsgVoteResp
 from trouped.raft.roles import LEADER
 from trouped.raft.state import Entry
-from trouped.raft.storage import MemoryStorage
 
 if TYPE_CHECKING:
     from tests.sim.member import Member
     from tests.sim.node import SimRaftNode
-    from trouped.storage.wal.log import Wal
 
 
 def require(holds: bool, text: str) -> None:
@@ -67,10 +68,7 @@ class Invariants:
             return
         raft = actor.core.raft
         log = raft.log
-        require(
-            log.applied <= log.applying <= log.committed <= log.last_index(),
-            f"{member}: {log.applied} <= {log.applying} <= {log.committed} <= {log.last_index()}",
-        )
+        raft.check()
         for index in range(self._known.get(member.id, 0) + 1, log.committed + 1):
             known = self._committed_in.get(index)
             if known is None or raft.term < known:
@@ -89,20 +87,20 @@ class Invariants:
         before = self._leading.get(member.id)
         if before is None or before[0] != term:
             self.elections += 1
-            self._world.trace(f"{member} leads term {term}, log ends at {log.last_index()}")
+            self._world.trace(f"{member} leads term {term}, log ends at {log.last_index}")
             self._world.point("leader elected", member)
             self._completeness(member, raft)
         else:
             _, last, last_term, committed = before
             own = log.committed in (committed, 0) or (
-                log.committed < log.first_index() or log.term(log.committed) == term
+                log.committed < log.first_index or log.term(log.committed) == term
             )
             require(own, f"{member}@{term} committed {log.committed} of an earlier term by itself")
-            same = log.last_index() >= last and (
-                last < log.first_index() or log.term(last) == last_term
+            same = log.last_index >= last and (
+                last < log.first_index or log.term(last) == last_term
             )
             require(same, f"leader append-only: {member}@{term} lost its entry {last}")
-        self._leading[member.id] = term, log.last_index(), log.last_term(), log.committed
+        self._leading[member.id] = term, log.last_index, log.last_term, log.committed
 
     def _completeness(self, member: Member, raft: Any) -> None:
         """Leader completeness, at the moment of the election."""
@@ -111,23 +109,21 @@ class Invariants:
             if term >= raft.term:
                 continue
             text = f"leader completeness: {member}@{raft.term} lacks {index}, committed in {term}"
-            require(index <= log.last_index(), text)
+            require(index <= log.last_index, text)
             applied = self._committed.get(index)
-            if applied is not None and index >= log.first_index():
+            if applied is not None and index >= log.first_index:
                 require(log.term(index) == applied[0], text)
 
-    def writing(self, member: Member, actor: SimRaftNode, order: MsgStorageAppend) -> None:
-        """Entries and hard state are about to be written. Log matching is checked here."""
+    def writing(self, member: Member, log: RaftLog, entries: Sequence[Entry]) -> None:
+        """Entries are about to be written. Log matching is checked here."""
         previous: int | None = None
-        if order.entries:
-            storage = actor._log.storage
-            before = order.entries[0].index - 1
-            if storage.first_index() - 1 <= before <= storage.last_index():
-                previous = storage.term(before)
+        if entries:
+            before = entries[0].index - 1
+            previous = log.term(before)
             acks = self._acks.get(member.id, {})
             for index in [index for index in acks if index > before]:
                 del acks[index]
-        for entry in order.entries:
+        for entry in entries:
             self._entry(member, entry, previous)
             previous = entry.term
 
@@ -149,25 +145,24 @@ class Invariants:
             text = f"double vote: {member} voted for m{to} and m{message.to} in {message.term}"
             require(to == message.to, text)
         elif isinstance(message, MsgAppResp) and not message.reject:
-            storage = actor._log.storage
-            index = message.index
-            require(index <= storage.last_index(), f"{member} acknowledged {index} unwritten")
-            if index >= storage.first_index() - 1:
-                self._acks.setdefault(member.id, {})[index] = storage.term(index)
+            log, index = actor.core.raft.log, message.index
+            require(index <= log.written_index, f"{member} acknowledged {index} unwritten")
+            if (term := log.term(index)) is not None:
+                self._acks.setdefault(member.id, {})[index] = term
 
-    def recovered(self, member: Member, storage: MemoryStorage, wal: Wal) -> None:
+    def recovered(self, member: Member, stored: StoredState) -> None:
         """A raft node has read its log: nothing it promised may be missing."""
-        hard_state, _ = storage.initial_state()
+        hard_state, log = stored.hard_state, RaftLog(stored.snapshot, stored.entries)
         for (voter, term), to in self._votes.items():
             if voter == member.id and term >= hard_state.term:
                 kept = (hard_state.term, hard_state.vote) == (term, to)
                 require(kept, f"{member} forgot its vote for m{to} in {term}: {hard_state}")
         acks = self._acks.get(member.id, {})
         for index, term in acks.items():
-            text = f"{member} acknowledged {index}@{term}, its log ends at {storage.last_index()}"
-            require(index <= storage.last_index(), text)
-            if index >= storage.first_index() - 1:
-                require(storage.term(index) >= term, text)
+            text = f"{member} acknowledged {index}@{term}, its log ends at {log.last_index}"
+            require(index <= log.last_index, text)
+            if index >= log.first_index - 1:
+                require(log.term(index) >= term, text)
         self._leading.pop(member.id, None)
 
     def forget(self, member: Member) -> None:
@@ -191,10 +186,10 @@ class Invariants:
         actor = member.node
         if actor is None:
             return
-        storage = actor._log.storage
-        first = max(self._looked.get(member.id, 0) + 1, storage.first_index())
-        for place in range(first, min(index, storage.last_index()) + 1):
-            (entry,) = storage.entries(place, place + 1, 1)
+        log = actor.core.raft.log
+        first = max(self._looked.get(member.id, 0) + 1, log.first_index)
+        for place in range(first, min(index, log.last_index) + 1):
+            (entry,) = log.entries(place, place)
             fact = entry.term, entry.data
             applied = self._committed.setdefault(place, fact)
             text = f"state machine safety: {member} applied {fact} at {place}, another {applied}"

@@ -15,12 +15,11 @@ from tests.sim.node import SimRaftNode
 from tests.sim.process import MACHINE, Process, ProcessKilledError, SimTable, context_of
 from tests.sim.snapshotter import SimSnapshotter, SimTransport
 from trouped.actors.gateway.kv.proposals import SessionClosedError
-from trouped.actors.raft_node.recovery import Recovered
+from trouped.actors.raft_node.recovery import Recovered, stored_state
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.cluster import MemberChange, encode_member_change
 from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
-from trouped.raft.state import ConfState, Entry, HardState, Snapshot
-from trouped.raft.storage import MemoryStorage
+from trouped.raft.state import Entry, HardState
 from trouped.storage.db.database import snapshot_name
 from trouped.storage.wal.errors import WalDiskError
 from trouped.storage.wal.log import Wal
@@ -29,26 +28,25 @@ if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
 
 LOG: Final = Path("/wal")
-SEGMENT_BYTES: Final = (1 << 14, 768)
-"""The possible segment sizes. With the small one, the Raft log often rolls before a sync."""
 
 
 class Member:
     """One member of the cluster."""
+
+    segment_sizes: tuple[int, ...] = (1 << 14, 768)
+    """With the small one, the Raft log often rolls before a sync."""
 
     def __init__(self, cluster: Cluster, id_: int) -> None:
         self.cluster = cluster
         self.world = cluster.world
         self.id = id_
         self.config = cluster.config
-        self._segment_bytes = self.world.chance.choice(SEGMENT_BYTES)
+        self._segment_bytes = self.world.chance.choice(self.segment_sizes)
         self.rate = 1.0
         self._began = (0.0, 0.0)
         self.slow_sync = 0.0
         self.least_sync = 0.0
         self.disk_hangs_until = 0.0
-        self.epoch_of_log = 0
-        """Incremented when the raft node dies, which invalidates the syncs in flight."""
         self.power = True
         self.is_wiped = False
         self.lose_power_in = -1
@@ -128,37 +126,22 @@ class Member:
             self.world.point("log resumed behind its beginning")
         if replay.cut_bytes:
             self.world.point("torn tail cut off")
-        progress = self.database.store.committed.state.progress
-        applied_index, conf_state = progress.applied_index, self.database.store.load().conf_state
-        storage = MemoryStorage()
-        if replay.snapshot.index:
-            storage.apply_snapshot(Snapshot(b"", replay.snapshot))
-        storage.set_hard_state(replay.hard_state)
-        storage.append(replay.entries)
-        if storage.first_index() > applied_index + 1:
+        applied_index = self.database.store.committed.state.progress.applied_index
+        if replay.snapshot.index > applied_index:
             name = snapshot_name(replay.snapshot.term, replay.snapshot.index)
             assert name in self.database.files, f"the log begins behind the database: no {name}"
             self.world.point("log ahead of the database at start")
-            applied_index, conf_state = replay.snapshot.index, replay.snapshot.conf_state
-        assert storage.last_index() >= applied_index, (
-            f"{self}: log ends at {storage.last_index()}, database has {applied_index}"
-        )
-        if applied_index:
-            storage.set_conf_state(conf_state)
-        else:
-            conf_state = ConfState()
-        self.cluster.invariants.recovered(self, storage, wal)
-        return Recovered(self.id, 1, wal, storage, applied_index, replay.snapshot, conf_state)
+        stored = stored_state(replay, applied_index, self.database.store.load().conf_state)
+        self.cluster.invariants.recovered(self, stored)
+        return Recovered(self.id, 1, wal, stored)
 
     def died(self, process: Process, actor: Any) -> None:
         """A process has ended; its supervisor starts it again if the member lives."""
         if process.name == "gateway-0" and actor is not None:
             actor.lost()
-        if process.name == "raft-node":
-            self.epoch_of_log += 1
-            if self.handshakes is not None:
-                self.handshakes.die(silently=not self.power and self.world.often(0.5))
-                self.handshakes = None
+        if process.name == "raft-node" and self.handshakes is not None:
+            self.handshakes.die(silently=not self.power and self.world.often(0.5))
+            self.handshakes = None
         if process.name == "transport":
             self.cluster.network.forget(self.id)
         if self.power:
@@ -203,6 +186,8 @@ class Member:
         self.lose_power_in = moments
 
     def _before_change(self, operation: str) -> None:
+        if operation == "sync":
+            MACHINE.process.block(self.sync_seconds())
         MACHINE.process.moment()
         if self.lose_power_in >= 0 and MACHINE.process.member is self:
             self.lose_power_in -= 1
@@ -228,11 +213,6 @@ class Member:
         if chance.random() < 0.98:
             return least + chance.uniform(1e-4, 1e-3) + self.slow_sync * chance.random()
         return least + chance.uniform(1e-3, 0.1)
-
-    def syncer_has_news(self, process: Process) -> bool:
-        """Return whether the sync thread has woken the raft node."""
-        syncer = process.actor._log.syncer
-        return bool(syncer is not None and syncer.news)
 
     # --- looking in -------------------------------------------------------------------------------
 

@@ -256,12 +256,13 @@ class Mistakes(Operated):
         if leader is None or leader is member or not all(m and m.node for m in (member, *others)):
             return False
         own, term = member.node.core.raft, leader.node.core.raft.term
-        last = own.log.last_index()
+        last = own.log.last_index
         return own.term == term and all(
             (raft.lead, raft.term) == (leader.id, term)
-            and raft.log.unstable.offset > last
-            and raft.log.match_term(last, own.log.last_term())
-            for raft in (other.node.core.raft for other in others)
+            and not other.processes["raft-node"].is_blocked
+            and raft.log.written_index >= last
+            and raft.log.term(last) == own.log.last_term
+            for other, raft in ((other, other.node.core.raft) for other in others)
         )
 
     def _mount_old_volume(self) -> None:

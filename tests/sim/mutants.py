@@ -10,13 +10,12 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any, Final
 
-import trouped.actors.raft_node.log
 import trouped.kv.apply
 import trouped.kv.machine
 import trouped.policy.join.joiner
 import trouped.policy.join.recognition
+import trouped.raft.election_timer
 import trouped.raft.follower
-import trouped.raft.lag
 import trouped.raft.leader
 import trouped.raft.log
 import trouped.raft.raw_node
@@ -24,9 +23,9 @@ import trouped.raft.step
 import trouped.raft.tracker
 import trouped.storage.wal.log
 from tests.sim.member import Member
-from tests.sim.node import SimLogWriter
 from tests.sim.process import MACHINE
 from trouped.actors.gateway.kv.reads import Reads
+from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.raft_node.stalls import Stalls
@@ -37,8 +36,7 @@ from trouped.policy.join.joiner import Founding, Joiner
 from trouped.policy.join.protocol import JoinReport
 from trouped.policy.join.steps import JoinSteps
 from trouped.policy.join.survey import Survey, Verdict
-from trouped.raft.messages import MsgStorageAppend, MsgVoteResp
-from trouped.raft.state import HardState
+from trouped.raft.messages import MsgAppResp, MsgVoteResp
 
 Change = tuple[Any, str, Any]
 
@@ -52,30 +50,26 @@ def commit_without_quorum() -> list[Change]:
     return [(trouped.raft.tracker, "joint_committed_index", any_index)]
 
 
+def _sent_before_the_sync(kind: type) -> list[Change]:
+    original = trouped.raft.raw_node.RawNode.ready
+
+    def hasty(self: Any) -> Any:
+        ready = original(self)
+        ready.messages += [each for each in ready.responses if type(each) is kind]
+        ready.responses = [each for each in ready.responses if type(each) is not kind]
+        return ready
+
+    return [(trouped.raft.raw_node.RawNode, "ready", hasty)]
+
+
 def votes_before_fsync() -> list[Change]:
     """A vote is sent before it is durable."""
-    store = SimLogWriter.store
-
-    def hasty(self: Any, order: MsgStorageAppend, *, must_sync: bool) -> None:
-        votes = [r for r in order.responses if type(r) is MsgVoteResp and r.to != self._id]
-        for vote in votes:
-            self._sender.outbox.append(vote)
-        self._sender.flush()
-        rest = tuple(r for r in order.responses if r not in votes)
-        store(self, replace(order, responses=rest), must_sync=must_sync)
-
-    return [(SimLogWriter, "store", hasty)]
+    return _sent_before_the_sync(MsgVoteResp)
 
 
 def acknowledgements_before_fsync() -> list[Change]:
     """A follower acknowledges what is written and not synced."""
-
-    def hasty(self: Any, responses: Any) -> None:
-        MACHINE.process.actor._writer.release(responses)
-        original(self, ())
-
-    original = trouped.actors.raft_node.log.RaftLog.sync_in_background
-    return [(trouped.actors.raft_node.log.RaftLog, "sync_in_background", hasty)]
+    return _sent_before_the_sync(MsgAppResp)
 
 
 def reads_without_a_round() -> list[Change]:
@@ -126,7 +120,7 @@ def no_log_matching() -> list[Change]:
     maybe_append = trouped.raft.log.RaftLog.maybe_append
 
     def trusting(self: Any, index: int, term: int, entries: Any, commit: int) -> int | None:
-        if index <= self.last_index() and index >= self.first_index():
+        if self.first_index <= index <= self.last_index:
             term = self.term(index)
         return maybe_append(self, index, term, entries, commit)
 
@@ -150,8 +144,7 @@ def hard_state_is_lost() -> list[Change]:
 
     def forgetful(self: Member, resume_at: int) -> Any:
         recovered = recover(self, resume_at)
-        hard_state, _ = recovered.storage.initial_state()
-        recovered.storage.set_hard_state(HardState(hard_state.term, 0, hard_state.commit))
+        recovered.stored.hard_state = replace(recovered.stored.hard_state, vote=0)
         return recovered
 
     return [(Member, "recover", forgetful)]
@@ -159,26 +152,11 @@ def hard_state_is_lost() -> list[Change]:
 
 def applied_before_durable() -> list[Change]:
     """Committed entries are applied while they are not durable here."""
-    has_next = trouped.raft.log.RaftLog.has_next_committed_entries
-    next_entries = trouped.raft.log.RaftLog.next_committed_entries
-    accept = trouped.raft.log.RaftLog.accept_applying
 
-    def accept_unstable(self: Any, index: int, size: int, allow_unstable: bool) -> None:
-        accept(self, index, size, True)
+    def hasty(self: ApplyQueue, ready: Any, now: float) -> None:
+        self.send_due(self._log.committed, now)
 
-    return [
-        (
-            trouped.raft.log.RaftLog,
-            "has_next_committed_entries",
-            lambda self, _: has_next(self, True),
-        ),
-        (
-            trouped.raft.log.RaftLog,
-            "next_committed_entries",
-            lambda self, _: next_entries(self, True),
-        ),
-        (trouped.raft.log.RaftLog, "accept_applying", accept_unstable),
-    ]
+    return [(ApplyQueue, "before_sync", hasty)]
 
 
 def snapshots_recorded_without_sync() -> list[Change]:
@@ -238,10 +216,10 @@ def results_name_the_member() -> list[Change]:
 def reads_of_the_only_voter_beside_learners() -> list[Change]:
     """The only voter reads its own database, while learners acknowledge writes."""
 
-    original = SoleVoter.activate_if_safe
-
-    def ignoring_learners(self: Any, node: Any, log: Any, conf_state: Any, *indexes: int) -> None:
-        original(self, node, log, replace(conf_state, learners=()), *indexes)
+    def ignoring_learners(self: Any, node: Any, term_first_index: int) -> None:
+        log = node.raft.log
+        if node.is_leader and not log.conf_indexes and log.applied >= term_first_index > 0:
+            self.active, self._shared.sole_voter = True, log.applied
 
     return [(SoleVoter, "activate_if_safe", ignoring_learners)]
 
@@ -280,10 +258,10 @@ def empty_appends_are_never_acknowledged() -> list[Change]:
     handle = trouped.raft.follower.handle_append_entries
 
     def silent(r: Any, message: Any) -> None:
-        before = len(r.msgs_after_append)
+        before = len(r.responses)
         handle(r, message)
         if not message.entries:
-            del r.msgs_after_append[before:]
+            del r.responses[before:]
 
     return [(trouped.raft.follower, "handle_append_entries", silent)]
 
@@ -292,7 +270,7 @@ def a_selected_follower_counts_as_confirming() -> list[Change]:
     """A leader takes its choice of followers to confirm a read for their answer."""
 
     def presuming(self: Any, to: int) -> None:
-        trouped.raft.leader._acknowledge_reads(self.raft, to, self.raft.read_only.newest())
+        trouped.raft.leader._acknowledge_reads(self.raft, to, self.raft.read_only.newest)
 
     return [(trouped.raft.raw_node.RawNode, "confirm_reads", presuming)]
 
@@ -323,13 +301,13 @@ def live_members_are_replaced() -> list[Change]:
 
 
 def stalled_leaders_stay() -> list[Change]:
-    """A leader whose disk or applier hangs keeps sending heartbeats, and nothing else happens."""
+    """A leader whose applier hangs keeps sending heartbeats, and nothing else happens."""
     return [(Stalls, "_hand_over", lambda *_: None)]
 
 
-def slow_leaders_always_hand_over() -> list[Change]:
-    """A leader hands over after a fixed wait, even if its followers are as slow."""
-    return [(trouped.raft.lag, "SLOWER_FACTOR", 0)]
+def slow_followers_are_impatient() -> list[Change]:
+    """A follower campaigns while its leader syncs, although its own disk is as slow."""
+    return [(trouped.raft.election_timer, "PATIENCE_SYNCS", 0)]
 
 
 def the_token_is_ignored() -> list[Change]:
@@ -388,7 +366,7 @@ MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
     empty_appends_are_never_acknowledged,
     a_selected_follower_counts_as_confirming,
     stalled_leaders_stay,
-    slow_leaders_always_hand_over,
+    slow_followers_are_impatient,
 )
 
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from trouped.actors.raft_node.actor import RaftNode
-from trouped.actors.raft_node.log_writer import LogWriter
-from trouped.raft.messages import MsgStorageAppend, PeerMessage
+from trouped.actors.raft_node.log import DurableLog
+from trouped.actors.raft_node.peer_sender import PeerSender
+from trouped.raft.messages import PeerMessage
 from trouped.raft.raw_node import RawNode
-from trouped.raft.state import Snapshot
+from trouped.raft.state import Entry, HardState, Snapshot
 
 
 class SimRaftNode(RaftNode):
@@ -26,32 +28,32 @@ class SimRaftNode(RaftNode):
         return self._node
 
 
-class _CheckedOutbox(list):
-    def __init__(self, actor: SimRaftNode) -> None:
-        self._actor = actor
-
-    def append(self, message: PeerMessage) -> None:
-        member = self._actor.member
-        member.cluster.invariants.sending(member, self._actor, message)
-        super().append(message)
-
-
-class SimLogWriter(LogWriter):
-    """A LogWriter that checks the invariants on every append, and every message for a peer."""
+class SimPeerSender(PeerSender):
+    """A PeerSender that checks the invariants on every message that is sent to a peer."""
 
     _actor: SimRaftNode
 
-    def __init__(self, actor: SimRaftNode, **parts: Any) -> None:
-        super().__init__(actor, **parts)
-        self.outbox = _CheckedOutbox(actor)
-
-    def store(self, append: MsgStorageAppend, *, must_sync: bool) -> None:
-        """Check the append, and then store it."""
+    def send(self, messages: Sequence[PeerMessage]) -> None:
+        """Check the messages, and then send them."""
         member = self._actor.member
-        member.cluster.invariants.writing(member, self._actor, append)
-        super().store(append, must_sync=must_sync)
+        for message in messages:
+            member.cluster.invariants.sending(member, self._actor, message)
+        super().send(messages)
 
-    def _install(self, snapshot: Snapshot) -> None:
-        super()._install(snapshot)
+
+class SimDurableLog(DurableLog):
+    """A DurableLog that checks the invariants before every write."""
+
+    _actor: SimRaftNode
+
+    def write(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
+        """Check the entries, and then write them."""
+        member = self._actor.member
+        member.cluster.invariants.writing(member, self._log, entries)
+        super().write(entries, hard_state)
+
+    def install(self, snapshot: Snapshot) -> None:
+        """Record the snapshot, and let the nemesis strike at that point."""
+        super().install(snapshot)
         member = self._actor.member
         member.world.point("snapshot recorded", member)

@@ -1,12 +1,13 @@
 """The processes of a simulated member, and the fake operating system under their actors.
 
 The raft node and the applier are the real actors. Inside `installed`, only their base class's
-constructor, clocks, randomness, sync thread, sockets and database file are replaced, by name. A
+constructor, clocks, randomness, helper thread, sockets and database file are replaced, by name. A
 process runs the same loop as the real mailbox: a Tick if one is due, queued messages, watched
 descriptors, and then a Flush.
 
 A process may be killed at any externally visible step: before each file change, before each send,
-and around a commit. `die_in` counts these steps down.
+and around a commit. `die_in` counts these steps down. Each iteration of a raft node runs in a
+greenlet, so that a sync can block it while the rest of the world goes on.
 """
 
 from __future__ import annotations
@@ -14,15 +15,18 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
 from math import inf
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
+
+from greenlet import getcurrent, greenlet
 
 from tests.sim.connections import SimHandshakes
 from tests.sim.database import SimReader
-from tests.sim.node import SimLogWriter
+from tests.sim.node import SimDurableLog, SimPeerSender
 from tests.sim.world import InvariantBrokenError
 from tests.support.actors.config import actor_config
 from trouped.actors.applier import actor as applier
@@ -104,8 +108,6 @@ class Inbox:
     def __init__(self, process: Process) -> None:
         self._process = process
         self.next_tick = 0.0
-        self.watched: Callable[[], None] | None = None
-        """The callback for a finished background sync."""
         self.sources: dict[Source, tuple[Callable[[], None], int]] = {}
         """The raft node's direct connections, each with its callback and event mask."""
 
@@ -114,12 +116,9 @@ class Inbox:
         self.next_tick = min(self.next_tick, when)
         self._process.plan_tick()
 
-    def watch(self, source: int | Source, callback: Callable[[], None], events: int = 0) -> None:
+    def watch(self, source: Source, callback: Callable[[], None], events: int = 0) -> None:
         """See transport.local.mailbox.Mailbox."""
-        if isinstance(source, int):
-            self.watched = callback
-        else:
-            self.sources[source] = callback, events
+        self.sources[source] = callback, events
 
     def unwatch(self, source: Source) -> None:
         """See transport.local.mailbox.Mailbox."""
@@ -171,6 +170,13 @@ class Process:
         self.queue: deque[object] = deque()
         self._turn_at = -1.0
         self._tick_at = -1.0
+        self._iteration: greenlet | None = None  # set from its start to its end
+        self._was_poked = False  # while it was blocked
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the process is in the middle of a sync."""
+        return self._iteration is not None and self._iteration is not getcurrent()
 
     @property
     def alive(self) -> bool:
@@ -196,6 +202,8 @@ class Process:
         actor, self.actor = self.actor, None
         self.die_in = -1
         self.frozen_until = 0.0
+        if self.is_blocked:
+            self.unwind()
         self.member.died(self, actor)
 
     def freeze(self, seconds: float) -> None:
@@ -208,6 +216,32 @@ class Process:
             self.die_in -= 1
             if self.die_in < 0:
                 raise ProcessKilledError
+
+    def block(self, seconds: float) -> None:
+        """Suspend the running iteration for a while. Outside an iteration, no time passes."""
+        iteration = self._iteration
+        if iteration is getcurrent():
+            self.member.checked(self)
+            if seconds > 0.2:
+                self.world.trace(f"{self.member} {self.name}: syncs for {seconds:.1f} s")
+            self.world.after(seconds, self._resume, iteration)
+            MACHINE.blocked.append(self)
+            try:
+                iteration.parent.switch()
+            finally:
+                MACHINE.blocked.remove(self)
+                MACHINE.process = self
+
+    def _resume(self, iteration: greenlet) -> None:
+        if self.frozen_until > self.world.now and not iteration.dead:
+            self.world.at(self.frozen_until, self._resume, iteration)
+        elif not iteration.dead:
+            _run_until_blocked(iteration.switch)
+
+    def unwind(self) -> None:
+        """End the blocked iteration now, and not whenever it is garbage collected."""
+        self._iteration.parent = getcurrent()
+        _run_until_blocked(self._iteration.throw)
 
     def running(self) -> Running:
         """Return a context in which code runs as this process."""
@@ -251,12 +285,23 @@ class Process:
             self.world.at(self.frozen_until, self._turn, incarnation)
             return
         self._turn_at = -1.0
+        self._was_poked = self._iteration is not None
+        if self.name != "raft-node":
+            self._iterate()
+        elif self._iteration is None:
+            self._iteration = greenlet(self._iterate)
+            _run_until_blocked(self._iteration.switch)
+
+    def _iterate(self) -> None:
         actor = self.actor
-        with self.running():
-            self._take(actor)
+        try:
+            with self.running():
+                self._take(actor)
+        finally:
+            self._iteration = None
         if self.actor is actor:
             self.plan_tick()
-            if self.queue or self.inbox.ready():
+            if self.queue or self.inbox.ready() or self._was_poked:
                 self.poke()
             self.member.checked(self)
 
@@ -267,12 +312,18 @@ class Process:
             actor.on_receive(Tick(now))
         for _ in range(min(BATCH_MAX, len(self.queue))):
             actor.on_receive(self.queue.popleft())
-        if self.inbox.watched is not None and self.member.syncer_has_news(self):
-            self.inbox.watched()
         for source in self.inbox.ready():
             if source in self.inbox.sources:
                 self.inbox.sources[source][0]()
         actor.on_receive(Flush())
+
+
+def _run_until_blocked(switch: Callable[[], object]) -> None:
+    before = MACHINE.process
+    try:
+        switch()
+    finally:
+        MACHINE.process = before
 
 
 class Running:
@@ -306,6 +357,7 @@ class Machine:
 
     CLOCK_BOOTTIME = 7
     process: Process = None  # type: ignore[assignment]
+    blocked: ClassVar[list[Process]] = []
 
     def monotonic(self) -> float:
         """Return the member's CLOCK_MONOTONIC."""
@@ -335,83 +387,31 @@ class Machine:
 MACHINE: Final = Machine()
 
 
-class _DiskTime(Machine):
-    """The Raft log's clock, on which an inline sync seems to take as long as a background one."""
+class SimExecutor:
+    """Stands in for the thread that preallocates segments, which takes as long as a sync."""
 
-    def __init__(self) -> None:
-        self._passed = 0
-
-    def monotonic_ns(self) -> int:
-        """Return a time in ns that advances by one sync's duration on every call."""
-        self._passed += int(MACHINE.process.member.sync_seconds() * 1e9)
-        return MACHINE.monotonic_ns() + self._passed
-
-    def monotonic(self) -> float:
-        """See Machine."""
-        return MACHINE.monotonic()
-
-
-class SimSyncer:
-    """Stands in for SyncThread: a sync takes simulated time, and then wakes the raft node."""
-
-    descriptor = 0
-
-    def __init__(self, sync: Callable[[], None], name: str) -> None:
-        self._sync = sync
+    def __init__(self, workers: int, name: str) -> None:
         self._process = MACHINE.process
-        self._submitted = self.done = 0
-        self.wakes = True
-        self._took_ns = 0
-        self._busy = False
-        self._error: Exception | None = None
-        self.news = False
+        self._incarnation = self._process.incarnation
 
-    def submit(self) -> int:
-        """See SyncThread."""
-        self._submitted += 1
-        if not self._busy:
-            self._begin()
-        return self._submitted
+    def submit(self, work: Callable[[], None]) -> Future[None]:
+        """See concurrent.futures.Executor."""
+        future: Future[None] = Future()
+        self._process.world.after(self._process.member.sync_seconds(), self._run, work, future)
+        return future
 
-    def _begin(self) -> None:
-        self._busy = True
-        member = self._process.member
-        seconds = member.sync_seconds()
-        self._took_ns = int(seconds * 1e9)
-        member.world.after(seconds, self._end, self._submitted, member.epoch_of_log)
-
-    def _end(self, target: int, epoch: int) -> None:
-        member = self._process.member
-        if member.epoch_of_log != epoch:
+    def _run(self, work: Callable[[], None], future: Future[None]) -> None:
+        process = self._process
+        if not process.alive or process.incarnation != self._incarnation:
             return
-        if self._process.frozen_until > member.world.now:
-            pause = self._process.frozen_until - member.world.now
-            member.world.after(pause, self._end, target, epoch)
+        if process.is_blocked or process.frozen_until > process.world.now:
+            process.world.after(process.member.sync_seconds(), self._run, work, future)
             return
-        self._busy = False
-        with self._process.running():
+        with process.running():
             try:
-                self._sync()
-                self.done = target
+                future.set_result(work())
             except WalDiskError as error:
-                self._error = error
-        if member.epoch_of_log != epoch:
-            return
-        self.news = True
-        if self.wakes or self._error is not None:
-            self._process.poke(0.0)
-        if self._submitted > self.done and self._error is None:
-            self._begin()
-
-    def outcome(self) -> tuple[int, int]:
-        """See SyncThread."""
-        self.news = False
-        if self._error is not None:
-            raise self._error
-        return self.done, self._took_ns
-
-    def close(self) -> None:
-        """See SyncThread."""
+                future.set_exception(error)
 
 
 class NullLog:
@@ -529,9 +529,8 @@ class _Ballast:
 
 def _clocks() -> list[tuple[Any, str, Any]]:
     """Return the replacements for the `time` module in every actor module that uses it."""
-    raft_modules = (raft_node, applied, elections, leadership)
+    raft_modules = (raft_node, raft_log, applied, elections, leadership)
     return [
-        (raft_log, "time", _DiskTime()),
         *((module, "time", MACHINE) for module in (*raft_modules, peer_connections, boottime)),
         *((module, "time", MACHINE) for module in (applier, disk_space)),
     ]
@@ -556,8 +555,9 @@ def installed() -> Iterator[None]:
         (raft_node, "random", chance),
         (elections, "random", chance),
         (reads, "random", chance),
-        (raft_node, "LogWriter", SimLogWriter),
-        (raft_log, "SyncThread", SimSyncer),
+        (raft_node, "PeerSender", SimPeerSender),
+        (raft_node, "DurableLog", SimDurableLog),
+        (raft_log, "ThreadPoolExecutor", SimExecutor),
         (
             peer_connections,
             "Handshakes",
@@ -592,5 +592,7 @@ def installed() -> Iterator[None]:
     try:
         yield
     finally:
+        while MACHINE.blocked:
+            MACHINE.blocked[0].unwind()
         for where, name, value in before:
             setattr(where, name, value)

@@ -17,14 +17,22 @@ def applied_index(member: Member) -> int:
     return member.database.store.committed.state.progress.applied_index
 
 
+class RarelyRolls(Member):
+    """A member with segments so large that it hardly ever needs the second sync of a rollover."""
+
+    segment_sizes = (1 << 18,)
+
+
 class Stalling(Cluster):
     """Runs `stall` on a healthy cluster under load, and then the usual faults and checks."""
 
+    member_class = RarelyRolls
     sizes = (3, 3, 5)
     fault_seconds = (1.0,)
 
     def add_member(self, id_: int, founders: list[int]) -> Member:
         set_sizes(512 << 10, 512)  # with less in flight, slow disks would fall ever further behind
+        self.config["pre_vote"] = True  # or a fast follower would depose a leader that it needs
         return super().add_member(id_, founders)
 
     def stall(self) -> None:
@@ -54,7 +62,7 @@ class Stalling(Cluster):
         with process.running():
             process.actor.core.propose([b""])
         process.poke()
-        return process.actor.core.raft.log.last_index()
+        return process.actor.core.raft.log.last_index
 
 
 class LeaderStalls(Stalling):
@@ -72,7 +80,9 @@ class LeaderStalls(Stalling):
             if kind != "sync":
                 leader.processes["applier"].freeze(HANG_SECONDS)
             index = self.write(leader)
-            require(self.leader_applies(index, 3 * ELECTION_SECONDS), "a stalled leader stays")
+            # A leader that is blocked in a sync cannot hand over, and the election may be split.
+            seconds = (3 if kind == "applier" else 6) * ELECTION_SECONDS
+            require(self.leader_applies(index, seconds), "a stalled leader stays")
             elections = self.invariants.elections
             world.run(until + 3 * ELECTION_SECONDS)
             require(self.invariants.elections == elections, "a working leader was replaced")

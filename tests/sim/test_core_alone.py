@@ -17,6 +17,7 @@ import random
 from contextlib import suppress
 
 import pytest
+from trouped.raft.storage import MemoryStorage
 
 from trouped.raft.conf_change import next_conf_state
 from trouped.raft.conf_change_codec import ConfChangeV2, as_v2, decode, parse_changes
@@ -34,7 +35,6 @@ from trouped.raft.messages import (
 from trouped.raft.raw_node import RawNode
 from trouped.raft.size import NO_LIMIT
 from trouped.raft.state import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
-from trouped.raft.storage import MemoryStorage
 
 MEMBERS = 5
 VOTERS = (1, 2, 3)

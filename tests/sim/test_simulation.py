@@ -34,7 +34,7 @@ QUICK: Final = {
     "reads_before_the_first_commit": 8,
     "changes_of_members_are_not_looked_up": 45,
     "stalled_leaders_stay": 0,
-    "slow_leaders_always_hand_over": 0,
+    "slow_followers_are_impatient": 0,
 }
 """Mutants of the default run, with a seed that caught each: it is tried before the others."""
 
@@ -88,7 +88,7 @@ RARE: Final = {
     "a_majority_founds_a_cluster": LosesItsMajority,
     "live_members_are_replaced": Replacing,
     "stalled_leaders_stay": LeaderStalls,
-    "slow_leaders_always_hand_over": AllDisksAreSlow,
+    "slow_followers_are_impatient": AllDisksAreSlow,
     "the_token_is_ignored": MistypesAddresses,
     "every_start_forces_a_new_cluster": LeavesTheFlagOn,
     "a_forgotten_flag_counts_as_new": LeavesTheFlagOn,

@@ -11,84 +11,57 @@ duplicates (kv/session.py). Nor can dropping a copy lose a request: if the first
 the gateway keeps retrying until it is answered.
 
 Invariants:
-- Every remembered name belongs to an entry above the applied index in the current term's Raft log.
-  This holds because a leader never overwrites entries within its term, and the names are rebuilt in
-  a new term.
+- Every remembered name belongs to an entry of the current term's Raft log that was not known to be
+  applied at the last call of `forget_applied`. This holds because a leader never overwrites entries
+  within its term, and the names are rebuilt in a new term.
 - A batch without a name is never dropped.
 
-A retry may also mean that the message which carried the first copy to the applier was lost. The
-applier notices such a loss only when it receives a later message. After dropping a copy, the raft
-node therefore sends the applier an empty Apply, which reveals any gap (ApplyQueue.remind).
+A retry may also mean that the message which carried the first copy to the applier was lost. After
+dropping a copy, the raft node therefore makes the applier look for a gap (ApplyQueue.remind).
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Sequence
-
 from trouped.kv.batch import batch_name
 from trouped.raft.node import Raft
-from trouped.raft.size import NO_LIMIT
-from trouped.raft.state import Entry, EntryType
 
 
 class ProposalDeduplicator:
-    """Detects retried batches of requests that are in the leader's Raft log but not yet applied.
+    """Detects retried batches of requests that are in the leader's Raft log but not yet applied."""
 
-    It remembers the name of each such batch: the identifying bytes that `batch_name` returns.
-    """
+    __slots__ = ("_indexes", "_raft", "_term", "dropped")
 
-    __slots__ = ("_names", "_order", "_scanned_index", "_term", "dropped")
-
-    def __init__(self) -> None:
+    def __init__(self, raft: Raft) -> None:
+        self._raft = raft
         self.dropped = 0
         """The total number of duplicates dropped."""
         self._term = 0
-        self._scanned_index = 0  # the Raft log has been scanned up to this index
-        self._names: dict[bytes, int] = {}
-        self._order: deque[tuple[int, bytes]] = deque()  # the same names, by ascending index
+        self._indexes: dict[bytes | None, int] = {}  # by name
 
     def __len__(self) -> int:
-        return len(self._names)
+        return len(self._indexes)
 
-    def refresh(self, raft: Raft) -> None:
-        """Remember the batches of newly appended entries, and forget those of applied entries."""
-        log, names, order = raft.log, self._names, self._order
+    def admit(self, batch: bytes) -> bool:
+        """Return False for a duplicate. Otherwise the caller must append it, or call `reset`."""
+        raft = self._raft
         if raft.term != self._term:
-            self._term, self._scanned_index = raft.term, 0
-            names.clear()
-            order.clear()
-        applied, last = log.applied, log.last_index()
-        for entry in log.entries(max(self._scanned_index, applied) + 1, NO_LIMIT):
-            name = _name(entry)
-            if name is not None:
-                names[name] = entry.index
-                order.append((entry.index, name))
-        self._scanned_index = last
-        while order and order[0][0] <= applied:
-            index, name = order.popleft()
-            if names[name] == index:  # otherwise a later copy exists
-                del names[name]
-
-    def without_duplicates(self, batches: Sequence[bytes]) -> list[bytes]:
-        """Return the batches without duplicates of the Raft log's entries or of each other."""
-        seen: set[bytes] = set()
-        return [batch for batch in batches if not self._is_copy(batch_name(batch), seen)]
-
-    def entries_without_duplicates(self, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
-        """Return forwarded entries without duplicates. Configuration changes are always kept."""
-        seen: set[bytes] = set()
-        return tuple([entry for entry in entries if not self._is_copy(_name(entry), seen)])
-
-    def _is_copy(self, name: bytes | None, seen: set[bytes]) -> bool:
-        if name is None:
-            return False
-        if name in self._names or name in seen:
+            self._term = raft.term
+            unapplied = raft.log.entries(raft.log.applied + 1, raft.log.last_index)
+            self._indexes = {
+                batch_name(each.data): each.index for each in unapplied if not each.type
+            }
+        name = batch_name(batch)
+        if name in self._indexes and name is not None:
             self.dropped += 1
-            return True
-        seen.add(name)
-        return False
+            return False
+        self._indexes[name] = raft.log.last_index + 1
+        return True
 
+    def reset(self) -> None:
+        """Read the names from the Raft log again, because an admitted batch was not appended."""
+        self._term = 0
 
-def _name(entry: Entry) -> bytes | None:
-    return batch_name(entry.data) if entry.type == EntryType.NORMAL else None
+    def forget_applied(self) -> None:
+        """Forget the names of applied entries."""
+        applied = self._raft.log.applied
+        self._indexes = {name: index for name, index in self._indexes.items() if index > applied}

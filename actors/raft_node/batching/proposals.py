@@ -1,72 +1,126 @@
-"""Queues batches of client requests until the raft node proposes them to the Raft core.
+"""Queues proposals, and decides when they go to the Raft core (group commit).
 
-A batch normally waits until the next Flush. While there is no leader, it waits until there is one.
+A round of replication costs the same messages and syncs however many entries it carries, so on a
+leader, proposals wait for the round in flight and share the next one. This is the first rule in
+actors/runtime/batching.py. A follower forwards proposals at once. While there is no leader, this
+member's own batches wait until there is one.
 """
 
 from __future__ import annotations
 
-from typing import Final, Protocol
+from collections import deque
+from collections.abc import Callable
+from math import inf
+from typing import Final
 
 from trouped.actors.raft_node.batching.dedup import ProposalDeduplicator
+from trouped.actors.raft_node.batching.replication import Replicator
+from trouped.actors.runtime.batching import LEADER_PATIENCE, BatchWindow
 from trouped.raft.errors import ProposalDroppedError
+from trouped.raft.messages import NONE, MsgProp
+from trouped.raft.raw_node import RawNode
+from trouped.raft.roles import LEADER
+from trouped.raft.state import Entry
 
 WAITING_BYTES_MAX: Final = 64 << 20
-PORTION_BYTES_MAX: Final = 4 << 20
-
-
-class Proposer(Protocol):
-    """The part of raft.raw_node.RawNode that this module uses."""
-
-    def propose(self, datas: list[bytes], /) -> None:
-        """Append one entry per item, either all or none. Raises ProposalDroppedError."""
+"""If more than this waits for a leader, it is dropped. The gateways propose it again."""
 
 
 class Proposals:
-    """A queue of batches that wait to be proposed, in order of arrival.
+    """Holds this member's batches of requests, and other proposals, in order of arrival."""
 
-    They are proposed in portions of limited size, because a follower forwards each portion as one
-    message, and the transport drops a message that does not fit in a frame.
-    """
+    def __init__(
+        self,
+        node: RawNode,
+        replicator: Replicator,
+        *,
+        may_append: Callable[[Entry], bool],
+        remind: Callable[[], None],
+        dropped: Callable[[int], None],
+    ) -> None:
+        """`may_append(entry)` returns whether the leader may append a membership change now.
 
-    def __init__(self) -> None:
-        self.batches: list[bytes] = []
-        self.size = 0
-        """The total size of the queued batches, in bytes."""
+        `remind()` is called once after duplicates of unapplied entries were left out, and
+        `dropped(count)` after proposals that Raft refused were given up.
+        """
+        self._node = node
+        self._raft = node.raft
+        self._replicator = replicator
+        self._may_append = may_append
+        self._remind = remind
+        self._dropped = dropped
+        self._window = BatchWindow(LEADER_PATIENCE)
+        self._batches: deque[bytes] = deque()
+        self._waiting_bytes = 0
+        self._others: list[MsgProp] = []
+        self.copies = ProposalDeduplicator(node.raft)
+        self.has_work = False
+        """Whether `submit` has a proposal to submit, or the end of a round to note."""
 
     def add(self, batch: bytes, *, urgent: bool = False) -> None:
-        """Queue one batch. An urgent batch goes to the front."""
-        self.batches.insert(0 if urgent else len(self.batches), batch)
-        self.size += len(batch)
+        """Queue a batch of one of this member's actors. An urgent batch goes to the front."""
+        if urgent:
+            self._batches.appendleft(batch)
+        else:
+            self._batches.append(batch)
+        self._waiting_bytes += len(batch)
+        self.has_work = True
 
-    def drop_duplicates(self, copies: ProposalDeduplicator) -> None:
-        """Remove the batches that are already in the leader's Raft log."""
-        self.batches = copies.without_duplicates(self.batches)
-        self.size = sum(map(len, self.batches))
+    def add_other(self, proposal: MsgProp) -> None:
+        """Queue a peer's proposal, or a membership change. These do not wait for a leader."""
+        self._others.append(proposal)
+        self.has_work = True
 
-    def propose(self, proposer: Proposer) -> int:
-        """Propose all queued batches to the Raft core, and return the number that were dropped.
+    def submit(self, now: float) -> float:
+        """Submit the proposals unless they should wait. Return the time to call again, or inf."""
+        raft, batches, window = self._raft, self._batches, self._window
+        if raft.state is LEADER and not raft.tracker.singleton:
+            in_flight = raft.log.committed < raft.log.last_index
+            if pause := window.pause(len(batches) + len(self._others), now, in_flight=in_flight):
+                return now + pause
+        else:
+            window.unanswered = 0
+        copies = self.copies.dropped
+        while batches:
+            if not self._propose(MsgProp(NONE, raft.id, 0, (Entry(0, 0, batches[0]),))):
+                self._limit_waiting()
+                break
+            self._waiting_bytes -= len(batches.popleft())
+        if self._others:
+            others, self._others = self._others, []
+            for proposal in others:
+                if not self._propose(proposal):
+                    self._dropped(1)
+                elif raft.state is LEADER:
+                    self._replicator.forwarded(proposal.from_)
+        if self.copies.dropped > copies:
+            self._remind()
+        self.has_work = bool(window.unanswered or batches)
+        return inf
 
-        If Raft refuses a proposal, for example because there is no leader, the remaining batches
-        stay queued. If they total more than WAITING_BYTES_MAX, they are all dropped instead.
+    def _propose(self, proposal: MsgProp) -> bool:
+        """Pass a proposal to the core, and return False if the core refuses it.
+
+        A leader leaves out duplicates and invalid membership changes.
         """
-        while self.batches:
-            portion = self._portion()
-            try:
-                proposer.propose(portion)
-            except ProposalDroppedError:
-                if self.size <= WAITING_BYTES_MAX:
-                    return 0
-                dropped, self.batches, self.size = len(self.batches), [], 0
-                return dropped
-            del self.batches[: len(portion)]
-            self.size -= sum(map(len, portion))
-        return 0
+        if self._raft.state is LEADER:
+            entries = []
+            for entry in proposal.entries:
+                if self._may_append(entry) if entry.type else self.copies.admit(entry.data):
+                    entries.append(entry)
+            if not entries:
+                return True
+            if len(entries) < len(proposal.entries):
+                proposal = MsgProp(NONE, proposal.from_, 0, tuple(entries))
+        try:
+            self._node.step(proposal)
+        except ProposalDroppedError:
+            self.copies.reset()
+            return False
+        return True
 
-    def _portion(self) -> list[bytes]:
-        """Return the first batches, up to PORTION_BYTES_MAX, but at least one."""
-        size = 0
-        for position, batch in enumerate(self.batches):
-            size += len(batch)
-            if size > PORTION_BYTES_MAX and position:
-                return self.batches[:position]
-        return self.batches[:]
+    def _limit_waiting(self) -> None:
+        if self._waiting_bytes > WAITING_BYTES_MAX:
+            self._dropped(len(self._batches))
+            self._batches.clear()
+            self._waiting_bytes = 0

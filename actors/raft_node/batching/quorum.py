@@ -7,13 +7,13 @@ acknowledges: an index in the Raft log, or the sequence number of a read.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Container, Iterable
 from typing import Final
 
 from trouped.base.records import slotted
 
-SHARED_DISCOUNT: Final = 0.5
-"""A follower that is contacted anyway counts as this much faster, since it costs no message."""
+TOLERANCE: Final = 2.0
+"""A follower that is contacted anyway may be this much slower, since it costs no message."""
 SMOOTHING: Final = 0.25
 """The weight of a new measurement in a follower's average response time."""
 MEASURED_SECONDS_MAX: Final = 1.0
@@ -32,45 +32,48 @@ class _Timing:
 class FastQuorum:
     """Measures the followers' response times, and selects the fastest. The caller has the clock."""
 
-    __slots__ = ("_acknowledged", "_timings")
+    __slots__ = ("_fast_enough", "_needed", "_ranking", "_timings")
 
-    def __init__(self, acknowledged: Callable[[int], int]) -> None:
-        """`acknowledged(member)` returns the highest position that a member has acknowledged."""
-        self._acknowledged = acknowledged
-        self._timings: dict[int, _Timing] = {}
-
-    def reset(self, members: Iterable[int]) -> None:
-        """Forget all measurements, and start to time these members."""
-        self._timings = {member: _Timing() for member in members}
+    def __init__(self, voters: Iterable[int], needed: int) -> None:
+        """`needed` of the `voters`, which are followers, form a quorum with the leader."""
+        self._timings = {voter: _Timing() for voter in voters}
+        self._needed = needed
+        self._ranking = sorted(self._timings)
+        self._fast_enough = set(self._ranking)
 
     def sent(self, member: int, position: int, now: float) -> None:
         """Record a request to a member. It is timed unless an earlier one is still unanswered."""
-        timing = self._timings[member]
-        if not timing.position:
+        timing = self._timings.get(member)
+        if timing is not None and not timing.position:
             timing.position, timing.sent_at = position, now
 
-    def responded(self, member: int, now: float) -> None:
-        """Record that a member has sent a response, which may answer the timed request."""
+    def responded(self, member: int, position: int, now: float) -> None:
+        """Record that a member has acknowledged the requests up to `position`."""
         timing = self._timings.get(member)
-        if timing is not None and 0 < timing.position <= self._acknowledged(member):
+        if timing is not None and 0 < timing.position <= position:
             timing.position = 0
             took = min(now - timing.sent_at, MEASURED_SECONDS_MAX)
             timing.seconds += SMOOTHING * (took - timing.seconds)
 
-    def select(
-        self, voters: Iterable[int], count: int, contacted: Collection[int], now: float
-    ) -> list[int]:
-        """Return the `count` voters that are expected to respond first.
+    def rank(self, now: float) -> None:
+        """Order the voters by their expected response time, for `complete`.
 
-        `contacted` are the members that receive the request in any case. A member that has not
-        answered its timed request is at least as slow as that request is old.
+        A voter that has not answered its timed request is at least as slow as that request is old.
         """
-        ranked = []
-        for member in voters:
-            timing = self._timings[member]
-            seconds = timing.seconds
-            if timing.position and now - timing.sent_at > seconds:
-                seconds = now - timing.sent_at
-            ranked.append((seconds * SHARED_DISCOUNT if member in contacted else seconds, member))
-        ranked.sort()
-        return [member for _, member in ranked[:count]]
+        seconds = {
+            voter: max(timing.seconds, now - timing.sent_at if timing.position else 0.0)
+            for voter, timing in self._timings.items()
+        }
+        self._ranking = sorted(seconds, key=lambda voter: (seconds[voter], voter))
+        slowest = max(map(seconds.__getitem__, self._ranking[: self._needed]), default=0.0)
+        self._fast_enough = {voter for voter in seconds if seconds[voter] <= TOLERANCE * slowest}
+
+    def complete(self, contacted: list[int], available: Container[int]) -> None:
+        """Add the fastest `available` voters to `contacted`, until these form a fast quorum."""
+        missing = self._needed - len(self._fast_enough.intersection(contacted))
+        for voter in self._ranking:
+            if missing <= 0:
+                return
+            if voter in available and voter not in contacted:
+                contacted.append(voter)
+                missing -= 1
