@@ -1,6 +1,6 @@
-"""Seeded runs of the Raft core without the raft node, with synchronous and asynchronous storage.
+"""Seeded runs of the Raft core without the raft node, with eager and with lazy replication.
 
-The whole-member simulation (cluster.py) covers only asynchronous writes, which the raft node uses.
+The whole-member simulation (cluster.py) covers only lazy replication, which the raft node uses.
 
 Safety: messages are lost, duplicated and reordered, members crash and lose unsynced data, and
 leadership and membership change. After each step:
@@ -17,191 +17,114 @@ import random
 from contextlib import suppress
 
 import pytest
-from trouped.raft.storage import MemoryStorage
 
+from tests.support.raft.disk import Disk
 from trouped.raft.conf_change import next_conf_state
 from trouped.raft.conf_change_codec import ConfChangeV2, as_v2, decode, parse_changes
 from trouped.raft.config import Config
-from trouped.raft.errors import ConfChangeError, RaftError, SnapshotTemporarilyUnavailableError
-from trouped.raft.messages import (
-    AFTER_APPEND,
-    LOCAL_APPEND_THREAD,
-    LOCAL_APPLY_THREAD,
-    Message,
-    MsgSnap,
-    MsgStorageAppend,
-    MsgStorageApply,
-)
+from trouped.raft.errors import ConfChangeError, RaftError
+from trouped.raft.messages import Message, MsgSnap
 from trouped.raft.raw_node import RawNode
 from trouped.raft.size import NO_LIMIT
-from trouped.raft.state import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
+from trouped.raft.state import ConfState, EntryType, HardState
 
 MEMBERS = 5
 VOTERS = (1, 2, 3)
 STEPS = 1500
 
 
-class Disk(MemoryStorage):
-    """What survives a crash: everything synced, and the commit index perhaps."""
+class Machine:
+    """A member: a node, a disk, and a durable state machine that lags behind the commit index."""
 
-    __slots__ = ("applied", "applied_index", "applying", "conf_state")
-
-    def __init__(self) -> None:
-        super().__init__(conf_state=ConfState(voters=VOTERS))
+    def __init__(self, id_: int, chance: random.Random, is_lazy: bool) -> None:
+        self.id = id_
+        self.chance = chance
+        self.is_lazy = is_lazy
+        self.disk = Disk()
         self.applied_index = 0
         self.conf_state = ConfState(voters=VOTERS)
         self.applied: dict[int, tuple[int, bytes]] = {}
-        self.applying = False
-
-    def snapshot(self) -> Snapshot:
-        """Return a snapshot of now: an older one may lack the member it is sent to."""
-        if self.applying:
-            raise SnapshotTemporarilyUnavailableError
-        index = self.applied_index
-        return Snapshot(b"", SnapshotMetadata(index, self.term(index), self.conf_state))
-
-
-class Machine:
-    """A member: a node, a disk, and in asynchronous mode two queues of work."""
-
-    def __init__(self, id_: int, chance: random.Random, is_async: bool) -> None:
-        self.id = id_
-        self.chance = chance
-        self.is_async = is_async
-        self.disk = Disk()
-        self.append_work: list[MsgStorageAppend] = []
-        self.apply_work: list[MsgStorageApply] = []
         self.node = self._start()
 
     def _start(self) -> RawNode:
-        return RawNode(
-            Config(
-                id=self.id,
-                election_tick=10,
-                heartbeat_tick=2,
-                storage=self.disk,
-                applied=self.disk.applied_index,
-                rng=self.chance.randrange,
-                async_storage_writes=self.is_async,
-                max_size_per_msg=self.chance.choice([0, 50, NO_LIMIT]),
-                max_committed_size_per_ready=40,
-                max_inflight_msgs=3,
-                pre_vote=self.chance.random() < 0.5,
-                check_quorum=self.chance.random() < 0.5,
-            )
+        config = Config(
+            id=self.id,
+            election_tick=10,
+            heartbeat_tick=2,
+            rng=self.chance.randrange,
+            lazy_replication=self.is_lazy,
+            max_size_per_msg=self.chance.choice([0, 50, NO_LIMIT]),
+            max_inflight_msgs=3,
+            pre_vote=self.chance.random() < 0.5,
+            check_quorum=self.chance.random() < 0.5,
         )
+        return RawNode(config, self.disk.stored(self.applied_index, self.conf_state))
 
     def crash(self) -> None:
         """Lose everything that is not on disk, and come back."""
-        self.append_work.clear()
-        self.apply_work.clear()
-        hard_state, _ = self.disk.initial_state()
+        hard_state = self.disk.hard_state
         if self.chance.random() < 0.5:
             # A commit index alone is not synced.
-            floor = self.disk.first_index() - 1
+            floor = self.disk.first_index - 1
             commit = self.chance.randint(min(floor, hard_state.commit), hard_state.commit)
-            self.disk.set_hard_state(HardState(hard_state.term, hard_state.vote, commit))
-        self.disk.set_conf_state(self.disk.conf_state)
+            self.disk.hard_state = HardState(hard_state.term, hard_state.vote, commit)
         self.node = self._start()
 
     def work(self) -> list[Message]:
-        """Take one Ready and do its work, or queue it; return what leaves the member."""
+        """Perhaps apply and replicate, then process one Ready; return what leaves the member."""
+        if self.chance.random() < 0.7:
+            self.apply()
+        for follower in sorted(self.node.raft.deferred):
+            if self.chance.random() < 0.7:
+                self.node.replicate(follower)
         if not self.node.has_ready():
             return []
         ready = self.node.ready()
-        if self.is_async:
-            return self._queue(ready.messages)
-        early = [m for m in ready.messages if type(m) not in AFTER_APPEND]
         if self.chance.random() < 0.03:
             # Crashes between sending and writing: only what need not wait has left.
             self.crash()
-            return early
-        self.write(ready.hard_state, ready.entries, ready.snapshot)
-        self.apply(ready.committed_entries)
+            return list(ready.messages)
+        self.disk.write(ready, self.node.raft)
+        if ready.snapshot is not None:
+            metadata = ready.snapshot.metadata
+            self.applied_index, self.conf_state = metadata.index, metadata.conf_state
         self.node.advance(ready)
-        return list(ready.messages)
+        return [*ready.messages, *ready.responses]
 
-    def _queue(self, messages: tuple[Message, ...]) -> list[Message]:
-        leaving: list[Message] = []
-        for message in messages:
-            if message.to == LOCAL_APPEND_THREAD:
-                assert isinstance(message, MsgStorageAppend)
-                self.append_work.append(message)
-            elif message.to == LOCAL_APPLY_THREAD:
-                assert isinstance(message, MsgStorageApply)
-                self.apply_work.append(message)
-            else:
-                leaving.append(message)
-        return leaving
-
-    def storage_threads(self) -> list[Message]:
-        """Do one piece of each queue's work; what is for ourselves is delivered at once."""
-        responses: list[Message] = []
-        if self.append_work and self.chance.random() < 0.5:
-            append = self.append_work.pop(0)
-            self.write(append.hard_state, append.entries, append.snapshot)
-            responses.extend(append.responses)
-        if self.apply_work and self.chance.random() < 0.5:
-            apply = self.apply_work.pop(0)
-            self.apply(apply.entries)
-            responses.extend(apply.responses)
-        for response in responses:
-            if response.to == self.id:
-                self.node.step(response)
-        return [r for r in responses if r.to != self.id]
-
-    def write(
-        self,
-        hard_state: HardState | None,
-        entries: tuple[Entry, ...],
-        snapshot: Snapshot | None,
-    ) -> None:
-        """Make it durable."""
-        storage = self.disk
-        if hard_state is not None:
-            before, _ = storage.initial_state()
-            assert hard_state.term >= before.term
-            if hard_state.term == before.term:
-                assert before.vote in (0, hard_state.vote), "voted twice in a term"
-            storage.set_hard_state(hard_state)
-        if snapshot is not None:
-            metadata = snapshot.metadata
-            storage.apply_snapshot(snapshot)
-            self.disk.applied_index, self.disk.conf_state = metadata.index, metadata.conf_state
-        storage.append(entries)
-
-    def apply(self, entries: tuple[Entry, ...]) -> None:
-        """Apply committed entries; they are durable here and come without gaps."""
-        disk = self.disk
-        for entry in entries:
-            if self.is_async and entry.index <= disk.applied_index:
-                continue  # A snapshot was installed while this waited.
-            assert entry.index == disk.applied_index + 1
-            assert disk.term(entry.index) == entry.term
-            disk.applied_index = entry.index
-            disk.applied[entry.index] = (entry.term, entry.data)
+    def apply(self) -> None:
+        """Apply some committed entries; they are durable here and come without gaps."""
+        log = self.node.raft.log
+        if log.is_snapshot_pending:
+            return
+        for entry in log.entries(log.applied + 1, min(log.committed, log.written_index), 40):
+            assert entry == self.disk.entry(self.applied_index + 1)
+            self.applied_index = entry.index
+            self.applied[entry.index] = (entry.term, entry.data)
             if entry.type != EntryType.NORMAL:
                 change = decode(entry.type, entry.data)
-                disk.applying = True
                 try:
-                    disk.conf_state = self.node.apply_conf_change(change)
+                    self.conf_state = self.node.apply_conf_change(change)
                 except ConfChangeError:
                     assert as_v2(change).changes
-                disk.applying = False
+            self.node.applied_to(entry.index)
+        # An older snapshot may lack the member that it is sent to.
+        log.snapshot = log.snapshot_at(self.applied_index, self.conf_state)
 
     def compact(self) -> None:
         """Drop the log up to what is applied."""
-        if self.disk.applied_index >= self.disk.first_index():
-            self.disk.compact(self.disk.applied_index)
+        if self.applied_index >= self.node.raft.log.first_index:
+            self.disk.compact(self.applied_index, self.conf_state)
+            self.node.raft.log.snapshot = self.disk.snapshot
+            self.node.raft.log.compact(self.applied_index)
 
 
 class World:
     """All members, the messages in flight, and the safety checks."""
 
-    def __init__(self, seed: int, is_async: bool) -> None:
+    def __init__(self, seed: int, is_lazy: bool) -> None:
         self.chance = random.Random(seed)
         self.machines = {
-            i: Machine(i, random.Random(seed * 31 + i), is_async) for i in range(1, MEMBERS + 1)
+            i: Machine(i, random.Random(seed * 31 + i), is_lazy) for i in range(1, MEMBERS + 1)
         }
         self.network: list[Message] = []
         self.leaders: dict[int, int] = {}
@@ -218,7 +141,6 @@ class World:
             self.deliver()
         elif dice < 0.75:
             self.network.extend(machine.work())
-            self.network.extend(machine.storage_threads())
         elif dice < 0.88:
             machine.node.tick()
         elif dice < 0.96:
@@ -293,12 +215,12 @@ class World:
             if machine.node.is_leader:
                 assert self.leaders.setdefault(raft.term, id_) == id_, f"term {raft.term}"
             log = raft.log
-            assert log.applied <= log.applying <= log.committed <= log.last_index()
-            applied = machine.disk.applied
-            for index in range(self.checked[id_] + 1, machine.disk.applied_index + 1):
+            assert log.applied <= log.committed <= log.last_index
+            applied = machine.applied
+            for index in range(self.checked[id_] + 1, machine.applied_index + 1):
                 if index in applied:
                     assert self.committed.setdefault(index, applied[index]) == applied[index]
-            self.checked[id_] = machine.disk.applied_index
+            self.checked[id_] = machine.applied_index
 
     def heal(self) -> None:
         """Lose nothing any more, until all voters have applied the same."""
@@ -308,7 +230,6 @@ class World:
             for _ in range(20):
                 for machine in self.machines.values():
                     self.network.extend(machine.work())
-                    self.network.extend(machine.storage_threads())
                 waiting, self.network = self.network, []
                 for message in waiting:
                     self.give(message)
@@ -324,17 +245,17 @@ class World:
             return False
         leader = max(leading, key=lambda m: m.node.raft.term)
         config = leader.node.raft.tracker.config
-        last = leader.node.raft.log.last_index()
+        last = leader.node.raft.log.last_index
         members = config.all_voters() | config.learners
         return not config.voters_outgoing and all(
-            self.machines[i].disk.applied_index == last for i in members
+            self.machines[i].applied_index == last for i in members
         )
 
 
-@pytest.mark.parametrize("is_async", [False, True], ids=["sync", "async"])
+@pytest.mark.parametrize("is_lazy", [False, True], ids=["eager", "lazy"])
 @pytest.mark.parametrize("seed", range(6))
-def test_nothing_committed_is_lost_and_the_cluster_recovers(seed: int, is_async: bool) -> None:
-    world = World(seed, is_async)
+def test_nothing_committed_is_lost_and_the_cluster_recovers(seed: int, is_lazy: bool) -> None:
+    world = World(seed, is_lazy)
 
     for _ in range(STEPS):
         world.step()
@@ -344,10 +265,10 @@ def test_nothing_committed_is_lost_and_the_cluster_recovers(seed: int, is_async:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_async", [False, True], ids=["sync", "async"])
+@pytest.mark.parametrize("is_lazy", [False, True], ids=["eager", "lazy"])
 @pytest.mark.parametrize("seed", range(1000, 1100))
-def test_many_worlds(seed: int, is_async: bool) -> None:
-    world = World(seed, is_async)
+def test_many_worlds(seed: int, is_lazy: bool) -> None:
+    world = World(seed, is_lazy)
 
     for _ in range(4 * STEPS):
         world.step()

@@ -2,28 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
-from trouped.base.redaction import escaped
-from trouped.raft.conf_change_codec import (
-    Change,
-    ConfChangeDecodeError,
-    as_v2,
-    decode,
-    describe_changes,
-)
-from trouped.raft.messages import (
-    LOCAL_APPEND_THREAD,
-    LOCAL_APPLY_THREAD,
-    Message,
-    MsgReadIndex,
-    MsgReadIndexResp,
-    MsgStorageAppend,
-)
+from trouped.raft.conf_change_codec import ConfChangeDecodeError, as_v2, decode, describe_changes
+from trouped.raft.describe import describe_conf_state, quote
+from trouped.raft.messages import Message, MsgReadIndex, MsgReadIndexResp
 from trouped.raft.ready import Ready
 from trouped.raft.roles import SoftState
-from trouped.raft.state import ConfState, Entry, EntryType, HardState, Snapshot
+from trouped.raft.state import Entry, EntryType, HardState, Snapshot
 
 EntryFormatter: TypeAlias = Callable[[bytes], str]
 """Formats the data of a normal entry."""
@@ -35,18 +22,8 @@ _ENTRY_TYPES = {
 }
 
 
-def quote(data: bytes) -> str:
-    """Return `data` in double quotes, with unprintable characters escaped."""
-    text = data.replace(b"\\", b"\\\\").replace(b'"', b'\\"').decode(errors="surrogateescape")
-    return f'"{escaped(text)}"'
-
-
 def describe_target(id_: int) -> str:
     """Format the id of a message's sender or recipient."""
-    if id_ == LOCAL_APPEND_THREAD:
-        return "AppendThread"
-    if id_ == LOCAL_APPLY_THREAD:
-        return "ApplyThread"
     return f"{id_:x}" if id_ else "None"
 
 
@@ -61,19 +38,6 @@ def describe_soft_state(soft_state: SoftState) -> str:
     return f"Lead:{soft_state.lead} State:{soft_state.raft_state}"
 
 
-def _ids(ids: Iterable[int]) -> str:
-    return "[" + " ".join(map(str, ids)) + "]"
-
-
-def describe_conf_state(state: ConfState) -> str:
-    """Return the configuration in one line."""
-    return (
-        f"Voters:{_ids(state.voters)} VotersOutgoing:{_ids(state.voters_outgoing)} "
-        f"Learners:{_ids(state.learners)} LearnersNext:{_ids(state.learners_next)} "
-        f"AutoLeave:{str(state.auto_leave).lower()}"
-    )
-
-
 def describe_snapshot(snapshot: Snapshot) -> str:
     """Return a snapshot's metadata in one line."""
     metadata = snapshot.metadata
@@ -81,16 +45,6 @@ def describe_snapshot(snapshot: Snapshot) -> str:
         f"Index:{metadata.index} Term:{metadata.term} "
         f"ConfState:{describe_conf_state(metadata.conf_state)}"
     )
-
-
-def describe_conf_change(change: Change) -> str:
-    """Format a configuration change as one line."""
-    general = as_v2(change)
-    parts = [f"transition:{general.transition}"]
-    parts += [f"changes:{{type:{c.type} node_id:{c.node_id}}}" for c in general.changes]
-    if general.context:
-        parts.append(f"context:{quote(general.context)}")
-    return " ".join(parts)
 
 
 def describe_entry(entry: Entry, formatter: EntryFormatter = quote) -> str:
@@ -111,31 +65,19 @@ def describe_entries(entries: Sequence[Entry], formatter: EntryFormatter = quote
     return "".join(describe_entry(entry, formatter) + "\n" for entry in entries)
 
 
-def describe_message(
-    message: Message, formatter: EntryFormatter = quote, *, indent: str = ""
-) -> str:
-    """Format a message, on several lines if it has several entries, a snapshot or responses."""
+def describe_message(message: Message, formatter: EntryFormatter = quote) -> str:
+    """Format a message, on several lines if it has several entries or a snapshot."""
     from_, to = describe_target(message.from_), describe_target(message.to)
     log_term, index = getattr(message, "log_term", 0), getattr(message, "index", 0)
-    text = (
-        f"{indent}{from_}->{to} {type(message).__name__} Term:{message.term} Log:{log_term}/{index}"
-    )
+    text = f"{from_}->{to} {type(message).__name__} Term:{message.term} Log:{log_term}/{index}"
     if getattr(message, "reject", False):
         text += f" Rejected (Hint: {getattr(message, 'reject_hint', 0)})"
-    hard_state = message.hard_state if isinstance(message, MsgStorageAppend) else None
-    if commit := hard_state.commit if hard_state else getattr(message, "commit", 0):
+    if commit := getattr(message, "commit", 0):
         text += f" Commit:{commit}"
-    if hard_state and hard_state.vote:
-        text += f" Vote:{hard_state.vote}"
-    text += _describe_carried(_carried(message), formatter, indent)
+    text += _describe_carried(_carried(message), formatter)
     snapshot = getattr(message, "snapshot", None)
     if snapshot is not None and snapshot.metadata.index:
-        text += f"\n{indent}  Snapshot: {describe_snapshot(snapshot)}"
-    if responses := getattr(message, "responses", ()):
-        text += " Responses:["
-        for response in responses:
-            text += "\n" + describe_message(response, formatter, indent=indent + "  ")
-        text += f"\n{indent}]"
+        text += f"\n  Snapshot: {describe_snapshot(snapshot)}"
     return text
 
 
@@ -146,34 +88,36 @@ def _carried(message: Message) -> Sequence[Entry]:
     return getattr(message, "entries", ())
 
 
-def _describe_carried(entries: Sequence[Entry], formatter: EntryFormatter, indent: str) -> str:
+def _describe_carried(entries: Sequence[Entry], formatter: EntryFormatter) -> str:
     if not entries:
         return ""
     if len(entries) == 1:
         return f" Entries:[{describe_entry(entries[0], formatter)}]"
-    lines = "".join(f"\n{indent}  {describe_entry(entry, formatter)}" for entry in entries)
-    return f" Entries:[{lines}\n{indent}]"
+    lines = "".join(f"\n  {describe_entry(entry, formatter)}" for entry in entries)
+    return f" Entries:[{lines}\n]"
 
 
-def describe_ready(ready: Ready, formatter: EntryFormatter = quote) -> str:
-    """Format the complete content of a Ready."""
+def describe_ready(
+    ready: Ready, committed: Sequence[Entry] = (), formatter: EntryFormatter = quote
+) -> str:
+    """Format a Ready, with the `committed` entries that etcd-io/raft's Ready would contain."""
     text = ""
     if ready.soft_state is not None:
         text += describe_soft_state(ready.soft_state) + "\n"
     if ready.hard_state is not None:
         text += f"HardState {describe_hard_state(ready.hard_state)}\n"
     if ready.read_states:
-        states = (f"{{{s.index} {_ids(s.context)}}}" for s in ready.read_states)
+        states = (f"{{{s.index} [{' '.join(map(str, s.context))}]}}" for s in ready.read_states)
         text += f"ReadStates [{' '.join(states)}]\n"
     if ready.entries:
         text += "Entries:\n" + describe_entries(ready.entries, formatter)
     if ready.snapshot is not None:
         text += f"Snapshot {describe_snapshot(ready.snapshot)}\n"
-    if ready.committed_entries:
-        text += "CommittedEntries:\n" + describe_entries(ready.committed_entries, formatter)
-    if ready.messages:
+    if committed:
+        text += "CommittedEntries:\n" + describe_entries(committed, formatter)
+    if messages := [*ready.messages, *ready.responses]:
         text += "Messages:\n"
-        text += "".join(describe_message(m, formatter) + "\n" for m in ready.messages)
+        text += "".join(describe_message(m, formatter) + "\n" for m in messages)
     if not text:
         return "<empty Ready>"
     return f"Ready MustSync={str(ready.must_sync).lower()}:\n{text}"

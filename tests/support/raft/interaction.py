@@ -1,18 +1,20 @@
 """A whole cluster driven step by step from a script, as etcd-io/raft's InteractionEnv does.
 
-Commands: add-nodes, campaign, compact, deliver-msgs, process-ready, process-append-thread,
-process-apply-thread, log-level, raft-log, raft-state, set-randomized-election-timeout, stabilize,
-status, tick-election, tick-heartbeat, transfer-leadership, forget-leader, send-snapshot, propose,
-propose-conf-change, report-unreachable, read-index.
+Commands: add-nodes, campaign, compact, deliver-msgs, process-ready, log-level, raft-log,
+raft-state, set-randomized-election-timeout, stabilize, status, tick-election, tick-heartbeat,
+transfer-leadership, forget-leader, send-snapshot, propose, propose-conf-change, report-unreachable,
+read-index, and for lazy replication, deferred and replicate.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass
 
 from tests.support.datadriven import Command
+from tests.support.raft.describe import describe_entries, describe_message, describe_ready
+from tests.support.raft.disk import Disk
 from trouped.raft.conf_change_codec import (
     ConfChange,
     ConfChangeTransition,
@@ -22,55 +24,45 @@ from trouped.raft.conf_change_codec import (
     parse_changes,
 )
 from trouped.raft.config import Config, ReadOnlyOption
-from trouped.raft.describe import describe_entries, describe_message, describe_ready
 from trouped.raft.errors import RaftError
-from trouped.raft.messages import (
-    Message,
-    MsgSnap,
-    MsgStorageAppend,
-    MsgStorageApply,
-    is_local_target,
-)
+from trouped.raft.messages import Message, MsgSnap
 from trouped.raft.raw_node import RawNode
 from trouped.raft.size import NO_LIMIT
-from trouped.raft.state import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
-from trouped.raft.storage import MemoryStorage
+from trouped.raft.state import ConfState, Entry, EntryType, Snapshot, SnapshotMetadata
 
 LEVELS = ("DEBUG", "INFO", "WARN", "ERROR", "FATAL", "NONE")
 ELECTION_TICK = 3
 HEARTBEAT_TICK = 1
 
 
-class SnapshottingStorage(MemoryStorage):
-    """A storage whose snapshot is always the latest applied state."""
-
-    __slots__ = ("history",)
-
-    def __init__(self, first: Snapshot) -> None:
-        super().__init__()
-        self.history = [first]
-
-    def snapshot(self) -> Snapshot:
-        return self.history[-1]
-
-
 @dataclass
 class Member:
-    """One node with its storage and its storage threads' work."""
+    """One node with its disk and its state machine."""
 
     id: int
     node: RawNode
-    storage: SnapshottingStorage
-    is_async: bool
-    append_work: list[MsgStorageAppend] = field(default_factory=list)
-    apply_work: list[MsgStorageApply] = field(default_factory=list)
+    disk: Disk
+    state: Snapshot
+    """What has been applied. It is also the snapshot that the node sends."""
+    apply_bytes_max: int
 
+    def unapplied(self) -> tuple[Entry, ...]:
+        """Return the committed entries to apply with the next Ready."""
+        log = self.node.raft.log
+        if log.is_snapshot_pending:
+            return ()
+        return log.entries(log.applied + 1, log.committed, self.apply_bytes_max)
 
-def is_local(message: Message) -> bool:
-    """Tell whether a message can't get lost, since it never leaves its member."""
-    return (
-        message.from_ == message.to or is_local_target(message.from_) or is_local_target(message.to)
-    )
+    def apply(self, entry: Entry) -> None:
+        """Apply one committed entry."""
+        assert entry == self.disk.entry(self.state.metadata.index + 1)
+        conf_state, update = self.state.metadata.conf_state, entry.data
+        if entry.type != EntryType.NORMAL:
+            change = decode(entry.type, entry.data)
+            update = as_v2(change).context
+            conf_state = self.node.apply_conf_change(change)
+        metadata = SnapshotMetadata(entry.index, entry.term, conf_state)
+        self.node.raft.log.snapshot = self.state = Snapshot(self.state.data + update, metadata)
 
 
 class Environment:
@@ -151,19 +143,13 @@ class Environment:
             return command.option(key) == "true"
 
         id_ = len(self.members) + 1
-        storage = SnapshottingStorage(snapshot)
-        if snapshot.metadata.index:
-            storage.apply_snapshot(snapshot)
         lease_based = command.option("read-only", "safe") == "lease-based"
         config = Config(
             id=id_,
             election_tick=ELECTION_TICK,
             heartbeat_tick=HEARTBEAT_TICK,
-            storage=storage,
             rng=lambda n: 0,
-            applied=snapshot.metadata.index,
-            async_storage_writes=flag("async-storage-writes"),
-            max_committed_size_per_ready=int(command.option("max-committed-size-per-ready", "0")),
+            lazy_replication=flag("lazy-replication"),
             max_inflight_msgs=int(command.option("inflight", str(1 << 31))),
             check_quorum=flag("checkquorum"),
             pre_vote=flag("prevote"),
@@ -172,8 +158,10 @@ class Environment:
             step_down_on_removal=flag("step-down-on-removal"),
             trace=self.trace,
         )
-        member = Member(id_, RawNode(config), storage, config.async_storage_writes)
-        self.members[id_] = member
+        disk = Disk(snapshot)
+        node = RawNode(config, disk.stored(snapshot.metadata.index, snapshot.metadata.conf_state))
+        limit = int(command.option("max-committed-size-per-ready", str(NO_LIMIT)))
+        self.members[id_] = Member(id_, node, disk, snapshot, limit)
 
     def on_campaign(self, command: Command) -> None:
         self.member(command).node.campaign()
@@ -198,6 +186,12 @@ class Environment:
     def on_read_index(self, command: Command) -> None:
         self.member(command).node.read_index(command.args[1].encode())
 
+    def on_deferred(self, command: Command) -> None:
+        self.say(f"deferred: {sorted(self.member(command).node.raft.deferred)}")
+
+    def on_replicate(self, command: Command) -> None:
+        self.member(command).node.replicate(self.member(command, 1).id)
+
     def on_transfer_leadership(self, command: Command) -> None:
         self.members[int(command.option("from"))].node.transfer_leader(int(command.option("to")))
 
@@ -210,7 +204,7 @@ class Environment:
     def on_send_snapshot(self, command: Command) -> None:
         sender, receiver = self.member(command), self.member(command, 1)
         term = sender.node.status().term
-        message = MsgSnap(receiver.id, sender.id, term, sender.storage.snapshot())
+        message = MsgSnap(receiver.id, sender.id, term, sender.state)
         self.messages.append(message)
         self.say(describe_message(message))
 
@@ -227,16 +221,18 @@ class Environment:
             self.member(command).node.tick()
 
     def on_compact(self, command: Command) -> None:
-        self.member(command).storage.compact(int(command.args[1]))
+        member, index = self.member(command), int(command.args[1])
+        member.disk.compact(index, member.state.metadata.conf_state)
+        member.node.raft.log.compact(index)
         self.on_raft_log(command)
 
     def on_raft_log(self, command: Command) -> None:
-        storage = self.member(command).storage
-        first, last = storage.first_index(), storage.last_index()
+        disk = self.member(command).disk
+        first, last = disk.first_index, disk.last_index
         if last < first:
             self.say(f"log is empty: first index={first}, last index={last}")
         else:
-            self.say(describe_entries(storage.entries(first, last + 1, NO_LIMIT)))
+            self.say(describe_entries(disk.entries))
 
     def on_raft_state(self, command: Command) -> None:
         for member in self.members.values():
@@ -264,8 +260,8 @@ class Environment:
 
     def deliver(self, to: int, *, kind: str = "", drop: bool = False) -> int:
         """Deliver or drop the messages in flight to a member; return how many there were."""
-        chosen = [m for m in self.messages if self._concerns(m, to, kind, drop)]
-        self.messages = [m for m in self.messages if not self._concerns(m, to, kind, drop)]
+        chosen = [m for m in self.messages if self._concerns(m, to, kind)]
+        self.messages = [m for m in self.messages if not self._concerns(m, to, kind)]
         for message in chosen:
             self.say(("dropped: " if drop else "") + describe_message(message))
             if drop:
@@ -277,91 +273,27 @@ class Environment:
         return len(chosen)
 
     @staticmethod
-    def _concerns(message: Message, to: int, kind: str, drop: bool) -> bool:
-        if message.to != to or (kind and type(message).__name__ != kind):
-            return False
-        return not (drop and is_local(message))
+    def _concerns(message: Message, to: int, kind: str) -> bool:
+        return message.to == to and kind in ("", type(message).__name__)
 
     # The members' work
 
     def on_process_ready(self, command: Command) -> None:
         self.each(command, "handling Ready", self.process_ready)
 
-    def on_process_append_thread(self, command: Command) -> None:
-        self.each(command, "processing append thread", self.process_append)
-
-    def on_process_apply_thread(self, command: Command) -> None:
-        self.each(command, "processing apply thread", self.process_apply)
-
     def process_ready(self, member: Member) -> None:
-        """Take a Ready and do what it asks for, or queue it for the storage threads."""
-        ready = member.node.ready()
-        self.say(describe_ready(ready))
-        if not member.is_async:
-            self._append(member, ready.hard_state, ready.entries, ready.snapshot)
-            self._apply(member, ready.committed_entries)
-        for message in ready.messages:
-            if isinstance(message, MsgStorageAppend):
-                member.append_work.append(message)
-            elif isinstance(message, MsgStorageApply):
-                member.apply_work.append(message)
-            else:
-                self.messages.append(message)
-        if not member.is_async:
-            member.node.advance(ready)
-
-    def process_append(self, member: Member) -> None:
-        """Do one piece of the append thread's work."""
-        if not member.append_work:
-            self.say("no append work to perform")
-            return
-        message = member.append_work.pop(0)
-        self.say("Processing:\n" + describe_message(replace(message, responses=())))
-        self._append(member, message.hard_state, message.entries, message.snapshot)
-        self._respond(message.responses)
-
-    def process_apply(self, member: Member) -> None:
-        """Do one piece of the apply thread's work."""
-        if not member.apply_work:
-            self.say("no apply work to perform")
-            return
-        message = member.apply_work.pop(0)
-        self.say("Processing:\n" + describe_message(replace(message, responses=())))
-        self._apply(member, message.entries)
-        self._respond(message.responses)
-
-    def _respond(self, responses: Sequence[Message]) -> None:
-        self.say("Responses:")
-        for response in responses:
-            self.say(describe_message(response))
-        self.messages.extend(responses)
-
-    @staticmethod
-    def _append(
-        member: Member,
-        hard_state: HardState | None,
-        entries: Sequence[Entry],
-        snapshot: Snapshot | None,
-    ) -> None:
-        if hard_state is not None:
-            member.storage.set_hard_state(hard_state)
-        if snapshot is not None:
-            assert not entries, "can't apply snapshot and entries at the same time"
-            member.storage.apply_snapshot(snapshot)
-        member.storage.append(entries)
-
-    @staticmethod
-    def _apply(member: Member, entries: Sequence[Entry]) -> None:
-        history = member.storage.history
-        for entry in entries:
-            last = history[-1]
-            conf_state, update = last.metadata.conf_state, entry.data
-            if entry.type != EntryType.NORMAL:
-                change = decode(entry.type, entry.data)
-                update = as_v2(change).context
-                conf_state = member.node.apply_conf_change(change)
-            metadata = SnapshotMetadata(entry.index, entry.term, conf_state)
-            history.append(Snapshot(last.data + update, metadata))
+        """Take a Ready, do what it asks for, and apply committed entries, as etcd-io/raft does."""
+        node, committed = member.node, member.unapplied()
+        ready = node.ready()
+        self.say(describe_ready(ready, committed))
+        member.disk.write(ready, node.raft)
+        member.state = ready.snapshot or member.state
+        for entry in committed:
+            member.apply(entry)
+        self.messages += [*ready.messages, *ready.responses]
+        node.advance(ready)
+        if committed:
+            node.applied_to(committed[-1].index)
 
     def on_stabilize(self, command: Command) -> None:
         before = self.level
@@ -377,7 +309,7 @@ class Environment:
         """Run each member's pending work once; return False if there was none."""
         busy = False
         for member in members:
-            if member.node.has_ready():
+            if member.node.has_ready() or member.unapplied():
                 busy = True
                 with self.section(f"{member.id} handling Ready"):
                     self.process_ready(member)
@@ -386,16 +318,4 @@ class Environment:
                 busy = True
                 with self.section(f"{member.id} receiving messages"):
                     self.deliver(member.id)
-        for member in members:
-            if member.append_work:
-                busy = True
-                with self.section(f"{member.id} processing append thread"):
-                    while member.append_work:
-                        self.process_append(member)
-        for member in members:
-            if member.apply_work:
-                busy = True
-                with self.section(f"{member.id} processing apply thread"):
-                    while member.apply_work:
-                        self.process_apply(member)
         return busy

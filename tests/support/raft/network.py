@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from tests.support.raft.disk import Disk
 from trouped.raft.conf_change_codec import decode
 from trouped.raft.config import Config
 from trouped.raft.errors import RaftError
@@ -12,7 +13,6 @@ from trouped.raft.messages import Message
 from trouped.raft.raw_node import RawNode, Ready
 from trouped.raft.roles import ReadState
 from trouped.raft.state import ConfState, Entry, EntryType, Snapshot, SnapshotMetadata
-from trouped.raft.storage import MemoryStorage
 
 ELECTION_TICK = 10
 
@@ -28,7 +28,7 @@ class Server:
     def __init__(self, id_: int, voters: Sequence[int], **settings: Any) -> None:
         self.id = id_
         self.settings = settings
-        self.storage = MemoryStorage(conf_state=ConfState(voters=tuple(voters)))
+        self.disk = Disk()
         self.applied: list[Entry] = []
         self.applied_index = 0
         self.conf_state = ConfState(voters=tuple(voters))
@@ -37,20 +37,11 @@ class Server:
 
     def _start(self) -> RawNode:
         settings = {"rng": lambda n: (self.id * 3) % n, **self.settings}
-        return RawNode(
-            Config(
-                id=self.id,
-                election_tick=ELECTION_TICK,
-                heartbeat_tick=1,
-                storage=self.storage,
-                applied=self.applied_index,
-                **settings,
-            )
-        )
+        config = Config(id=self.id, election_tick=ELECTION_TICK, heartbeat_tick=1, **settings)
+        return RawNode(config, self.disk.stored(self.applied_index, self.conf_state))
 
     def restart(self) -> None:
         """Restart from the stored and applied state, as after a crash."""
-        self.storage.set_conf_state(self.conf_state)
         self.node = self._start()
 
     def datas(self) -> list[bytes]:
@@ -58,42 +49,44 @@ class Server:
         return [e.data for e in self.applied if e.data and e.type == EntryType.NORMAL]
 
     def pump(self) -> list[Message]:
-        """Process Readys until none is left; return their messages."""
+        """Process Readys and apply what is committed until nothing is left; return the messages."""
         messages: list[Message] = []
-        while self.node.has_ready():
+        log = self.node.raft.log
+        while self.node.has_ready() or self.applied_index < log.committed:
             ready = self.node.ready()
             self.store(ready)
-            messages.extend(ready.messages)
+            messages += [*ready.messages, *ready.responses]
             self.reads.extend(ready.read_states)
-            for entry in ready.committed_entries:
-                self.apply(entry)
+            committed = log.entries(self.applied_index + 1, log.committed)
             self.node.advance(ready)
+            for entry in committed:
+                self.apply(entry)
         return messages
 
     def store(self, ready: Ready) -> None:
         """Write a Ready."""
-        if ready.hard_state is not None:
-            self.storage.set_hard_state(ready.hard_state)
+        self.disk.write(ready, self.node.raft)
         if ready.snapshot is not None:
             metadata = ready.snapshot.metadata
-            self.storage.apply_snapshot(ready.snapshot)
             self.applied_index, self.conf_state = metadata.index, metadata.conf_state
             self.applied = [Entry(metadata.term, metadata.index, ready.snapshot.data)]
-        self.storage.append(ready.entries)
 
     def apply(self, entry: Entry) -> None:
-        """Apply one committed entry; they come without gaps."""
-        assert entry.index == self.applied_index + 1, f"{entry} after {self.applied_index}"
+        """Apply one committed entry; they are on disk and come without gaps."""
+        assert entry == self.disk.entry(self.applied_index + 1)
         self.applied.append(entry)
         self.applied_index = entry.index
         if entry.type != EntryType.NORMAL:
             change = decode(entry.type, entry.data)
             self.conf_state = self.node.apply_conf_change(change)
+        self.node.applied_to(entry.index)
 
     def compact(self) -> None:
         """Make a snapshot of all that is applied and drop the log before it."""
-        self.storage.create_snapshot(self.applied_index, self.conf_state, b"snapshot")
-        self.storage.compact(self.applied_index)
+        log = self.node.raft.log
+        self.disk.compact(self.applied_index, self.conf_state, b"snapshot")
+        log.snapshot = self.disk.snapshot
+        log.compact(self.applied_index)
 
 
 class Network:

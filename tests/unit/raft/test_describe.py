@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.raft.describe import describe_entry, describe_message, describe_ready
 from trouped.raft.conf_change_codec import (
     ConfChange,
     ConfChangeType,
@@ -11,20 +12,8 @@ from trouped.raft.conf_change_codec import (
     encode,
     parse_changes,
 )
-from trouped.raft.describe import (
-    describe_conf_change,
-    describe_entry,
-    describe_message,
-    describe_ready,
-    quote,
-)
-from trouped.raft.messages import (
-    LOCAL_APPLY_THREAD,
-    PEER_MESSAGES,
-    MsgApp,
-    MsgReadIndexResp,
-    MsgStorageApplyResp,
-)
+from trouped.raft.describe import describe_conf_change, quote
+from trouped.raft.messages import PEER_MESSAGES, MsgApp, MsgReadIndexResp
 from trouped.raft.ready import Ready
 from trouped.raft.roles import ReadState
 from trouped.raft.state import Entry, EntryType
@@ -72,9 +61,6 @@ def test_small_messages_take_one_line() -> None:
         '1->2 MsgApp Term:1 Log:1/5 Commit:4 Entries:[\n  1/6 EntryNormal "a"\n'
         '  1/7 EntryNormal "b"\n]'
     )
-    assert describe_message(MsgStorageApplyResp(1, LOCAL_APPLY_THREAD, 0)) == (
-        "ApplyThread->1 MsgStorageApplyResp Term:0 Log:0/0"
-    )
 
 
 @pytest.mark.parametrize("kind", PEER_MESSAGES, ids=lambda kind: kind.__name__)
@@ -83,7 +69,7 @@ def test_every_message_can_be_described(kind: type) -> None:
 
 
 def test_an_empty_ready_says_so() -> None:
-    assert describe_ready(Ready()) == "<empty Ready>"
-    assert describe_ready(Ready(read_states=(ReadState(5, b"ab"),))) == (
+    assert describe_ready(Ready([], [], [])) == "<empty Ready>"
+    assert describe_ready(Ready([], [], [ReadState(5, b"ab")])) == (
         "Ready MustSync=false:\nReadStates [{5 [97 98]}]\n"
     )

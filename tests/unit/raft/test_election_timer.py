@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.raft.config import Config
-from trouped.raft.election_timer import EXTENSIONS_MAX, HEAD_START_TIMEOUTS, ElectionTimer
-from trouped.raft.messages import MsgVote, MsgVoteResp
+from trouped.raft.config import Config, StoredState
+from trouped.raft.election_timer import (
+    EXTENSIONS_MAX,
+    HEAD_START_TIMEOUTS,
+    PATIENCE_SYNCS,
+    SLOW_SYNC_TICKS,
+    ElectionTimer,
+)
+from trouped.raft.messages import MsgHeartbeat, MsgVote, MsgVoteResp
 from trouped.raft.raw_node import RawNode
 from trouped.raft.roles import CANDIDATE, FOLLOWER
 from trouped.raft.state import ConfState
-from trouped.raft.storage import MemoryStorage
 
 TIMEOUT = 10
 TICKS_MAX = 1000
@@ -19,27 +24,22 @@ TICKS_MAX = 1000
 @pytest.fixture
 def node() -> RawNode:
     """The first of three voters. Its election timeout is not randomized."""
-    storage = MemoryStorage(conf_state=ConfState((1, 2, 3)))
-    options = {"pre_vote": True, "check_quorum": True, "async_storage_writes": True}
-    return RawNode(
-        Config(
-            id=1,
-            election_tick=TIMEOUT,
-            heartbeat_tick=1,
-            storage=storage,
-            rng=lambda _: 0,
-            **options,
-        )
-    )
+    options = {"pre_vote": True, "check_quorum": True}
+    config = Config(id=1, election_tick=TIMEOUT, heartbeat_tick=1, rng=lambda _: 0, **options)
+    return RawNode(config, StoredState(conf_state=ConfState((1, 2, 3))))
 
 
 def ticks_in_role(
-    node: RawNode, reachable: tuple[int, ...] = (), *, syncs: int = 0, is_behind: bool = False
+    node: RawNode,
+    reachable: tuple[int, ...] = (),
+    *,
+    sync_ticks: float = 0,
+    is_behind: bool = False,
 ) -> int:
-    """Return after how many ticks the node's role changes, while `syncs` never finish."""
+    """Return after how many ticks the node's role changes. A sync has just ended."""
     timer, role = ElectionTimer(node, lambda: reachable), node.raft.state
     for ticks in range(1, TICKS_MAX):
-        timer.tick(syncs, 0, is_applier_behind=is_behind)
+        timer.tick(sync_ticks, ticks - 1, is_applier_behind=is_behind)
         if node.raft.state is not role:
             return ticks
     return TICKS_MAX
@@ -54,8 +54,40 @@ def test_a_healthy_follower_campaigns_on_time(node: RawNode) -> None:
     assert ticks_in_role(node, (2, 3)) == TIMEOUT
 
 
-def test_a_follower_whose_sync_hangs_never_campaigns(node: RawNode) -> None:
-    assert ticks_in_role(node, (2, 3), syncs=1) == TICKS_MAX
+@pytest.mark.parametrize(
+    "heard", [MsgHeartbeat(1, 2, 1), MsgVote(1, 2, 1)], ids=["leader", "candidate"]
+)
+@pytest.mark.parametrize(
+    ("sync_ticks", "reachable", "delay"),
+    [
+        (SLOW_SYNC_TICKS - 0.1, (2, 3), 0),
+        (SLOW_SYNC_TICKS, (2,), PATIENCE_SYNCS * SLOW_SYNC_TICKS),
+        (15, (2,), PATIENCE_SYNCS * 15),
+        (15, (3,), 0),
+        (TICKS_MAX, (2,), EXTENSIONS_MAX * TIMEOUT),
+    ],
+    ids=["fast", "barely slow", "slow", "no answer to pings", "bounded"],
+)
+def test_a_follower_with_a_slow_disk_waits_for_its_leader_or_candidate(
+    node: RawNode,
+    heard: MsgHeartbeat | MsgVote,
+    sync_ticks: float,
+    reachable: tuple[int, ...],
+    delay: int,
+) -> None:
+    node.step(heard)
+
+    assert ticks_in_role(node, reachable, sync_ticks=sync_ticks) == TIMEOUT + delay
+
+
+def test_a_slow_disk_does_not_delay_a_follower_without_leader_or_vote(node: RawNode) -> None:
+    assert ticks_in_role(node, (2, 3), sync_ticks=15) == TIMEOUT
+
+
+def test_a_slow_disk_does_not_delay_a_candidate(node: RawNode) -> None:
+    node.campaign(force=True)
+
+    assert ticks_in_role(node, sync_ticks=15) == TIMEOUT
 
 
 def test_a_follower_whose_applier_is_behind_campaigns_last(node: RawNode) -> None:

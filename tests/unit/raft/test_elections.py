@@ -73,7 +73,7 @@ def test_entries_survive_the_leader_that_committed_them() -> None:
 
 def test_an_entry_of_an_older_term_is_not_committed_by_counting() -> None:
     """Raft paper, figure 8: it could still be replaced."""
-    network = Network(5, max_size_per_msg=0, max_committed_size_per_ready=1000)
+    network = Network(5, max_size_per_msg=0)
     network.elect(1)
     network.isolate(3, 4, 5)
     network[1].node.propose((b"figure8",))
@@ -266,13 +266,12 @@ def test_a_joint_configuration_is_left_even_if_a_transfer_was_in_the_way() -> No
     assert leader.status().config.conf_state() == ConfState(voters=(1, 3), learners=(2,))
 
 
-def test_removed_leader_accepts_its_own_storage_responses() -> None:
+def test_removed_leader_accepts_its_own_acknowledgement() -> None:
     network = Network(3)
     leader = network.elect(1)
-    leader.propose_conf_change(ConfChange(ConfChangeType.REMOVE_NODE, 1))
-    network.settle()
+    leader.propose((b"x",))
+    leader.apply_conf_change(ConfChange(ConfChangeType.REMOVE_NODE, 1))
     assert 1 not in leader.status().progress
 
-    leader.step(MsgAppResp(1, 1, 1, 2))
-
+    assert not leader.advance(leader.ready())
     assert not leader.has_ready()

@@ -1,41 +1,32 @@
-"""The documented invariants are asserted: breaking any of them fails the next Ready."""
+"""The documented invariants are asserted: breaking any of them fails the next tick or Ready."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from timeit import timeit
-from typing import Any
 
 import pytest
 
 from trouped.raft.conf_change_codec import ConfChange, ConfChangeType
-from trouped.raft.config import Config
+from trouped.raft.config import Config, StoredState
 from trouped.raft.errors import InvariantError, ProposalDroppedError
 from trouped.raft.messages import MsgAppResp, MsgHeartbeat, MsgVoteResp
 from trouped.raft.progress import ProgressState
 from trouped.raft.raw_node import RawNode
 from trouped.raft.roles import FOLLOWER
 from trouped.raft.state import ConfState, Entry, Snapshot, SnapshotMetadata
-from trouped.raft.storage import MemoryStorage
 from trouped.raft.tracker import TrackerConfig
 
 CHECK_CALLS_MAX = 80  # 35 on a machine with nothing else to do
 
 
-def a_leader(**settings: Any) -> RawNode:
+def a_leader() -> RawNode:
     """Return a leader of three in term 1 whose only pending work is one proposal."""
-    storage = MemoryStorage(conf_state=ConfState(voters=(1, 2, 3)))
-    node = RawNode(
-        Config(
-            id=1, election_tick=10, heartbeat_tick=1, storage=storage, rng=lambda n: 0, **settings
-        )
-    )
+    node = a_follower()
     node.campaign()
     for _ in range(3):
         while node.has_ready():
-            ready = node.ready()
-            storage.append(ready.entries)
-            node.advance(ready)
+            node.advance(node.ready())
         node.step(MsgVoteResp(1, 2, 1))
     assert node.is_leader
     node.propose([b"x", b"y"])
@@ -44,10 +35,8 @@ def a_leader(**settings: Any) -> RawNode:
 
 def a_follower() -> RawNode:
     """Return a follower with no leader."""
-    storage = MemoryStorage(conf_state=ConfState(voters=(1, 2, 3)))
-    return RawNode(
-        Config(id=1, election_tick=10, heartbeat_tick=1, storage=storage, rng=lambda n: 0)
-    )
+    config = Config(id=1, election_tick=10, heartbeat_tick=1, rng=lambda n: 0)
+    return RawNode(config, StoredState(conf_state=ConfState(voters=(1, 2, 3))))
 
 
 def a_snapshot(index: int) -> Snapshot:
@@ -73,39 +62,52 @@ def in_flight_and(node: RawNode, state: ProgressState) -> None:
     progress.state = state
 
 
-BROKEN: dict[str, Callable[[RawNode], None]] = {
+BROKEN_ROLE: dict[str, Callable[[RawNode], None]] = {
     "the term goes back": set_on("term", 0),
     "a second vote in the term": set_on("vote", 2),
     "a leader that follows another": set_on("lead", 2),
     "a follower of itself": set_on("state", FOLLOWER),
+}
+BROKEN: dict[str, Callable[[RawNode], None]] = {
     "a configuration change behind the log": set_on("pending_conf_index", 99),
-    "a message that need not wait": lambda node: node.raft.msgs_after_append.append(
+    "a message that need not wait": lambda node: node.raft.responses.append(
         MsgHeartbeat(2, 1, 1, 0)  # type: ignore[arg-type]
     ),
-    "applied beyond applying": set_on("log.applied", 99),
-    "applying beyond committed": set_on("log.applying", 99),
+    "applied beyond committed": set_on("log.applied", 99),
     "committed beyond the log": set_on("log.committed", 99),
-    "unstable entries that begin elsewhere": set_on("log.unstable.offset", 1),
-    "unstable entries with a gap": lambda node: node.raft.log.unstable.entries.append(Entry(1, 9)),
-    "more in progress than there is": set_on("log.unstable.offset_in_progress", 99),
-    "a snapshot behind the entries": set_on("log.unstable.snapshot", a_snapshot(99)),
+    "entries with a gap": lambda node: node.raft.log.append([Entry(1, 4), Entry(1, 9)]),
+    "a last index beyond the entries": set_on("log.last_index", 99),
+    "more written than there is": set_on("log.written_index", 99),
+    "a read position without its read": set_on("read_only.asked", 9),
     "acknowledged what is still to be sent": set_on("tracker.progress.2.match", 99),
     "in flight while probing": lambda node: node.raft.tracker.progress[2].inflights.add(5, 1),
     "a pending snapshot while probing": set_on("tracker.progress.2.pending_snapshot", 5),
     "in flight while a snapshot is sent": lambda node: in_flight_and(node, ProgressState.SNAPSHOT),
-    "acknowledged a read that nobody asked": lambda node: node.raft.read_only._acks.update({2: 9}),
+    "acknowledged a read that nobody asked": lambda node: node.raft.read_only.acks.update({2: 9}),
 }
 
 
+@pytest.mark.parametrize("name", BROKEN_ROLE)
+def test_an_invalid_change_of_term_vote_or_role_stops_the_next_ready(name: str) -> None:
+    node = a_leader()
+    node.raft.check()
+
+    BROKEN_ROLE[name](node)
+
+    with pytest.raises(InvariantError):
+        node.ready()
+
+
+@pytest.mark.parametrize("tick", [RawNode.tick, RawNode.tick_quiesced])
 @pytest.mark.parametrize("name", BROKEN)
-def test_a_broken_invariant_stops_the_next_ready(name: str) -> None:
+def test_a_broken_invariant_stops_the_next_tick(name: str, tick: Callable[[RawNode], None]) -> None:
     node = a_leader()
     node.raft.check()
 
     BROKEN[name](node)
 
     with pytest.raises(InvariantError):
-        node.ready()
+        tick(node)
 
 
 def test_answers_that_must_wait_for_the_disk_are_not_sent_before_it() -> None:
@@ -130,7 +132,8 @@ def test_progress_is_kept_of_exactly_the_members() -> None:
 
 
 def test_dropped_change_does_not_block_a_later_one() -> None:
-    node = a_leader(max_uncommitted_entries_size=1)
+    node = a_leader()
+    node.transfer_leader(2)
     before = node.raft.pending_conf_index
 
     with pytest.raises(ProposalDroppedError):
@@ -142,7 +145,7 @@ def test_dropped_change_does_not_block_a_later_one() -> None:
 
 def test_the_check_costs_next_to_nothing() -> None:
     """Measured in calls of a function that does nothing: a busy machine slows both."""
-    check = a_leader()._check
+    check = a_leader().raft.check
 
     def nothing() -> None: ...
 

@@ -109,7 +109,6 @@ def test_a_rejection_moves_back_as_far_as_the_hint_says(
 
 def test_probe_waits_for_its_answer_and_pipeline_for_window_space() -> None:
     probing = progress(PROBE, 1, 2)
-    probing.sent_entries(0, 0)
     assert not probing.is_paused()
     probing.sent_entries(3, 30)
     assert probing.is_paused()
@@ -158,7 +157,7 @@ def test_the_window_holds_what_was_sent_and_not_acknowledged(
     for step, (gap, size) in enumerate(sent):
         index += gap
         full = len(model) >= max_messages or sum(s for _, s in model) >= max_bytes
-        assert window.full() is full
+        assert window.is_full is window.clone().is_full is full
         if full:
             window.free_le(model[step % len(model)][0])
             model = [m for m in model if m[0] > model[step % len(model)][0]]
@@ -181,7 +180,20 @@ def test_a_full_window_takes_nothing_more() -> None:
     with pytest.raises(InvariantError):
         window.add(3, 1)
     window.reset()
-    assert (len(window), window.bytes) == (0, 0)
+    assert (len(window), window.bytes, window.is_full) == (0, 0, False)
+
+
+def test_a_window_is_full_until_enough_bytes_are_acknowledged() -> None:
+    window = Inflights(9, 100)
+    window.add(1, 10)
+    window.add(2, 100)
+    seen = []
+
+    for index in (0, 1, 2):
+        window.free_le(index)
+        seen.append(window.is_full)
+
+    assert seen == [True, True, False]
 
 
 def test_a_copy_has_its_own_window() -> None:

@@ -19,6 +19,7 @@ from trouped.raft.quorum import (
     majority_committed_index,
     majority_vote_result,
 )
+from trouped.raft.tracker import Tracker, TrackerConfig
 
 pytestmark = pytest.mark.thorough
 
@@ -101,3 +102,15 @@ def test_a_vote_is_decided_as_soon_as_nothing_can_change_it(
     assert (result is VoteResult.PENDING) == (all_granted is not all_rejected)
     if result is not VoteResult.PENDING:
         assert result is all_granted
+
+
+@given(ids.filter(bool), ids, ids)
+def test_members_are_a_quorum_if_their_votes_would_win(
+    voters: frozenset[int], outgoing: frozenset[int], members: frozenset[int]
+) -> None:
+    tracker = Tracker(1, 0)
+    tracker.config = TrackerConfig(voters, outgoing)
+
+    wins = tracker.vote_result(dict.fromkeys(members, True)) is VoteResult.WON
+
+    assert tracker.is_quorum(members) is wins

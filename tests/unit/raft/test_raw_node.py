@@ -11,11 +11,10 @@ from trouped.raft.conf_change_codec import (
     ConfChange,
     ConfChangeType,
     ConfChangeV2,
-    decode,
     encode,
     parse_changes,
 )
-from trouped.raft.config import Config, ReadOnlyOption
+from trouped.raft.config import Config, ReadOnlyOption, StoredState
 from trouped.raft.errors import (
     ConfChangeError,
     ConfigError,
@@ -25,7 +24,6 @@ from trouped.raft.errors import (
     StepPeerNotFoundError,
 )
 from trouped.raft.messages import (
-    LOCAL_APPEND_THREAD,
     LOCAL_MESSAGES,
     Message,
     MsgApp,
@@ -35,29 +33,29 @@ from trouped.raft.messages import (
     MsgProp,
     MsgReadIndexResp,
     MsgSnap,
-    MsgStorageAppend,
-    MsgStorageAppendResp,
     MsgVote,
     MsgVoteResp,
 )
 from trouped.raft.raw_node import RawNode
 from trouped.raft.roles import CANDIDATE, FOLLOWER, LEADER
-from trouped.raft.size import NO_LIMIT
 from trouped.raft.state import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
-from trouped.raft.storage import MemoryStorage
 
 
-def a_storage(*voters: int, terms: tuple[int, ...] = (), commit: int = 0) -> MemoryStorage:
-    storage = MemoryStorage(conf_state=ConfState(voters=voters))
-    storage.append([Entry(term, i) for i, term in enumerate(terms, 1)])
-    if terms:
-        storage.set_hard_state(HardState(terms[-1], 0, commit))
-    return storage
+def stored(
+    *voters: int, terms: tuple[int, ...] = (), commit: int = 0, applied: int = 0
+) -> StoredState:
+    entries = [Entry(term, i) for i, term in enumerate(terms, 1)]
+    hard_state = HardState(terms[-1], 0, commit) if terms else HardState()
+    return StoredState(hard_state, Snapshot(), entries, applied, ConfState(voters=voters))
 
 
-def a_config(storage: MemoryStorage, **settings: Any) -> Config:
-    settings = {"election_tick": 10, "heartbeat_tick": 1, "rng": lambda n: 0, **settings}
-    return Config(id=1, storage=storage, **settings)
+def a_config(**settings: Any) -> Config:
+    defaults = {"id": 1, "election_tick": 10, "heartbeat_tick": 1, "rng": lambda n: 0}
+    return Config(**defaults | settings)
+
+
+def a_node(state: StoredState) -> RawNode:
+    return RawNode(a_config(), state)
 
 
 # Settings
@@ -66,6 +64,7 @@ def a_config(storage: MemoryStorage, **settings: Any) -> Config:
 @pytest.mark.parametrize(
     ("settings", "text"),
     [
+        ({"id": 0}, "cannot use none as id"),
         ({"heartbeat_tick": 0}, "heartbeat tick must be greater than 0"),
         ({"election_tick": 1}, "election tick must be greater than heartbeat tick"),
         ({"max_inflight_msgs": 0}, "max inflight messages must be greater than 0"),
@@ -78,83 +77,56 @@ def a_config(storage: MemoryStorage, **settings: Any) -> Config:
 )
 def test_invalid_settings_are_refused(settings: dict[str, Any], text: str) -> None:
     with pytest.raises(ConfigError, match=text):
-        RawNode(a_config(a_storage(1), **settings))
-
-
-@pytest.mark.parametrize("id_", [0, LOCAL_APPEND_THREAD])
-def test_reserved_ids_are_refused(id_: int) -> None:
-    config = a_config(a_storage(1))
-    config.id = id_
-
-    with pytest.raises(ConfigError):
-        RawNode(config)
+        RawNode(a_config(**settings), stored(1))
 
 
 # Restarting
 
 
 def test_node_restarts_with_its_stored_state() -> None:
-    node = RawNode(a_config(a_storage(1, 2, terms=(1, 1, 2), commit=2), applied=1))
+    node = a_node(stored(1, 2, terms=(1, 1, 2), commit=2, applied=1))
 
     status = node.status()
     assert (status.term, status.commit, status.applied, status.last_index) == (2, 2, 1, 3)
     assert status.raft_state is FOLLOWER
-    assert [e.index for e in node.ready().committed_entries] == [2]
+    assert node.raft.log.entries(1, 3) == (Entry(1, 1), Entry(1, 2), Entry(2, 3))
+    assert not node.has_ready()
 
 
 def test_what_is_applied_was_committed_whatever_the_hard_state_says() -> None:
-    node = RawNode(a_config(a_storage(1, terms=(1, 1, 1), commit=1), applied=3))
+    node = a_node(stored(1, terms=(1, 1, 1), commit=1, applied=3))
 
     assert node.status().commit == node.status().applied == 3
     assert not node.has_ready()
 
 
 def test_what_is_compacted_away_was_committed_too() -> None:
-    storage = a_storage(1, terms=(1, 1, 1), commit=1)
-    storage.compact(2)
+    state = stored(1, terms=(1, 1, 1), commit=1)
+    state.snapshot = Snapshot(b"", SnapshotMetadata(2, 1, state.conf_state))
 
-    node = RawNode(a_config(storage))
+    node = a_node(state)
 
     assert node.status().commit == node.status().applied == 2
 
 
 def test_what_is_applied_can_not_exceed_the_log() -> None:
     with pytest.raises(InvariantError, match="lost"):
-        RawNode(a_config(a_storage(1, terms=(1,), commit=1), applied=2))
+        a_node(stored(1, terms=(1,), commit=1, applied=2))
 
 
 def test_a_commit_outside_of_the_log_is_refused() -> None:
     with pytest.raises(InvariantError, match="out of range"):
-        RawNode(a_config(a_storage(1, terms=(1,), commit=2)))
+        a_node(stored(1, terms=(1,), commit=2))
 
 
 def test_node_restarts_from_a_snapshot() -> None:
-    storage = MemoryStorage()
     conf_state = ConfState(voters=(1, 2), learners=(3,))
-    storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(5, 2, conf_state)))
+    snapshot = Snapshot(b"", SnapshotMetadata(5, 2, conf_state))
 
-    node = RawNode(a_config(storage, applied=5))
+    node = a_node(StoredState(snapshot=snapshot, applied=5, conf_state=conf_state))
 
     assert node.status().config.conf_state() == conf_state
     assert node.status().last_index == 5
-
-
-def test_a_first_member_can_be_bootstrapped() -> None:
-    storage = MemoryStorage()
-    node = RawNode(a_config(storage))
-
-    node.bootstrap([(1, b"one"), (2, b"two")])
-    ready = node.ready()
-
-    assert ready.hard_state == HardState(1, 0, 2)
-    contexts = [decode(e.type, e.data).context for e in ready.committed_entries]
-    assert contexts == [b"one", b"two"]
-    assert node.status().config.voters == {1, 2}
-    storage.append(ready.entries)
-    with pytest.raises(ValueError, match="nonempty"):
-        RawNode(a_config(storage)).bootstrap([(1, b"")])
-    with pytest.raises(ValueError, match="at least one"):
-        RawNode(a_config(MemoryStorage())).bootstrap([])
 
 
 def test_a_restarted_node_may_lead_by_force() -> None:
@@ -173,15 +145,28 @@ def test_a_restarted_node_may_lead_by_force() -> None:
 
 
 def test_node_does_not_campaign_with_unapplied_conf_changes() -> None:
-    storage = a_storage(1)
+    state = stored(1)
     kind, data = encode(ConfChange(ConfChangeType.ADD_NODE, 2))
-    storage.append([Entry(1, 1, data, kind)])
-    storage.set_hard_state(HardState(1, 1, 1))
-    node = RawNode(a_config(storage))
+    state.entries = [Entry(1, 1, data, kind)]
+    state.hard_state = HardState(1, 1, 1)
+    node = a_node(state)
 
     node.campaign(force=True)
 
     assert node.status().raft_state is FOLLOWER
+    node.applied_to(1)
+    node.campaign(force=True)
+    assert node.status().raft_state is CANDIDATE
+
+
+def test_applying_beyond_the_known_commit_index_commits() -> None:
+    node = a_node(stored(1, 2, terms=(1, 1, 1), commit=1))
+
+    node.applied_to(2)
+    ready = node.ready()
+
+    assert node.status().commit == node.status().applied == 2
+    assert (ready.hard_state, ready.must_sync) == (HardState(1, 0, 2), False)
 
 
 # A Ready
@@ -196,15 +181,15 @@ def test_a_single_voter_commits_by_itself() -> None:
     written = server.node.ready()
     assert [e.data for e in written.entries] == [b"a", b"b"]
     assert written.must_sync
-    assert not written.committed_entries
+    assert server.node.status().commit == 1
     server.store(written)
-    server.node.advance(written)
+    assert server.node.advance(written)
     committed = server.node.ready()
 
-    assert [e.data for e in committed.committed_entries] == [b"a", b"b"]
     assert committed.hard_state == HardState(1, 1, 3)
     assert not committed.must_sync
     assert not committed.entries
+    assert not server.node.advance(committed)
 
 
 def test_two_readys_are_not_out_at_a_time() -> None:
@@ -226,55 +211,47 @@ def test_messages_that_wait_for_the_disk_are_separated() -> None:
     network[2].node.step(leading.messages[0])
     following = network[2].node.ready()
 
-    assert [type(m) for m in following.messages] == [MsgAppResp]
+    assert not leading.responses
+    assert not following.messages
+    assert [type(m) for m in following.responses] == [MsgAppResp]
     assert following.must_sync
 
 
-def test_entries_are_applied_in_pieces() -> None:
-    server = Server(1, (1,), max_committed_size_per_ready=2 * (4 + 2 + 100))
-    server.node.campaign()
-    server.pump()
-    server.node.propose([b"x" * 100] * 5)
-    sizes = []
+def test_a_leader_counts_itself_only_for_entries_that_it_has_synced() -> None:
+    network = Network(3)
+    leader = network.elect(1)
+    leader.propose((b"x",))
 
-    while server.node.has_ready():
-        ready = server.node.ready()
-        server.store(ready)
-        sizes.append(len(ready.committed_entries))
-        server.node.advance(ready)
+    leader.step(MsgAppResp(1, 2, 1, 2))
+    ready = leader.ready()
+    assert leader.status().commit == 1
+    leader.advance(ready)
 
-    assert sizes == [0, 2, 2, 1]
+    assert leader.status().commit == 2
 
 
-def test_a_log_that_lags_does_not_stop_the_next_write() -> None:
-    storage = a_storage(1)
-    node = RawNode(a_config(storage, async_storage_writes=True))
-    node.campaign()
-    vote = node.ready().messages[0]
-    node.step(vote.responses[0])  # type: ignore[union-attr]
-    node.ready()
+def test_an_empty_probe_does_not_pause_replication() -> None:
+    network = Network(2)
+    leader = network.elect(1)
+    leader.report_unreachable(2)
 
-    node.propose((b"x",))
-    ready = node.ready()
+    leader.step(MsgHeartbeatResp(1, 2, 1))
 
-    assert [e.index for e in ready.entries] == [2]
-    assert not node.has_ready()
-    with pytest.raises(InvariantError, match="AsyncStorageWrites"):
-        node.advance(ready)
+    assert leader.ready().messages == [MsgApp(2, 1, 1, 1, 1, (), 1)]
+    assert str(leader.status().progress[2]) == "StateProbe match=1 next=2"
 
 
 def test_node_does_not_lead_before_its_own_vote_is_durable() -> None:
     """Otherwise a node that loses its vote in a power loss could win the same term twice."""
-    node = RawNode(a_config(a_storage(1, 2, 3), async_storage_writes=True))
+    node = a_node(stored(1, 2, 3))
     node.campaign()
-    append = next(m for m in node.ready().messages if isinstance(m, MsgStorageAppend))
     term = node.raft.term
 
     for other in (2, 3):
         node.step(MsgVoteResp(from_=other, to=1, term=term))
+    ready = node.ready()
     before = node.raft.state
-    for response in append.responses:
-        node.step(response)
+    node.advance(ready)
 
     assert before is CANDIDATE
     assert node.raft.state is LEADER
@@ -285,17 +262,16 @@ def test_node_does_not_lead_before_its_own_vote_is_durable() -> None:
 
 
 def test_local_message_from_a_peer_is_refused() -> None:
-    node = RawNode(a_config(a_storage(1, 2)))
+    node = a_node(stored(1, 2))
 
     for kind in LOCAL_MESSAGES:
         with pytest.raises(StepLocalMessageError):
             node.step(kind(1, 2, 0))
-    node.step(MsgStorageAppendResp(1, LOCAL_APPEND_THREAD, 0))
 
 
 @pytest.mark.parametrize("kind", [MsgAppResp, MsgVoteResp, MsgHeartbeatResp, MsgReadIndexResp])
 def test_response_from_an_unknown_member_is_refused(kind: Any) -> None:
-    node = RawNode(a_config(a_storage(1, 2)))
+    node = a_node(stored(1, 2))
 
     with pytest.raises(StepPeerNotFoundError):
         node.step(kind(1, 7, 0))
@@ -303,7 +279,7 @@ def test_response_from_an_unknown_member_is_refused(kind: Any) -> None:
 
 
 def test_without_a_leader_proposals_are_dropped() -> None:
-    node = RawNode(a_config(a_storage(1, 2)))
+    node = a_node(stored(1, 2))
 
     with pytest.raises(ProposalDroppedError):
         node.propose((b"x",))
@@ -312,7 +288,7 @@ def test_without_a_leader_proposals_are_dropped() -> None:
         node.propose((b"x",))
 
 
-def test_follower_forwards_proposals_unless_disabled() -> None:
+def test_follower_forwards_proposals() -> None:
     network = Network(3)
     network.elect(1)
 
@@ -320,28 +296,6 @@ def test_follower_forwards_proposals_unless_disabled() -> None:
     network.settle()
 
     assert all(s.datas() == [b"a", b"b"] for s in network.servers.values())
-    network[3].node.raft.disable_proposal_forwarding = True
-    with pytest.raises(ProposalDroppedError):
-        network[3].node.propose((b"c",))
-
-
-def test_no_more_is_proposed_than_may_be_uncommitted() -> None:
-    network = Network(3, max_uncommitted_entries_size=100)
-    leader = network.elect(1)
-    network.isolate(1)
-
-    leader.propose((b"x" * 60,))
-    with pytest.raises(ProposalDroppedError):
-        leader.propose((b"x" * 60,))
-    leader.propose((b"x" * 40,))
-    leader.propose((b"",))
-    network.heal()
-    network.tick(2)
-
-    assert network[1].applied_index == 4
-    leader.propose((b"x" * 200,))
-    with pytest.raises(ProposalDroppedError):
-        leader.propose((b"x",))
 
 
 def test_messages_are_no_larger_than_allowed() -> None:
@@ -402,11 +356,11 @@ def test_two_changes_in_one_proposal_are_one_too_many() -> None:
 
 
 def test_a_new_leader_refuses_changes_until_it_has_applied_those_in_its_log() -> None:
-    storage = a_storage(1)
+    state = stored(1)
     kind, data = encode(ConfChange(ConfChangeType.ADD_LEARNER_NODE, 2))
-    storage.append([Entry(1, 1, data, kind)])
-    storage.set_hard_state(HardState(1, 1, 0))
-    node = RawNode(a_config(storage))
+    state.entries = [Entry(1, 1, data, kind)]
+    state.hard_state = HardState(1, 1, 0)
+    node = a_node(state)
     node.campaign()
     node.advance(node.ready())
     assert node.is_leader
@@ -444,8 +398,8 @@ def test_removed_leader_steps_down_if_configured() -> None:
 
 
 def test_a_snapshot_replaces_log_and_configuration() -> None:
-    storage = a_storage(1, 2, terms=(1, 1), commit=1)
-    node = RawNode(a_config(storage))
+    state = stored(1, 2, terms=(1, 1), commit=1)
+    node = a_node(state)
     snapshot = Snapshot(b"s", SnapshotMetadata(7, 2, ConfState(voters=(1, 2, 3))))
 
     node.step(MsgSnap(1, 2, 2, snapshot))
@@ -453,14 +407,29 @@ def test_a_snapshot_replaces_log_and_configuration() -> None:
 
     assert ready.snapshot is snapshot
     assert ready.hard_state == HardState(2, 0, 7)
-    assert ready.messages == (MsgAppResp(2, 1, 2, 7),)
-    assert not ready.committed_entries
+    assert ready.responses == [MsgAppResp(2, 1, 2, 7)]
+    assert node.status().applied == 0
     node.campaign()
     assert node.status().raft_state is FOLLOWER
-    storage.apply_snapshot(snapshot)
     node.advance(ready)
     assert node.status().applied == 7
     assert node.status().config.voters == {1, 2, 3}
+
+
+def test_a_snapshot_is_handed_out_once_with_the_entries_that_follow_it() -> None:
+    node = a_node(stored(1, 2))
+    snapshot = Snapshot(b"s", SnapshotMetadata(7, 2, ConfState(voters=(1, 2))))
+    node.step(MsgApp(1, 2, 2, 0, 0, (Entry(1, 1),), 0))
+    node.step(MsgSnap(1, 2, 2, snapshot))
+    node.step(MsgApp(1, 2, 2, 2, 7, (Entry(2, 8), Entry(2, 9)), 8))
+
+    ready = node.ready()
+    node.advance(ready)
+    node.step(MsgHeartbeat(1, 2, 2, commit=9))
+
+    assert (ready.snapshot, ready.entries) == (snapshot, (Entry(2, 8), Entry(2, 9)))
+    assert node.status().applied == 7
+    assert node.ready().snapshot is None
 
 
 @pytest.mark.parametrize(
@@ -473,13 +442,13 @@ def test_a_snapshot_replaces_log_and_configuration() -> None:
     ids=["older than the commit", "in the log already", "without us"],
 )
 def test_a_snapshot_of_no_use_is_ignored(snapshot: Snapshot, acknowledged: int) -> None:
-    node = RawNode(a_config(a_storage(1, 2, terms=(1, 1), commit=1)))
+    node = a_node(stored(1, 2, terms=(1, 1), commit=1))
 
     node.step(MsgSnap(1, 2, 1, snapshot))
     ready = node.ready()
 
     assert ready.snapshot is None
-    assert ready.messages == (MsgAppResp(2, 1, 1, acknowledged),)
+    assert ready.responses == [MsgAppResp(2, 1, 1, acknowledged)]
     assert node.status().commit == acknowledged
 
 
@@ -523,29 +492,29 @@ def test_the_status_is_written_as_etcd_does() -> None:
 
 
 def test_a_vote_is_given_once_a_term() -> None:
-    node = RawNode(a_config(a_storage(1, 2, 3)))
+    node = a_node(stored(1, 2, 3))
 
     node.step(MsgVote(1, 2, 1))
     node.step(MsgVote(1, 3, 1))
     node.step(MsgVote(1, 2, 1))
 
-    answers = node.ready().messages
-    assert answers == (
+    answers = node.ready().responses
+    assert answers == [
         MsgVoteResp(2, 1, 1),
         MsgVoteResp(3, 1, 1, True),
         MsgVoteResp(2, 1, 1),
-    )
+    ]
 
 
 def test_a_heartbeat_commits_only_what_is_there() -> None:
-    node = RawNode(a_config(a_storage(1, 2, terms=(1,), commit=0)))
+    node = a_node(stored(1, 2, terms=(1,), commit=0))
 
     with pytest.raises(InvariantError, match="lost"):
         node.step(MsgHeartbeat(1, 2, 1, commit=2))
 
 
 def test_a_quiesced_node_does_not_campaign() -> None:
-    node = RawNode(a_config(a_storage(1)))
+    node = a_node(stored(1))
 
     for _ in range(50):
         node.tick_quiesced()
@@ -554,4 +523,4 @@ def test_a_quiesced_node_does_not_campaign() -> None:
     node.advance(node.ready())
 
     assert node.status().raft_state is LEADER
-    assert node.raft.log.slice(1, 2, NO_LIMIT) == (Entry(1, 1),)
+    assert node.raft.log.entries(1, 1) == (Entry(1, 1),)

@@ -16,11 +16,12 @@ def test_a_single_voter_does_not_read_before_its_first_commit() -> None:
     server.node.propose((b"x",))
     server.pump()
     # As after a crash that lost the commit index, which is not synced, and what was applied.
-    server.storage.set_hard_state(HardState(1, 1, 1))
+    server.disk.hard_state = HardState(1, 1, 1)
     server.applied_index = 1
     server.restart()
     server.node.campaign()
     ready = server.node.ready()
+    server.store(ready)
     server.node.advance(ready)
     assert server.node.is_leader
 
@@ -177,7 +178,7 @@ def test_what_was_heard_in_an_earlier_term_is_forgotten() -> None:
     network = Network(3)
     leader = network.elect(1)
     leader.read_index(b"ours")
-    network[2].node.step(MsgReadIndexResp(2, 1, 1, 1, b"r", leader.raft.read_only.newest()))
+    network[2].node.step(MsgReadIndexResp(2, 1, 1, 1, b"r", leader.raft.read_only.newest))
     assert network[2].node.raft.read_only.heard
 
     network.elect(3)
