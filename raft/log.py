@@ -23,7 +23,7 @@ class RaftLog:
 
     Invariants:
 
-    - applied <= committed <= last_index, and written_index <= last_index.
+    - applied <= committed <= last_index, and first_index - 1 <= written_index <= last_index.
     - Committed entries are never replaced, and only applied entries are compacted.
     - `_entries[i].index == _offset + i`. The first item is the last compacted entry, of which only
       the term and the index are kept.
@@ -80,11 +80,11 @@ class RaftLog:
 
     def check(self) -> None:
         """Raise InvariantError if an invariant is broken. Checks only the first and last entry."""
-        entries, last = self._entries, self.last_index
-        if not (self.applied <= self.committed <= last and self.written_index <= last):
+        entries, offset, last = self._entries, self._offset, self.last_index
+        if not (self.applied <= self.committed <= last and offset <= self.written_index <= last):
             raise InvariantError(f"marks out of order: {self}, lastIndex={last}")
-        if not entries[0].index + len(entries) - 1 == entries[-1].index == last:
-            raise InvariantError(f"{len(entries) - 1} entries are not ({self._offset},{last}]")
+        if entries[0].index != offset or not offset + len(entries) - 1 == entries[-1].index == last:
+            raise InvariantError(f"{len(entries) - 1} entries are not ({offset},{last}]")
 
     # Reading
 

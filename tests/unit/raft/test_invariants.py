@@ -62,6 +62,11 @@ def in_flight_and(node: RawNode, state: ProgressState) -> None:
     progress.state = state
 
 
+def compact_unwritten(node: RawNode) -> None:
+    node.applied_to(2)
+    node.raft.log.compact(2)
+
+
 BROKEN_ROLE: dict[str, Callable[[RawNode], None]] = {
     "the term goes back": set_on("term", 0),
     "a second vote in the term": set_on("vote", 2),
@@ -75,6 +80,9 @@ BROKEN: dict[str, Callable[[RawNode], None]] = {
     ),
     "applied beyond committed": set_on("log.applied", 99),
     "committed beyond the log": set_on("log.committed", 99),
+    "entries that begin elsewhere": set_on("log._offset", 1),
+    "a first entry that is missing": lambda node: node.raft.log._entries.pop(0),
+    "entries compacted before they are written": compact_unwritten,
     "entries with a gap": lambda node: node.raft.log.append([Entry(1, 4), Entry(1, 9)]),
     "a last index beyond the entries": set_on("log.last_index", 99),
     "more written than there is": set_on("log.written_index", 99),
