@@ -56,6 +56,7 @@ class RaftLog:
         """The total size of the entries' data."""
         self.conf_indexes: deque[int] = deque()
         """The indexes of the configuration changes that have not been applied."""
+        self._offset = self.committed = self.last_index = 0
         self._start_after(snapshot.metadata)
         self.applied = self.committed
         if entries := [entry for entry in entries if entry.index > self._offset]:
