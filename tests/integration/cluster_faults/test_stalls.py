@@ -1,4 +1,4 @@
-"""Members that are alive but cannot do their job: a leader hands over, and the cluster serves."""
+"""Members that are alive but cannot do their job: a leader is replaced, and the cluster serves."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def exists(client: Client, key: bytes) -> bool:
 @pytest.mark.parametrize(
     ("what", "reason", "seconds"),
     [
-        ("sync", "the Raft log's sync has taken", 3 * ELECTION_SECONDS),
+        ("sync", None, 3 * ELECTION_SECONDS),
         pytest.param("applier", "the applier is", 3 * ELECTION_SECONDS, marks=LONG),
         pytest.param("crawl", "the applier is", 3 * ELECTION_SECONDS, marks=LONG),
         pytest.param("transport+gateway-0", "the transport makes no progress", 2.5, marks=LONG),
@@ -75,9 +75,10 @@ def exists(client: Client, key: bytes) -> bool:
     ],
 )
 @retry_if_starved
-def test_a_stalled_leader_hands_over_and_leases_expire(
-    cluster: Cluster, watch: Stopwatch, what: str, reason: str, seconds: float
+def test_a_stalled_leader_is_replaced_and_leases_expire(
+    cluster: Cluster, watch: Stopwatch, what: str, reason: str | None, seconds: float
 ) -> None:
+    """A leader whose sync hangs falls silent. Any other hands over, and logs the `reason`."""
     leader = cluster.leader()
     follower = cluster.others(leader)[0]
     client = cluster.client(follower)
@@ -91,7 +92,7 @@ def test_a_stalled_leader_hands_over_and_leases_expire(
 
         with timing_checks():
             assert took <= seconds + watch.waited
-            assert reason in leader.log[logged:]
+            assert reason is None or reason in leader.log[logged:]
             assert cluster.status(follower).raftTerm == term
 
 

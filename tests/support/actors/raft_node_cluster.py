@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-import select
 from math import inf
 from pathlib import Path
 from typing import Any
 
 from tests.support.actors.shm import context, make_shm
 from trouped.actors.messages import (
+    AppliedTo,
     Apply,
     PeerMessages,
     PeerReceived,
 )
+from trouped.actors.peering.codec import encode_peer
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.actors.shared.transport_state import TransportState
+from trouped.raft.messages import PeerMessage
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.peers.frame import MembershipStatus
 
@@ -34,6 +36,13 @@ CONFIG = {
     "initial_cluster": URLS,
     "wal_dir": "",
 }
+
+
+def kill(actor: RaftNode) -> None:
+    """Close a raft node's files and sockets, without notifying any other actor."""
+    actor._disk._preparer.shutdown()
+    actor._disk.wal.close()
+    actor.links.close()
 
 
 class Node:
@@ -56,9 +65,10 @@ class Node:
         self.actor.links.is_open = lambda receiver: True  # type: ignore[method-assign]
         self.standing(standing)
         self.actor.on_start()
-        self.actor.welcome("transport", 0)
+        self.log, self.disk = self.actor._raft.log, self.actor._disk
         self.applied_word = self.actor.shm.block("applier") + ApplierState.applied_index.cell
-        self.actor.welcome("applier", self.actor._shm_slots[self.applied_word])
+        self.actor.welcome("applier", self.applied_index)
+        self.actor.welcome("transport", 0)
         self.id = self.actor._id
 
     def _send(self, receiver: str, message: object, items: int = 1) -> bool:
@@ -74,30 +84,38 @@ class Node:
         """Return a value from the raft node's block of shared memory."""
         return self.actor._shm_slots[self.actor._block + cell_of(word)]
 
+    @property
+    def applied_index(self) -> int:
+        """The applied index of the fake applier."""
+        return self.actor._shm_slots[self.applied_word]
+
+    def receive(self, message: PeerMessage) -> None:
+        """Deliver a peer's message, without a flush."""
+        self.actor.peer_received(PeerReceived([message.from_], [0], [encode_peer(message)]))
+
     def turn(self) -> list[PeerMessages]:
-        """Flush, wait for syncs in flight, and apply. Return the messages for peers."""
+        """Flush and apply. Return the messages for peers."""
         self.actor._clients.has_subscribers = lambda: True  # so that nothing is delayed
-        self.actor._batcher._entry_window._patience = 0.0
-        for member in self.actor._applied.conf_state.voters:
+        self.actor._proposals._window._patience = 0.0
+        for member in self.actor._raft.tracker.config.voters:
             self.actor._replicator.has_readers(member, inf)
         self.actor.flush(Flush())
-        if not self.actor._log.settled:
-            assert self.actor._log.syncer is not None
-            self.actor._log.syncer.wakes = True
-            if not self.actor._log.has_synced:
-                select.select([self.actor._log.syncer.descriptor], [], [], 5)
-            self.actor._writer.sync_finished()
-            self.actor.flush(Flush())
         self.apply()
         return self.take(PeerMessages)
 
     def apply(self) -> None:
         """Stand in for the applier: mark all committed entries as applied."""
-        applied = self.actor._shm_slots[self.applied_word]
+        applied = self.applied_index
         for apply in self.take(Apply):
             assert apply.first_index + len(apply.datas) - 1 <= apply.committed
             applied = max(applied, apply.committed)
         self.actor._shm_slots[self.applied_word] = applied
+        if any(index <= applied for index in self.log.conf_indexes):
+            self.actor.applied_to(AppliedTo(applied))
+
+    def datas(self) -> list[bytes]:
+        """Return the data of the entries after the initial configuration."""
+        return [entry.data for entry in self.log.entries(len(NAMES) + 1, self.log.last_index)]
 
     def take(self, kind: type[Any]) -> list[Any]:
         """Remove and return the sent messages of one type."""
@@ -107,8 +125,7 @@ class Node:
 
     def kill(self) -> None:
         """Stop the node as SIGKILL would, without notifying any other actor."""
-        self.actor._log.close()
-        self.actor.links.close()
+        kill(self.actor)
 
 
 class Bench:

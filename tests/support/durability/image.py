@@ -22,7 +22,7 @@ from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine
 from trouped.kv.store import SUB_BITS
 from trouped.raft.conf_change import decode, next_conf_state
-from trouped.raft.size import NO_LIMIT
+from trouped.raft.log import RaftLog
 from trouped.raft.state import EntryType
 from trouped.storage.db.database import open_or_create
 from trouped.storage.db.store import SqliteStore
@@ -146,10 +146,10 @@ def _recovered(data_dir: Path) -> Iterator[Recovered]:
 
 
 def _replay(recovered: Recovered, store: SqliteStore, machine: Machine) -> None:
-    last = recovered.storage.last_index()
+    log = RaftLog(recovered.stored.snapshot, recovered.stored.entries)
     store.begin()
-    if machine.applied_index < last:
-        for entry in recovered.storage.entries(machine.applied_index + 1, last + 1, NO_LIMIT):
+    if machine.applied_index < log.last_index:
+        for entry in log.entries(machine.applied_index + 1, log.last_index):
             if entry.type == EntryType.NORMAL:
                 machine.apply(entry.index, entry.term, entry.data)
             else:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.actors.raft_node_cluster import kill
 from tests.support.actors.shm import context, make_shm
 from trouped.actors.messages import AppliedTo, Durable, Propose
 from trouped.actors.metrics.layout import Histogram, RaftMetric
@@ -51,12 +52,6 @@ def start(
     return node, sent
 
 
-def stop(node: RaftNode) -> None:
-    """Stop the node as SIGKILL would, without notifying any other actor."""
-    node._log.close()
-    node.links.close()
-
-
 def test_a_log_is_created_in_an_existing_directory_without_one(tmp_path: Path) -> None:
     """As etcd's wal.Exist has it: a volume that is mounted at --wal-dir is empty or nearly so."""
     make_shm(tmp_path)
@@ -67,7 +62,7 @@ def test_a_log_is_created_in_an_existing_directory_without_one(tmp_path: Path) -
     config = CONFIG | {"wal_dir": str(wal_dir)}
     node, _ = start(tmp_path, 1, config)
     log = sorted(path.name for path in wal_dir.glob("*.wal"))
-    stop(node)
+    kill(node)
 
     again, _ = start(tmp_path, 2, config)
 
@@ -75,7 +70,7 @@ def test_a_log_is_created_in_an_existing_directory_without_one(tmp_path: Path) -
     assert again.stats()["last_index"] == 1
     assert (wal_dir / "lost+found").exists()
     assert not (wal_dir / "new").exists()
-    stop(again)
+    kill(again)
 
 
 def test_a_new_log_is_not_written_before_its_directory_is_synced(
@@ -102,7 +97,7 @@ def test_a_new_log_is_not_written_before_its_directory_is_synced(
     assert synced[:2] == [wal_dir, tmp_path]
     assert not (wal_dir / NEW).exists()
     assert node.stats()["last_index"] == 1
-    stop(node)
+    kill(node)
 
 
 def test_the_only_voter_leads_once_its_configuration_is_applied(tmp_path: Path) -> None:
@@ -115,7 +110,7 @@ def test_the_only_voter_leads_once_its_configuration_is_applied(tmp_path: Path) 
 
     assert before == "StateFollower"
     assert node.stats()["role"] == "StateLeader"
-    stop(node)
+    kill(node)
 
 
 def test_a_configuration_takes_effect_although_its_applied_to_was_lost(
@@ -123,7 +118,7 @@ def test_a_configuration_takes_effect_although_its_applied_to_was_lost(
 ) -> None:
     make_shm(tmp_path)
     first, _ = start(tmp_path, 1)
-    stop(first)  # the applier has entry 1 and tells the dead
+    kill(first)  # the applier has entry 1 and tells the dead
     second, _ = start(tmp_path, 2)
 
     second.welcome("applier", 1)
@@ -131,7 +126,7 @@ def test_a_configuration_takes_effect_although_its_applied_to_was_lost(
 
     assert second.stats()["role"] == "StateLeader"
     assert second.stats()["applied_index"] == 1
-    stop(second)
+    kill(second)
 
 
 def test_a_log_too_big_for_memory_keeps_its_newest_entries_for_those_behind(
@@ -145,22 +140,18 @@ def test_a_log_too_big_for_memory_keeps_its_newest_entries_for_those_behind(
     for _ in range(MEMORY_BYTES_MAX // len(batch) + 1):
         node.propose(Propose(1, 1, 1, batch))
         node.flush(Flush())
-    last = node._storage.last_index()
+    last = node._raft.log.last_index
     node.applied_to(AppliedTo(last))
-    before = node._storage.first_index()
+    before = node._raft.log.first_index
 
-    node.durable(Durable(last, node._storage.term(last)))
-    assert node._log.snapshot_index < last, "the core has not passed what was applied"
-    for _ in range(4):  # it gives out so many bytes at a time
-        node.flush(Flush())
-    node.durable(Durable(last, node._storage.term(last)))
+    node.durable(Durable(last, node._raft.term))
 
-    kept = last + 1 - node._storage.first_index()
+    kept = last + 1 - node._raft.log.first_index
     assert before == 1
     assert kept == TAIL_BYTES // len(batch)
-    assert node._log.memory_bytes <= TAIL_BYTES
-    assert node._log.snapshot_index == last
-    stop(node)
+    assert node._raft.log.size_bytes <= TAIL_BYTES
+    assert node._raft.log.snapshot.metadata.index == last
+    kill(node)
 
 
 def test_each_batch_is_one_observed_write_and_one_observed_sync(tmp_path: Path) -> None:
@@ -180,7 +171,7 @@ def test_each_batch_is_one_observed_write_and_one_observed_sync(tmp_path: Path) 
     after = sum(writes.read()[0]), sum(syncs.read()[0]), writes.read()[1]
     assert (after[0] - before[0], after[1] - before[1]) == (5, 5)
     assert 0 < after[2] - before[2] < 5
-    stop(node)
+    kill(node)
 
 
 def test_expiries_are_appended_before_the_puts_of_the_same_flush(tmp_path: Path) -> None:
@@ -188,13 +179,13 @@ def test_expiries_are_appended_before_the_puts_of_the_same_flush(tmp_path: Path)
     node, _ = start(tmp_path, 1)
     node.applied_to(AppliedTo(1))
     node.flush(Flush())
-    last = node._storage.last_index()
+    last = node._raft.log.last_index
 
     node.propose(Propose(7, 1, 1, b"first put"))
     node.propose(Propose(7, 2, 1, b"second put"))
     node.propose(Propose(0, 0, 1, b"expiry"))
     node.flush(Flush())
 
-    entries = node._storage.entries(last + 1, node._storage.last_index() + 1, 1 << 30)
+    entries = node._raft.log.entries(last + 1, node._raft.log.last_index)
     assert [entry.data for entry in entries] == [b"expiry", b"first put", b"second put"]
-    stop(node)
+    kill(node)

@@ -22,9 +22,10 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.peering.codec import decode_peer
+from trouped.actors.raft_node.actor import SLOW_SYNC_NS
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportStateWriter
-from trouped.raft.messages import MsgApp
+from trouped.raft.messages import MsgApp, MsgReadIndex
 from trouped.transport.local.mailbox import Flush
 
 
@@ -55,10 +56,7 @@ def test_a_proposal_of_any_member_is_applied_by_all(bench: Bench) -> None:
 
     words = {node.actor._shm_slots[node.applied_word] for node in bench.nodes.values()}
     assert words == {leader.word(RaftState.committed_index)}
-    logs = [
-        [entry.data for entry in node.actor._storage.entries(5, 8, 1 << 20)]
-        for node in bench.nodes.values()
-    ]
+    logs = [node.datas()[1:] for node in bench.nodes.values()]
     assert logs[0] == logs[1] == logs[2]
     assert sorted(logs[0]) == [b"batch 0", b"batch 1", b"batch 2"]
 
@@ -72,7 +70,7 @@ def test_a_leader_has_written_what_it_sends(bench: Bench) -> None:
     (order,) = leader.take(PeerMessages)
     sent = [decode_peer(payload) for payload in order.payloads]
     assert [len(m.entries) for m in sent if isinstance(m, MsgApp)] == [1, 1]
-    assert leader.actor._log.wal.last_index == sent[0].entries[-1].index  # type: ignore[union-attr]
+    assert leader.disk.wal.last_index == sent[0].entries[-1].index  # type: ignore[union-attr]
     bench.settle()
 
 
@@ -82,9 +80,7 @@ def test_proposals_wait_for_a_leader(bench: Bench) -> None:
     bench.settle()
     leader = bench.elect()
 
-    last = leader.actor._storage.last_index()
-    datas = [entry.data for entry in leader.actor._storage.entries(4, last + 1, 1 << 20)]
-    assert b"early" in datas
+    assert b"early" in leader.datas()
 
 
 def test_a_read_on_any_member_is_answered_with_the_commit_index(bench: Bench) -> None:
@@ -138,9 +134,66 @@ def test_a_killed_leader_campaigns_at_once_and_loses_nothing(bench: Bench) -> No
 
     assert again.word(RaftState.is_leader)
     assert again.word(RaftState.term) == term + 1
-    last = again.actor._storage.last_index()
-    datas = [entry.data for entry in again.actor._storage.entries(4, last + 1, 1 << 20)]
-    assert datas.count(b"batch") == 1
+    assert again.datas().count(b"batch") == 1
+
+
+def test_a_restarted_node_whose_applier_is_ahead_of_its_commit_index_goes_on(bench: Bench) -> None:
+    leader = bench.elect()
+    leader.actor.propose(Propose(1, 1, 1, b"before"))
+    bench.settle()
+    follower = bench.others(leader)[0]
+    applied = follower.applied_index
+    follower.kill()
+
+    again = bench.nodes[follower.id] = Node(follower.folder, follower.name, 2)
+    again.actor.flush(Flush())
+
+    assert again.disk.wal.hard_state.commit < applied
+    assert again.log.committed == again.log.applied == applied
+    assert again.word(RaftState.committed_index) == applied
+    assert again.take(Apply) == []
+    leader.actor.propose(Propose(1, 2, 1, b"after"))
+    bench.settle()
+    assert again.applied_index == applied + 1
+
+
+def test_the_applied_index_is_polled_on_a_tick(bench: Bench) -> None:
+    leader = bench.elect()
+    leader.actor.propose(Propose(1, 1, 1, b"batch"))
+    bench.settle()
+
+    bench.tick(leader)
+
+    assert leader.log.applied == leader.log.last_index
+    assert leader.actor.stats()["outstanding_bytes"] == 0
+
+
+@pytest.mark.parametrize(("sync_ns", "contacted"), [(SLOW_SYNC_NS, 1), (SLOW_SYNC_NS + 1, 2)])
+def test_no_follower_is_lazy_after_a_slow_sync(bench: Bench, sync_ns: int, contacted: int) -> None:
+    leader = bench.elect()
+    leader.actor._replicator._followers.clear()  # the bench gives every follower readers
+    leader.disk.sync_ns = sync_ns
+    leader.actor.propose(Propose(1, 1, 1, b"batch"))
+
+    leader.actor.flush(Flush())
+
+    assert len({to for order in leader.take(PeerMessages) for to in order.to}) == contacted
+
+
+def test_a_follower_that_asks_for_a_read_index_is_not_lazy(bench: Bench) -> None:
+    leader = bench.elect()
+    leader.actor._replicator._followers.clear()
+    for follower in bench.others(leader):
+        leader.receive(MsgReadIndex(leader.id, follower.id, 0, b"read"))
+    leader.actor.flush(Flush())
+    leader.take(PeerMessages)
+    leader.disk.sync_ns = 0
+    leader.actor.propose(Propose(1, 1, 1, b"batch"))
+
+    leader.actor.flush(Flush())
+
+    (order,) = leader.take(PeerMessages)
+    assert [type(decode_peer(payload)) for payload in order.payloads].count(MsgApp) == 2
 
 
 def test_a_follower_that_comes_back_does_not_campaign(bench: Bench) -> None:

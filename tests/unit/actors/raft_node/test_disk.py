@@ -1,26 +1,24 @@
-"""Raft nodes on disks where preallocating the next segment hangs, or every sync is slow."""
+"""Raft nodes on disks where preallocating the next segment hangs or fails."""
 
 from __future__ import annotations
 
+import errno
 import os
-import select
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.support.actors.raft_node_cluster import Bench
-from tests.support.stopwatch import Stopwatch
-from trouped.actors.messages import PeerMessages, PeerReceived, Propose
+from tests.support.supervisor.toys import eventually
+from trouped.actors.messages import Propose
 from trouped.actors.raft_node import recovery
-from trouped.actors.raft_node.log import FAST_SYNC_NS
 from trouped.actors.shared.raft_state import RaftState
-from trouped.storage.fs.faults import FaultyFiles
 from trouped.storage.fs.files import SCALE_VARIABLE, OsFiles, scaled
+from trouped.storage.wal.errors import WalError
 from trouped.storage.wal.log import SEGMENT_BYTES
-from trouped.transport.local.mailbox import Flush, Tick
+from trouped.transport.local.mailbox import Flush
 
 SCALE = "64"  # segments of 64 KiB
 
@@ -30,6 +28,7 @@ class HeldFiles(OsFiles):
 
     def __init__(self) -> None:
         self.held = False
+        self.error: OSError | None = None
         self.waiting = threading.Event()
         self.gate = threading.Event()
 
@@ -40,6 +39,8 @@ class HeldFiles(OsFiles):
                 raise AssertionError("the raft node makes the next segment itself")
             self.waiting.set()
             self.gate.wait()
+            if self.error is not None:
+                raise self.error
         super().fdatasync(descriptor)
 
 
@@ -91,66 +92,49 @@ def test_a_full_segment_waits_for_no_sync_of_the_next_one(bench: Bench, files: H
 
     assert leader.word(RaftState.is_leader)
     assert leader.word(RaftState.term) == term
-    assert leader.actor._applied.index >= batches
-    assert [len(node.actor._log.wal.segments) for node in bench.nodes.values()] == [1, 1, 1]
+    assert leader.applied_index >= batches
+    assert [len(node.disk.wal.segments) for node in bench.nodes.values()] == [1, 1, 1]
     files.gate.set()
-    while len(leader.actor._log.wal.segments) == 1:
+    while len(leader.disk.wal.segments) == 1:
         leader.actor.propose(Propose(1, 1, 1, bytes(4096)))
         bench.settle()
         bench.tick(*bench.nodes.values())
 
 
-def pass_time(bench: Bench) -> float:
-    """Flush every node without waiting for syncs. Return the seconds of the slowest flush."""
-    longest = 0.0
-    for node in bench.nodes.values():
-        watch, actor = Stopwatch(), node.actor
-        syncer = actor._log.syncer
-        if syncer is not None and select.select([syncer.descriptor], [], [], 0)[0]:
-            actor._writer.sync_finished()
-        actor.tick(Tick(watch.began))
-        actor.flush(Flush())
-        longest = max(longest, watch.seconds)
-        node.apply()
-        for order in node.take(PeerMessages):
-            for to, payload in zip(order.to, order.payloads, strict=True):
-                bench.nodes[to].actor.peer_received(PeerReceived([node.id], [0], [payload]))
-    return longest
+def test_a_failed_preallocation_crashes_the_raft_node(bench: Bench, files: HeldFiles) -> None:
+    leader = bench.elect()
+    files.error = OSError(errno.EIO, "the disk is gone")
+    files.gate.set()
+
+    def tick() -> bool:
+        bench.tick(leader)
+        return False
+
+    with pytest.raises((OSError, WalError), match="the disk is gone"):
+        eventually(tick, "the raft node crashes")
 
 
-@pytest.mark.thorough
-def test_a_roll_on_a_disk_that_syncs_in_500_ms_holds_up_no_heartbeat(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_a_roll_adds_no_sync_to_a_batch(
+    files: HeldFiles, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    control = tmp_path / "control"
-    monkeypatch.setattr(recovery, "default_files", lambda: FaultyFiles(control))
-    monkeypatch.setenv(SCALE_VARIABLE, SCALE)
+    """On a slow disk, each further sync would hold up the heartbeats for as long again."""
     bench = Bench(tmp_path)
     leader = bench.elect()
-    while not all(node.actor._log.wal.prepared for node in bench.nodes.values()):
-        bench.tick(*bench.nodes.values())
-    control.write_text('{"sync_seconds": 0.5}')  # as `fsync-slow` has it
-    leader.actor.propose(Propose(1, 1, 1, bytes(4096)))
-    slow = [node.actor._log for node in bench.nodes.values()]
-    while not all(log.sync_ns > FAST_SYNC_NS for log in slow):
-        pass_time(bench)  # a follower finds out how slow it is by one sync of its own
-
-    longest, rolls_in_doubt, deadline = 0.0, 0, time.monotonic() + 120
-    while any(len(log.wal.segments) == 1 for log in slow):
-        before = [len(log.wal.segments) for log in slow]
+    wal = leader.disk.wal
+    eventually(lambda: bench.tick(leader) or wal.prepared, "the next segment is ready")
+    syncs: list[int] = []
+    monkeypatch.setattr(files, "fdatasync", syncs.append)
+    monkeypatch.setattr(files, "sync_directory", syncs.append)
+    most = 0
+    while len(wal.segments) == 1:
         leader.actor.propose(Propose(1, 1, 1, bytes(4096)))
-        longest = max(longest, pass_time(bench))
-        for log, segments in zip(slow, before, strict=True):
-            rolls_in_doubt += len(log.wal.segments) > segments and log.wal._finished is not None
-        time.sleep(0.005)
-        assert time.monotonic() < deadline
+        syncs.clear()
+        leader.actor.flush(Flush())
+        most = max(most, len(syncs))
+        bench.settle()
 
-    assert rolls_in_doubt
-    assert longest < 0.25
+    assert most == 1
     assert leader.word(RaftState.is_leader)
-    control.unlink()
-    last = leader.actor._log.wal.last_index
-    bench.settle()
-    assert leader.actor._applied.index >= last
+    assert leader.applied_index == wal.last_index
     for node in bench.nodes.values():
         node.kill()

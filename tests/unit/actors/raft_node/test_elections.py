@@ -21,11 +21,10 @@ from trouped.actors.raft_node.leader_lease import LeaderLease, boottime_ns
 from trouped.actors.raft_node.roles import RoleStatus
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.raft.config import Config
+from trouped.raft.config import Config, StoredState
 from trouped.raft.messages import MsgHeartbeat, MsgPreVote, MsgVote
 from trouped.raft.raw_node import RawNode
 from trouped.raft.state import ConfState, HardState
-from trouped.raft.storage import MemoryStorage
 from trouped.transport.local.log import Logger
 
 TIMEOUT = 1.0
@@ -36,19 +35,16 @@ def follower(
     *, member: int = 1, voters: tuple[int, ...] = (1, 2, 3), pre_vote: bool = True
 ) -> RawNode:
     """Return a member, in term 5, without a leader."""
-    storage = MemoryStorage(conf_state=ConfState(voters))
-    storage.set_hard_state(HardState(5, 0, 0))
     return RawNode(
         Config(
             id=member,
             election_tick=10,
             heartbeat_tick=1,
-            storage=storage,
             rng=lambda n: n - 1,
             pre_vote=pre_vote,
             check_quorum=True,
-            async_storage_writes=True,
-        )
+        ),
+        StoredState(HardState(5, 0, 0), conf_state=ConfState(voters)),
     )
 
 
@@ -68,7 +64,9 @@ def elections(
 
 def asked(node: RawNode) -> set[type]:
     """Return the kinds of messages the node wants sent."""
-    return {type(message) for message in node.ready().messages}
+    ready = node.ready()
+    node.advance(ready)
+    return {type(message) for message in ready.messages}
 
 
 def test_a_restarted_leader_forces_one_campaign() -> None:

@@ -52,8 +52,8 @@ def write(bench, leader, count):
 
 def make_durable(bench):
     for node in bench.nodes.values():
-        index = node.actor._applied.index
-        node.actor.durable(Durable(index, node.actor._storage.term(index)))
+        index = node.applied_index
+        node.actor.durable(Durable(index, node.log.term(index)))
 
 
 def test_log_is_compacted_when_it_takes_more_than_the_disk_has_left(bench, files):
@@ -63,7 +63,7 @@ def test_log_is_compacted_when_it_takes_more_than_the_disk_has_left(bench, files
 
     make_durable(bench)
 
-    assert leader.actor._log.memory_bytes <= 3 * len(ENTRY) + 100
+    assert leader.log.size_bytes <= 3 * len(ENTRY) + 100
 
 
 def test_full_disk_releases_the_segments_that_max_wals_would_keep(bench, files, monkeypatch):
@@ -73,9 +73,9 @@ def test_full_disk_releases_the_segments_that_max_wals_would_keep(bench, files, 
     write(bench, leader, 30)
     files.free = 0
     make_durable(bench)
-    files.segments_max = min(len(node.actor._log.wal.segments) for node in bench.nodes.values())
-    index = leader.actor._applied.index
+    files.segments_max = min(len(node.disk.wal.segments) for node in bench.nodes.values())
+    index = leader.applied_index
 
     write(bench, leader, 8)
 
-    assert leader.actor._applied.index == index + 8
+    assert leader.applied_index == index + 8

@@ -13,7 +13,7 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
 from trouped.raft.messages import MsgApp, MsgSnap
 from trouped.raft.state import ConfState, Entry, Snapshot, SnapshotMetadata
-from trouped.transport.local.mailbox import Flush
+from trouped.transport.local.mailbox import Flush, Tick
 
 LEARNER = 0x77
 
@@ -27,10 +27,10 @@ def test_a_change_applied_when_a_snapshot_comes_is_not_made_on_top_of_it(
     leader = bench.elect()
     follower = bench.others(leader)[0]
     actor, term = follower.actor, leader.word(RaftState.term)
-    last = actor._storage.last_index()
+    last = follower.log.last_index
     kind, data = encode(ConfChange(ConfChangeType.ADD_LEARNER_NODE, LEARNER))
     changed = Entry(term, last + 1, data, kind)
-    actor._step(MsgApp(follower.id, leader.id, term, term, last, (changed,), last + 1))
+    follower.receive(MsgApp(follower.id, leader.id, term, term, last, (changed,), last + 1))
     actor.flush(Flush())
     conf_state = ConfState(voters=tuple(sorted(bench.nodes)))
     snapshot = Snapshot(b"", SnapshotMetadata(last + 10, term, conf_state))
@@ -40,12 +40,14 @@ def test_a_change_applied_when_a_snapshot_comes_is_not_made_on_top_of_it(
     actor.snapshot_received(SnapshotReceived(payload))
     if told_by == "a message":
         actor.applied_to(AppliedTo(last + 1))
+    else:
+        actor.tick(Tick(actor._next_tick))
     actor.flush(Flush())
 
     assert actor._node.raft.tracker.config.conf_state() == conf_state
     assert set(actor._node.raft.tracker.progress) == set(bench.nodes)
-    assert actor._applied.conf_state == conf_state
-    assert actor._applied.index == last + 10
-    assert not actor._log.conf_indexes
+    assert follower.disk._configurations == [(last + 10, conf_state)]
+    assert follower.log.applied == last + 10
+    assert not follower.log.conf_indexes
     for node in bench.nodes.values():
         node.kill()

@@ -26,10 +26,9 @@ class Leader:
 
     def __init__(self) -> None:
         self.is_leader = True
-        self.last = 200
         self.progress = {FOLLOWER: SimpleNamespace(match=0), OTHER: SimpleNamespace(match=0)}
         self.raft = SimpleNamespace(
-            log=SimpleNamespace(last_index=lambda: self.last),
+            log=SimpleNamespace(last_index=200),
             tracker=SimpleNamespace(progress=self.progress),
         )
         self.reported: list[tuple[int, bool]] = []
@@ -77,7 +76,7 @@ def test_entries_are_retained_until_the_follower_has_caught_up(harness: Harness)
     assert harness.kept == 150  # the file was newer than the MsgSnap
 
     harness.leader.progress[FOLLOWER].match = 180
-    harness.leader.last = 300  # others go on writing meanwhile
+    harness.leader.raft.log.last_index = 300  # others go on writing meanwhile
     harness.transfers.tick(11.0)
     assert harness.kept == 180
 

@@ -14,8 +14,8 @@ from trouped.raft.messages import MsgApp, MsgAppResp, MsgHeartbeat, MsgHeartbeat
 class Cluster:
     """Members 1 to n, led by 1. A follower answers after its `delay`, or never if that is inf."""
 
-    def __init__(self, size: int = 3, **settings: int) -> None:
-        self.network = Network(size, lazy_replication=True, **settings)
+    def __init__(self, size: int = 3, *, pre_vote: bool = True, **settings: int) -> None:
+        self.network = Network(size, lazy_replication=True, pre_vote=pre_vote, **settings)
         self.leader = self.network.elect(1)
         self.replicator = Replicator(self.leader)
         self.now = 100.0
@@ -42,16 +42,14 @@ class Cluster:
         responses = self.network[message.to].pump()
         for response in responses:
             self.network.deliver(response)
-            if type(response) is MsgAppResp:
-                self.replicator.acknowledged_entries(response.from_, self.now)
-            elif type(response) is MsgHeartbeatResp:
-                self.replicator.acknowledged_reads(response.from_, self.now)
+            if isinstance(response, MsgAppResp | MsgHeartbeatResp):
+                self.replicator.responded(response, self.now)
         return responses
 
     def put(self, data: bytes, at: int = 1) -> list[PeerMessage]:
         """Propose for a client of the member `at`."""
         self.leader.propose([data])
-        self.replicator.forwarded(at, self.leader.raft.log.last_index())
+        self.replicator.forwarded(at)
         return self.exchange()
 
     def read(self, context: bytes) -> list[PeerMessage]:
@@ -75,6 +73,15 @@ def test_a_write_at_the_leader_takes_two_messages() -> None:
 
     assert routes(cluster.put(b"a")) == [(MsgApp, 2), (MsgAppResp, 1)]
     assert cluster.applied() == [[b"a"], [], []]
+
+
+def test_no_follower_is_lazy_without_pre_vote() -> None:
+    cluster = Cluster(pre_vote=False)
+
+    cluster.put(b"a")
+
+    assert cluster.applied() == [[b"a"]] * 3
+    assert cluster.due == inf
 
 
 def test_the_other_followers_get_everything_in_one_message_after_the_lazy_delay() -> None:
@@ -189,7 +196,7 @@ def test_a_lost_acknowledgement_is_repeated_after_a_heartbeat() -> None:
     cluster.leader.tick()
     cluster.exchange(hurry=True)
 
-    assert cluster.leader.raft.tracker.progress[3].match == cluster.leader.raft.log.last_index()
+    assert cluster.leader.raft.tracker.progress[3].match == cluster.leader.raft.log.last_index
 
 
 def test_one_follower_confirms_a_read() -> None:

@@ -5,66 +5,69 @@ from __future__ import annotations
 from math import inf
 from typing import Any
 
+import pytest
+
+from trouped.actors.raft_node.batching.proposals import WAITING_BYTES_MAX, Proposals
 from trouped.actors.raft_node.batching.reads import READS_ASKED_MAX, PendingReads
-from trouped.actors.raft_node.batching.rounds import RequestBatcher
 from trouped.actors.runtime.batching import HOLD_SECONDS
 from trouped.kv.batch import Op, batch_name, encode_batch
 from trouped.raft.errors import ProposalDroppedError
-from trouped.raft.messages import Message, MsgProp, MsgReadIndex
-from trouped.raft.state import Entry
+from trouped.raft.log import RaftLog
+from trouped.raft.messages import NONE, Message, MsgProp, MsgReadIndex
+from trouped.raft.roles import FOLLOWER, LEADER
+from trouped.raft.state import Entry, Snapshot
 
 NOW = 100.0
 SOON = NOW + HOLD_SECONDS / 2
 LATE = NOW + HOLD_SECONDS
+MEGABYTE = bytes(1 << 20)
 
 
 class Core:
-    """A fake Raft core whose log grows by what is proposed."""
+    """A fake Raft core whose log grows by what is proposed. It accepts `capacity` proposals."""
 
-    def __init__(self, *, leads: bool = True, refuses: bool = False) -> None:
-        self.is_leader = leads
-        self.refuses = refuses
-        self.raft = self.log = self.read_only = self.tracker = self
+    def __init__(self, *, leads: bool = True, capacity: float = inf) -> None:
+        self.state = LEADER if leads else FOLLOWER
+        self.capacity = capacity
+        self.raft = self.read_only = self.tracker = self
         self.singleton = 0
         self.id = 1
-        self.committed = self.last = 5
-        self.applied = 0
         self.term = 2
-        self.held: list[Entry] = [Entry(1, index, b"") for index in range(1, 6)]
+        self.log = RaftLog(Snapshot(), [Entry(1, index, b"") for index in range(1, 6)])
+        self.log.committed = 5
         self.confirmed = self.asked = 0
         self.proposed: list[bytes] = []
         self.contexts: list[bytes] = []
         self.stepped: list[Message] = []
         self.contexts_at_step = 0
 
-    def last_index(self) -> int:
-        return self.last
-
-    def propose(self, datas: list[bytes]) -> None:
-        if self.refuses:
-            raise ProposalDroppedError
-        self.proposed += datas
-        self.append(datas)
-
     def append(self, datas: list[bytes]) -> None:
         for data in datas:
-            self.last += 1
-            self.held.append(Entry(self.term, self.last, data))
+            self.log.append([Entry(self.term, self.log.last_index + 1, data)])
 
-    def has_pending(self) -> bool:
+    @property
+    def pending(self) -> bool:
         return self.confirmed < self.asked
 
-    def entries(self, first: int, _: int) -> list[Entry]:
-        return self.held[first - 1 :]
-
     def step(self, message: Message) -> None:
-        self.stepped.append(message)
-        self.contexts_at_step = len(self.contexts)
-        if self.is_leader:
-            if isinstance(message, MsgProp):
-                self.append([entry.data for entry in message.entries])
-            else:
-                self.asked += 1
+        if isinstance(message, MsgProp):
+            self._propose(message)
+        else:
+            self.stepped.append(message)
+            self.contexts_at_step = len(self.contexts)
+            self.asked += self.state is LEADER
+
+    def _propose(self, proposal: MsgProp) -> None:
+        if not self.capacity:
+            raise ProposalDroppedError
+        self.capacity -= 1
+        datas = [entry.data for entry in proposal.entries]
+        if proposal.from_ == self.id:
+            self.proposed += datas
+        else:
+            self.stepped.append(proposal)
+        if self.state is LEADER:
+            self.append(datas)
 
     def needs_round(self, request: MsgReadIndex) -> bool:
         return request.follows != self.term
@@ -75,47 +78,51 @@ class Core:
 
 
 class Harness:
-    """A RequestBatcher, with a record of its calls to the Replicator."""
+    """The queues of proposals and reads, with a record of their calls to other components."""
 
     def __init__(self, core: Core) -> None:
         self.core = core
-        self.readers: list[tuple[int, float]] = []
         self.awaited: list[tuple[int, int]] = []
+        self.dropped: list[int] = []
+        self.reminders = 0
         node: Any = core
         replicator: Any = self
-        self.reminders = 0
-        self.batcher = RequestBatcher(node, replicator, core.step, self.remind)
-        self.proposals, self.reads = self.batcher.proposals, self.batcher.reads
+        self.proposals = Proposals(
+            node, replicator, may_append=bool, remind=self.remind, dropped=self.dropped.append
+        )
+        self.reads = PendingReads(node)
+
+    def submit(self, now: float) -> float:
+        """Submit as a flush does, and return the time to do so again."""
+        queues = (self.proposals, self.reads)
+        return min([queue.submit(now) for queue in queues if queue.has_work], default=inf)
 
     def remind(self) -> None:
         self.reminders += 1
 
-    def has_readers(self, member: int, now: float) -> None:
-        self.readers.append((member, now))
-
-    def forwarded(self, member: int, last_index: int) -> None:
-        self.awaited.append((member, last_index))
+    def forwarded(self, member: int) -> None:
+        self.awaited.append((member, self.core.log.last_index))
 
 
 def prop(member: int, *datas: bytes) -> MsgProp:
-    return MsgProp(1, member, 2, tuple(Entry(0, 0, data) for data in datas))
+    return MsgProp(NONE, member, 0, tuple(Entry(0, 0, data) for data in datas))
 
 
 def test_proposals_wait_for_the_commit_of_those_before_and_leave_together() -> None:
     harness = Harness(Core())
     harness.proposals.add(b"a")
-    assert harness.batcher.submit_pending(NOW) == (0, inf)
+    assert harness.submit(NOW) == inf
     harness.proposals.add(b"b")
-    harness.batcher.forwarded_proposal(prop(2, b"c", b"d"))
+    harness.proposals.add_other(prop(2, b"c", b"d"))
 
-    assert harness.batcher.submit_pending(SOON) == (0, LATE)
-    assert harness.batcher.has_work
+    assert harness.submit(SOON) == LATE
+    assert harness.proposals.has_work
     assert harness.core.proposed == [b"a"]
 
-    harness.core.committed = 6
-    assert harness.batcher.submit_pending(SOON)[1] < inf, "the answered client may come back"
-    harness.batcher.forwarded_proposal(prop(3, b"e"))
-    assert harness.batcher.submit_pending(SOON) == (0, inf)
+    harness.core.log.committed = 6
+    assert harness.submit(SOON) < inf, "the answered client may come back"
+    harness.proposals.add_other(prop(3, b"e"))
+    assert harness.submit(SOON) == inf
 
     assert harness.core.stepped == [prop(2, b"c", b"d"), prop(3, b"e")]
     assert harness.core.proposed == [b"a", b"b"]
@@ -127,7 +134,7 @@ def test_the_only_voter_submits_proposals_at_once() -> None:
     harness.core.singleton = 1
     for data in (b"a", b"b", b"c"):
         harness.proposals.add(data)
-        assert harness.batcher.submit_pending(NOW) == (0, inf)
+        assert harness.submit(NOW) == inf
 
     assert harness.core.proposed == [b"a", b"b", b"c"]
 
@@ -135,60 +142,59 @@ def test_the_only_voter_submits_proposals_at_once() -> None:
 def test_a_stalled_commit_delays_proposals_only_briefly() -> None:
     harness = Harness(Core())
     harness.proposals.add(b"a")
-    harness.batcher.submit_pending(NOW)
+    harness.submit(NOW)
     harness.proposals.add(b"b")
 
-    assert harness.batcher.submit_pending(LATE) == (0, inf)
+    assert harness.submit(LATE) == inf
 
     assert harness.core.proposed == [b"a", b"b"]
 
 
 def test_reads_wait_for_the_read_round_in_flight_and_entries_do_not() -> None:
     harness = Harness(Core())
-    harness.reads.note("gateway-0", 1)
-    assert harness.batcher.submit_pending(NOW) == (0, inf)
-    harness.reads.note("gateway-0", 2)
-    harness.batcher.forwarded_read(MsgReadIndex(1, 3, 2, b"theirs"), SOON)
+    harness.reads.add("gateway-0", 1)
+    assert harness.submit(NOW) == inf
+    harness.reads.add("gateway-0", 2)
+    harness.reads.add_forwarded(MsgReadIndex(1, 3, 2, b"theirs"))
     harness.proposals.add(b"a")
 
-    assert harness.batcher.submit_pending(SOON) == (0, LATE)
+    assert harness.submit(SOON) == LATE
     assert harness.core.asked == 1
     assert harness.core.proposed == [b"a"]
 
     harness.core.confirmed = 1
-    assert harness.batcher.submit_pending(SOON) == (0, inf)
+    assert harness.submit(SOON) == inf
 
     assert harness.core.asked == 3
 
 
 def test_a_read_that_needs_no_round_is_answered_at_once_and_after_our_own() -> None:
     harness = Harness(Core())
-    harness.reads.note("gateway-0", 1)
-    harness.batcher.submit_pending(NOW)
+    harness.reads.add("gateway-0", 1)
+    harness.submit(NOW)
     request = MsgReadIndex(1, 3, 0, b"theirs", follows=2)
-    harness.batcher.forwarded_read(request, SOON)
+    harness.reads.add_forwarded(request)
 
-    assert harness.batcher.has_work
-    assert harness.batcher.submit_pending(SOON) == (0, inf), "it does not wait for our round"
+    assert harness.reads.has_work
+    assert harness.submit(SOON) == inf, "it does not wait for our round"
     assert harness.core.stepped == [request]
 
     harness.core.confirmed = 2
-    harness.reads.note("gateway-0", 2)
-    harness.batcher.forwarded_read(request, LATE)
+    harness.reads.add("gateway-0", 2)
+    harness.reads.add_forwarded(request)
     harness.core.stepped.clear()
-    harness.batcher.submit_pending(LATE)
+    harness.submit(LATE)
     assert harness.core.contexts_at_step == 2, (
         "our own read is asked first, so the answer tells of it"
     )
-    assert harness.readers == [(3, SOON), (3, LATE)]
 
 
 def test_a_follower_forwards_proposals_at_once() -> None:
     harness = Harness(Core(leads=False))
     for data in (b"a", b"b"):
         harness.proposals.add(data)
-        harness.batcher.forwarded_proposal(prop(2, data))
-        assert harness.batcher.submit_pending(NOW) == (0, inf)
+        harness.proposals.add_other(prop(2, data))
+        assert harness.submit(NOW) == inf
 
     assert harness.core.proposed == [b"a", b"b"]
     assert harness.core.stepped == [prop(2, b"a"), prop(2, b"b")]
@@ -197,66 +203,100 @@ def test_a_follower_forwards_proposals_at_once() -> None:
 
 def test_a_follower_asks_for_one_read_index_at_a_time() -> None:
     harness = Harness(Core(leads=False))
-    harness.reads.note("gateway-0", 1)
-    assert harness.batcher.submit_pending(NOW) == (0, inf)
+    harness.reads.add("gateway-0", 1)
+    assert harness.submit(NOW) == inf
     (context,) = harness.core.contexts
-    harness.reads.note("gateway-0", 2)
-    harness.reads.note("gateway-1", 1)
+    harness.reads.add("gateway-0", 2)
+    harness.reads.add("gateway-1", 1)
 
-    assert harness.batcher.submit_pending(SOON) == (0, LATE)
+    assert harness.submit(SOON) == LATE
     assert harness.core.contexts == [context]
 
     assert harness.reads.answered(context) == {"gateway-0": 1}
-    assert harness.batcher.submit_pending(SOON) == (0, inf)
+    assert harness.submit(SOON) == inf
     assert harness.reads.answered(harness.core.contexts[1]) == {"gateway-0": 2, "gateway-1": 1}
 
 
 def test_a_leader_that_does_not_answer_is_asked_again() -> None:
     harness = Harness(Core(leads=False))
-    harness.reads.note("gateway-0", 1)
-    harness.batcher.submit_pending(NOW)
-    harness.reads.note("gateway-0", 2)
+    harness.reads.add("gateway-0", 1)
+    harness.submit(NOW)
+    harness.reads.add("gateway-0", 2)
 
-    harness.batcher.submit_pending(LATE)
+    harness.submit(LATE)
 
     assert len(harness.core.contexts) == 2
 
 
 def test_without_a_leader_proposals_wait() -> None:
-    harness = Harness(Core(leads=False, refuses=True))
+    harness = Harness(Core(leads=False, capacity=0))
     harness.proposals.add(b"a")
 
-    assert harness.batcher.submit_pending(NOW) == (0, inf)
+    assert harness.submit(NOW) == inf
 
-    assert harness.batcher.has_work
+    assert harness.proposals.has_work
 
 
 def test_a_confirmed_round_answers_all_earlier_reads() -> None:
-    reads = PendingReads()
-    contexts = []
-    for gateway, read_id in (
-        ("gateway-0", 1),
-        ("gateway-1", 7),
-        ("gateway-0", 2),
-        ("gateway-0", 3),
-    ):
-        reads.note(gateway, read_id)
-        contexts.append(reads.round() or b"")
+    harness = Harness(Core(leads=False))
+    reads, contexts = harness.reads, harness.core.contexts
+    asked = [("gateway-0", 1), ("gateway-1", 7), ("gateway-0", 2), ("gateway-0", 3)]
+    for seconds, (gateway, read_id) in enumerate(asked):
+        reads.add(gateway, read_id)
+        reads.submit(NOW + seconds)
 
     assert reads.answered(contexts[2]) == {"gateway-0": 2, "gateway-1": 7}
     assert reads.answered(contexts[0]) == {}
     assert reads.answered(b"grant") == {}
-    assert len(reads) == 1
+    assert reads.answered(contexts[3]) == {"gateway-0": 3}
 
 
 def test_unanswered_reads_are_eventually_forgotten() -> None:
-    reads = PendingReads()
+    harness = Harness(Core(leads=False))
 
     for number in range(READS_ASKED_MAX + 10):
-        reads.note("gateway-0", number)
-        reads.round()
+        harness.reads.add("gateway-0", number)
+        harness.submit(NOW + number)
 
-    assert len(reads) == READS_ASKED_MAX
+    assert harness.reads.answered(harness.core.contexts[9]) == {}
+    assert harness.reads.answered(harness.core.contexts[10]) == {"gateway-0": 10}
+
+
+def test_batches_are_proposed_in_order_but_an_urgent_one_first() -> None:
+    harness = Harness(Core())
+    harness.proposals.add(b"a")
+    harness.proposals.add(b"b")
+
+    harness.proposals.add(b"expiry", urgent=True)
+    harness.submit(NOW)
+
+    assert harness.core.proposed == [b"expiry", b"a", b"b"]
+
+
+def test_refused_batches_stay_queued() -> None:
+    harness = Harness(Core(leads=False, capacity=1))
+    for data in (b"a", b"b", b"c"):
+        harness.proposals.add(data)
+    harness.submit(NOW)
+    assert harness.core.proposed == [b"a"]
+
+    harness.core.capacity = inf
+    harness.submit(NOW)
+
+    assert harness.core.proposed == [b"a", b"b", b"c"]
+    assert harness.dropped == []
+
+
+def test_queued_batches_are_dropped_above_the_size_limit() -> None:
+    harness = Harness(Core(leads=False, capacity=0))
+    count = WAITING_BYTES_MAX // len(MEGABYTE) + 1
+    for _ in range(count):
+        harness.proposals.add(MEGABYTE)
+
+    harness.submit(NOW)
+
+    assert harness.dropped == [count]
+    assert not harness.proposals.has_work
 
 
 def batch(first_id: int, session: int = 1 << 63, value: bytes = b"v") -> bytes:
@@ -267,19 +307,19 @@ def test_a_leader_drops_duplicates_of_unapplied_entries() -> None:
     core = Core()
     harness = Harness(core)
     core.append([batch(1), batch(2)])  # of a leader before, or of itself before a restart
-    core.applied = 6
-    core.committed = 7
+    core.log.applied = 6
+    core.log.committed = 7
 
     for data in (batch(1), batch(2), batch(3), batch(3), batch(2, session=7)):
         harness.proposals.add(data)
-    harness.batcher.forwarded_proposal(prop(4, batch(3), batch(4), batch(4)))
-    harness.batcher.forwarded_proposal(prop(5, batch(4)))
-    harness.batcher.submit_pending(NOW)
+    harness.proposals.add_other(prop(4, batch(3), batch(4), batch(4)))
+    harness.proposals.add_other(prop(5, batch(4)))
+    harness.submit(NOW)
 
     assert core.proposed == [batch(1), batch(3), batch(2, session=7)]
     assert core.stepped == [prop(4, batch(4))]
     assert harness.awaited == [(4, 11), (5, 11)]  # they hear of the commit of the first copies
-    assert harness.batcher.copies.dropped == 5
+    assert harness.proposals.copies.dropped == 5
     assert harness.reminders == 1
 
 
@@ -288,25 +328,45 @@ def test_an_applied_or_replaced_entry_is_not_a_duplicate() -> None:
     harness = Harness(core)
     harness.proposals.add(batch(1))
     harness.proposals.add(batch(2))
-    harness.batcher.submit_pending(NOW)
-    del core.held[-1]  # another leader had something else there
-    core.held.append(Entry(3, core.last, b""))
-    core.applied, core.term, core.committed = 6, 4, core.last
+    harness.submit(NOW)
+    core.log.append([Entry(3, core.log.last_index, b"")])  # another leader had something else there
+    core.log.applied, core.term, core.log.committed = 6, 4, core.log.last_index
 
     harness.proposals.add(batch(1))
     harness.proposals.add(batch(2))
-    _, due = harness.batcher.submit_pending(LATE)
-    harness.batcher.submit_pending(min(due, LATE + HOLD_SECONDS))
+    due = harness.submit(LATE)
+    harness.submit(min(due, LATE + HOLD_SECONDS))
 
     assert core.proposed == [batch(1), batch(2)] * 2
-    core.applied = core.committed = core.last
+    core.log.applied = core.log.committed = core.log.last_index
     harness.proposals.add(batch(3))
-    _, due = harness.batcher.submit_pending(2 * LATE)
-    harness.batcher.submit_pending(min(due, 2 * LATE + HOLD_SECONDS))
-    harness.batcher.copies.refresh(harness.core.raft)  # type: ignore[arg-type]
-    assert len(harness.batcher.copies) == 1
-    assert harness.batcher.copies.dropped == 0
+    due = harness.submit(2 * LATE)
+    harness.submit(min(due, 2 * LATE + HOLD_SECONDS))
+    harness.proposals.copies.forget_applied()
+    assert len(harness.proposals.copies) == 1
+    assert harness.proposals.copies.dropped == 0
     assert not harness.reminders
+
+
+@pytest.mark.parametrize("forwarded", [False, True])
+def test_a_refused_proposal_is_not_a_duplicate(forwarded: bool) -> None:
+    """A leader refuses proposals during a leadership transfer, which may fail."""
+    core = Core(capacity=0)
+    harness = Harness(core)
+    if forwarded:
+        harness.proposals.add_other(prop(4, batch(1)))
+    else:
+        harness.proposals.add(batch(1))
+    harness.submit(NOW)
+
+    core.capacity = inf
+    if forwarded:
+        harness.proposals.add_other(prop(4, batch(1)))
+    harness.submit(LATE)
+
+    assert [entry.data for entry in core.log.entries(6, core.log.last_index)] == [batch(1)]
+    assert harness.proposals.copies.dropped == 0
+    assert harness.dropped == ([1] if forwarded else [])
 
 
 def test_a_follower_drops_no_duplicates() -> None:
@@ -315,8 +375,8 @@ def test_a_follower_drops_no_duplicates() -> None:
     core.append([batch(1)])
 
     harness.proposals.add(batch(1))
-    harness.batcher.forwarded_proposal(prop(4, batch(1)))
-    harness.batcher.submit_pending(NOW)
+    harness.proposals.add_other(prop(4, batch(1)))
+    harness.submit(NOW)
 
     assert core.proposed == [batch(1)]
     assert core.stepped == [prop(4, batch(1))]
@@ -337,6 +397,6 @@ def test_expiries_have_no_session_and_are_all_proposed() -> None:
     core.append([batch(0, session=0)])
 
     harness.proposals.add(batch(0, session=0), urgent=True)
-    harness.batcher.submit_pending(NOW)
+    harness.submit(NOW)
 
     assert core.proposed == [batch(0, session=0)]
