@@ -44,7 +44,7 @@ class GatewayBackend:
         self._status = resources.status
         self._defragments = resources.defragments
         self.scans = Scans(reader, self.header, slice_scheduler(self, reader))
-        self._backups = Backups(resources.directory, actor.loop, actor.log, resources.cpu)
+        self._backups = Backups(resources.directory, actor.loop, actor.log)
         self._hash_took = hash_times(actor.shm, actor.name)
         self._state_hash_took = hash_times(actor.shm, actor.name, GatewayMetric.HASH)
         self._physical: list[tuple[int, Call, Callable[[], None]]] = []

@@ -9,7 +9,6 @@ from __future__ import annotations
 import random
 import time
 
-from trouped.actors.gateway.admin.cpu_pressure import CpuWait
 from trouped.actors.gateway.admin.defrag_calls import Defragments
 from trouped.actors.gateway.http.slow_requests import SAMPLE_SECONDS, SlowRequests
 from trouped.actors.gateway.listeners import Listeners
@@ -53,7 +52,6 @@ class Resources:
         self.slow_requests = SlowRequests(
             context, shm, actor.log, first_sample=self.started + SAMPLE_SECONDS
         )
-        self.cpu = CpuWait()
         self.defragments = Defragments(shm, self.shared)
 
     @property

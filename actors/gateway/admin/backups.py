@@ -2,8 +2,8 @@
 
 The file is created without a name in the database's directory, so nothing is left behind when a
 process dies. Streaming starts only when the file is complete, so a slow client cannot keep the
-child's database transaction open. When the CPUs are busy, the gateway pauses between bursts of
-sending, to leave most of its event loop's time to other clients.
+child's database transaction open. The gateway sends one short burst per iteration of its event
+loop, and serves its other clients in between.
 
 A complete file holds only disk space, so it does not keep other backups from starting. If there are
 too many files, or too little space for another, the backup whose client has been stalled longest
@@ -23,7 +23,6 @@ from math import inf
 from pathlib import Path
 from typing import IO, Final
 
-from trouped.actors.gateway.admin.cpu_pressure import CpuWait
 from trouped.actors.runtime.helper_process import failure_reason, start_helper
 from trouped.base.records import frozen
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
@@ -51,8 +50,6 @@ STALLED: Final = "trouped: the snapshot was cancelled because the client stopped
 WAITING_MAX: Final = 1000
 BLOB_BYTES: Final = 32 << 10
 BLOBS_PER_BURST: Final = 4
-PAUSE_FACTOR: Final = 6
-"""On busy CPUs, each burst of sending is followed by a pause this many times as long."""
 _REASON_BYTES: Final = 4096
 
 
@@ -68,14 +65,10 @@ class _Order:
 class Backups:
     """The running and queued backups of one gateway."""
 
-    def __init__(
-        self, directory: Path, loop: asyncio.AbstractEventLoop, log: Logger, cpu: CpuWait
-    ) -> None:
-        """`cpu` measures how long the event loop's thread waits for a CPU."""
+    def __init__(self, directory: Path, loop: asyncio.AbstractEventLoop, log: Logger) -> None:
         self._directory = directory
         self._loop = loop
         self._log = log
-        self._cpu = cpu
         self._running: set[_Backup] = set()
         self._freeing: list[_Backup] = []  # ended, but their files still take space
         self._waiting: deque[_Order] = deque()
@@ -120,7 +113,7 @@ class Backups:
         try:
             if not self._has_room():
                 return False
-            backup = _Backup(order, self._directory, self._loop, self._cpu, self._ended)
+            backup = _Backup(order, self._directory, self._loop, self._ended)
         except OSError as error:
             self._ended(None, order.call, f"the data directory: {(error.strerror or '').lower()}")
             return True
@@ -175,7 +168,6 @@ class _Backup:
         order: _Order,
         directory: Path,
         loop: asyncio.AbstractEventLoop,
-        cpu: CpuWait,
         ended: Callable[[_Backup | None, Call, str], None],
     ) -> None:
         """Start the child process that writes the file. Raises OSError."""
@@ -188,7 +180,6 @@ class _Backup:
         self.call = order.call
         self._order = order
         self._loop = loop
-        self._cpu = cpu
         self._ended = ended
         self._sent = 0
         self._reason = b""
@@ -228,11 +219,11 @@ class _Backup:
         """Send the next few chunks of the backup, or wait if the client is not reading."""
         if self.call.closed:
             return
-        begun, self.stalled_since = time.monotonic(), inf
+        self.stalled_since = inf
         last = self.size - SHA_BYTES
         for _ in range(BLOBS_PER_BURST):
             if not self.call.writable:
-                self.call.on_drain, self.stalled_since = self._send, begun
+                self.call.on_drain, self.stalled_since = self._send, time.monotonic()
                 return
             end = last if self._sent < last else self.size
             blob = os.pread(self._file.fileno(), min(BLOB_BYTES, end - self._sent), self._sent)
@@ -245,10 +236,7 @@ class _Backup:
             if self._sent == self.size:
                 self._end("")
                 return
-        now = time.monotonic()
-        self._cpu.poll(now)
-        pause = PAUSE_FACTOR * (now - begun) if self._cpu.is_busy else 0
-        self._loop.call_later(pause, guarded(self.call, self._send))
+        self._loop.call_soon(guarded(self.call, self._send))
 
     def abort(self) -> None:
         """Abort the backup, because its call has ended."""

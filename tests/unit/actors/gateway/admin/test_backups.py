@@ -15,8 +15,13 @@ from typing import Any
 import pytest
 
 from tests.support.storage.database_driver import filled
-from trouped.actors.gateway.admin.backups import BLOB_BYTES, STALLED, WRITERS_MAX, Backups
-from trouped.actors.gateway.admin.cpu_pressure import CpuWait
+from trouped.actors.gateway.admin.backups import (
+    BLOB_BYTES,
+    BLOBS_PER_BURST,
+    STALLED,
+    WRITERS_MAX,
+    Backups,
+)
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, USER_EMPTY, Code, EtcdError, Status
 from trouped.storage.bolt.reader import BoltFile
@@ -101,7 +106,7 @@ def children() -> set[str]:
 def test_a_client_gets_a_whole_backup(
     loop: asyncio.AbstractEventLoop, directory: Path, tmp_path: Path
 ) -> None:
-    backups, call = Backups(directory, loop, Log(), CpuWait()), Caller(loop)
+    backups, call = Backups(directory, loop, Log()), Caller(loop)
 
     backups.start(call, "3.7.0")
     until(loop, lambda: call.closed)
@@ -122,10 +127,23 @@ def test_a_client_gets_a_whole_backup(
     assert len(backups) == 0
 
 
+def test_other_work_runs_between_bursts(loop: asyncio.AbstractEventLoop, directory: Path) -> None:
+    (call,) = stall(Backups(directory, loop, Log()), loop, 1)
+    seen: list[int] = []
+    loop.call_soon(lambda: seen.append(len(call.sent)))
+
+    call.writable = True
+    call.on_drain()
+    until(loop, lambda: call.closed)
+
+    assert seen == [BLOBS_PER_BURST]
+    assert len(call.sent) > 2 * BLOBS_PER_BURST
+
+
 def test_a_client_that_does_not_read_is_waited_for(
     loop: asyncio.AbstractEventLoop, directory: Path
 ) -> None:
-    backups, call = Backups(directory, loop, Log(), CpuWait()), Caller(loop)
+    backups, call = Backups(directory, loop, Log()), Caller(loop)
     call.writable = False
 
     backups.start(call, "")
@@ -141,7 +159,7 @@ def test_a_client_that_does_not_read_is_waited_for(
 def test_a_disconnect_leaves_no_process_or_file_behind(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    backups, before = Backups(directory, loop, Log(), CpuWait()), children()
+    backups, before = Backups(directory, loop, Log()), children()
     files = set(os.listdir("/proc/self/fd"))
     early, late = Caller(loop), Caller(loop)
     late.writable = False
@@ -172,7 +190,7 @@ def test_backups_over_the_limit_are_queued_and_then_refused(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"{MODULE}.WAITING_MAX", 1)
-    backups = Backups(directory, loop, Log(), CpuWait())
+    backups = Backups(directory, loop, Log())
     calls = [Caller(loop) for _ in range(WRITERS_MAX + 2)]
 
     for call in calls:
@@ -202,7 +220,7 @@ def test_stalled_backups_do_not_delay_the_next_and_can_resume(
 ) -> None:
     monkeypatch.setattr(f"{MODULE}.WRITERS_MAX", 1)
     monkeypatch.setattr(f"{MODULE}.STALLED_SECONDS", 0)
-    backups, call = Backups(directory, loop, Log(), CpuWait()), Caller(loop)
+    backups, call = Backups(directory, loop, Log()), Caller(loop)
     (stalled,) = stall(backups, loop, 1)
 
     backups.start(call, "")
@@ -219,7 +237,7 @@ def test_the_longest_stalled_backup_is_cancelled_to_make_room(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
     monkeypatch.setattr(f"{MODULE}.STALLED_SECONDS", 0)
-    backups, call = Backups(directory, loop, Log(), CpuWait()), Caller(loop)
+    backups, call = Backups(directory, loop, Log()), Caller(loop)
     older, newer = stall(backups, loop, 1) + stall(backups, loop, 1)
     if limit == "files":
         monkeypatch.setattr(f"{MODULE}.FILES_MAX", 2)
@@ -238,7 +256,7 @@ def test_the_longest_stalled_backup_is_cancelled_to_make_room(
 def test_an_abandoned_backup_frees_its_file(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    backups, files = Backups(directory, loop, Log(), CpuWait()), set(os.listdir("/proc/self/fd"))
+    backups, files = Backups(directory, loop, Log()), set(os.listdir("/proc/self/fd"))
     (call,) = stall(backups, loop, 1)
 
     monkeypatch.setattr(f"{MODULE}.ABANDONED_SECONDS", 0)
@@ -250,7 +268,7 @@ def test_an_abandoned_backup_frees_its_file(
 def test_nothing_is_sent_to_a_client_that_lost_access_meanwhile(
     loop: asyncio.AbstractEventLoop, directory: Path
 ) -> None:
-    backups, call = Backups(directory, loop, Log(), CpuWait()), Caller(loop)
+    backups, call = Backups(directory, loop, Log()), Caller(loop)
 
     def refuse() -> None:
         raise EtcdError(USER_EMPTY)
@@ -263,7 +281,7 @@ def test_nothing_is_sent_to_a_client_that_lost_access_meanwhile(
 
 def test_a_failure_is_reported_in_one_line(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> None:
     log, call = Log(), Caller(loop)
-    backups = Backups(tmp_path, loop, log, CpuWait())  # there is no database
+    backups = Backups(tmp_path, loop, log)  # there is no database
 
     backups.start(call, "")
     until(loop, lambda: call.closed)
