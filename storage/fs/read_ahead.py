@@ -23,23 +23,28 @@ AHEAD_BYTES_MAX: Final = 16 << 20
 class ReadAhead:
     """Prefetches ahead of a writer that repeatedly overwrites a file from start to end."""
 
-    __slots__ = ("_asked", "_begin_reading", "_offset")
+    __slots__ = ("_asked", "_begin_reading", "_piece")
 
     def __init__(self, begin_reading: Callable[[int, int], None]) -> None:
         """`begin_reading(start, end)` issues the prefetch hint."""
         self._begin_reading = begin_reading
-        self._offset = self._asked = 0
+        self._piece = range(0)
+        """The write positions that need no new hint. The last hint was issued at the first one."""
+        self._asked = 0
 
     def advance(self, offset: int) -> None:
         """Prefetch the part of the file that follows `offset`, the position of the next write.
 
-        The prefetched range is 1 MiB plus twice the size of the previous write, up to 16 MiB.
+        The prefetched range is 1 MiB plus twice what was written since the last hint, up to 16 MiB.
         """
-        written, self._offset = offset - self._offset, offset
+        if offset in self._piece:
+            return
+        written = offset - self._piece.start
+        self._piece = range(offset, offset + PIECE_BYTES)
         if written < 0 or not self._asked:
             written, self._asked = 0, offset
         end = offset + min(AHEAD_BYTES + 2 * written, AHEAD_BYTES_MAX)
-        if end - self._asked >= PIECE_BYTES:
+        if end > self._asked:
             self._begin_reading(max(offset, self._asked), end)
             self._asked = end
 

@@ -62,14 +62,13 @@ class LogIndex:
 
         The new entries supersede all existing entries from index `first` on.
         """
-        firsts = self._firsts
-        assert first <= self.last + 1, f"entry {first} after entry {self.last}"
-        if firsts and first <= firsts[-1]:
-            cut = bisect_left(firsts, first)
-            del firsts[cut:]
+        if first != self.last + 1:
+            assert first <= self.last, f"entry {first} after entry {self.last}"
+            cut = bisect_left(self._firsts, first)
+            del self._firsts[cut:]
             del self._places[cut:]
-        firsts.append(first)
-        self._places.append(pack_position(segment, offset))
+        self._firsts.append(first)
+        self._places.append(segment << _OFFSET_BITS | offset)
         self.last = first + count - 1
 
     def restart(self, snapshot_index: int) -> None:

@@ -28,6 +28,7 @@ from trouped.storage.fs.read_ahead import ReadAhead
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError, WalSyncError
 from trouped.storage.wal.index import pack_position
 from trouped.storage.wal.record import (
+    OVERHEAD_BYTES_MAX,
     Batch,
     Body,
     decode_batch,
@@ -78,6 +79,8 @@ class Wal:
         """Private: use create() or open()."""
         self._files = files
         self._segment_bytes = segment_bytes
+        self._fits_until = segment_bytes - OVERHEAD_BYTES_MAX
+        """A record surely fits if its offset plus the length of its body does not exceed this."""
         self._metadata = metadata
         self._segments = segments
         self._state = state
@@ -224,18 +227,18 @@ class Wal:
         preallocated space does not suffice and the disk is full, in which case nothing has changed.
         """
         state = self._state
-        if entries:
-            first, count = entries[0].index, len(entries)
+        _, _, first, count, _ = body = encode_batch(entries, hard_state)
+        if count:
             assert entries[-1].index == first + count - 1, "entries are not consecutive"
             assert state.snapshot.index < first <= state.index.last + 1, (
                 f"entry {first} does not follow {state.index.last}, or is below the snapshot"
             )
         else:
             assert hard_state is not None, "nothing to append"
-        offset = self._write(encode_batch(entries, hard_state))
+        offset = self._write(body)
         if hard_state is not None:
             state.hard_state = hard_state
-        if entries:
+        if count:
             with self._lock:
                 state.index.note(self._segments[-1].number, offset, first, count)
 
@@ -408,20 +411,12 @@ class Wal:
         """Append one record and return its offset, starting a new segment if the last is full."""
         if self._error is not None:
             raise self._error
-        length = record_bytes(len(body.content))
-        beyond = self._offset + length - self._segment_bytes
-        waits = self.outgrows and not (self._next.ready and self._begun < self._synced)
-        outgrown = beyond > (self._segment_bytes if waits else 0) and self._offset > self._start
-        if outgrown or self._half_rolled:
-            self._roll()
-        parts, crc = encode_record(
-            body,
-            seed=self._seed,
-            sequence=self._sequence,
-            doubted=self._sequence - self._synced,
-            previous=self._previous,
-        )
-        offset = self._offset
+        length = len(body[-1])
+        if self._offset + length > self._fits_until or self._half_rolled:
+            self._roll_if_due(record_bytes(length))
+        offset, sequence = self._offset, self._sequence
+        doubted = sequence - self._synced
+        parts, crc = encode_record(body, self._seed, sequence, doubted, self._previous)
         self._read_ahead.advance(offset)
         started = monotonic_ns()
         try:
@@ -431,9 +426,17 @@ class Wal:
         self.write_ns = monotonic_ns() - started
         self._offset = offset + written
         self._previous = crc
-        self._sequence += 1
+        self._sequence = sequence + 1
         self.bytes_written += written
         return offset
+
+    def _roll_if_due(self, length: int) -> None:
+        """Start a new segment unless a record of `length` bytes may be written to the last one."""
+        beyond = self._offset + length - self._segment_bytes
+        waits = self.outgrows and not (self._next.ready and self._begun < self._synced)
+        outgrown = beyond > (self._segment_bytes if waits else 0) and self._offset > self._start
+        if outgrown or self._half_rolled:
+            self._roll()
 
     def _begin_reading(self, start: int, end: int) -> None:
         self._files.begin_reading(self._descriptor, start, end)

@@ -31,10 +31,11 @@ from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import IntEnum
+from operator import attrgetter
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
@@ -50,6 +51,8 @@ _CRC: Final = struct.Struct("<I")
 _REST: Final = struct.Struct("<4sIIIHHQQII")
 _COVERED: Final = _CRC.size  # the CRC covers the record from here on
 ALIGN: Final = 8
+OVERHEAD_BYTES_MAX: Final = HEADER_BYTES + ALIGN - 1
+"""The most that a record adds to the length of its body."""
 CHUNK_BYTES: Final = 1 << 20
 SCAN_BYTES: Final = 1 << 16
 """The read size when scanning space that should be zeros; small, so that memory is reused."""
@@ -85,14 +88,8 @@ class Record(NamedTuple):
         return self.chunk[self.start : self.end]
 
 
-class Body(NamedTuple):
-    """The content of a record to be written, without the fields that depend on its position."""
-
-    type: int
-    flags: int
-    first: int
-    entry_count: int
-    content: bytes
+Body: TypeAlias = tuple[int, int, int, int, bytes]
+"""What a record to be written has wherever it is placed: (type, flags, first, count, content)."""
 
 
 class SegmentHeader(NamedTuple):
@@ -138,30 +135,27 @@ class Batch(NamedTuple):
         return self.types if isinstance(self.types, int) else self.types[position]
 
 
-_packer = msgpack.Packer(autoreset=True)
+_pack: Final[Callable[[object], bytes]] = msgpack.Packer().pack
+_state_fields: Final = attrgetter("term", "vote", "commit")
+_entry_fields: Final = attrgetter("term", "type", "data")
 
 
 def encode_batch(entries: Sequence[Entry], hard_state: HardState | None) -> Body:
     """Encode entries with consecutive indexes and a hard state."""
-    flags, state = 0, None
-    if hard_state is not None:
-        flags, state = STATE, (hard_state.term, hard_state.vote, hard_state.commit)
-    terms: Any = 0
-    types: Any = 0
-    first = 0
-    datas = [entry.data for entry in entries]
+    flags, state = (0, None) if hard_state is None else (STATE, _state_fields(hard_state))
     if len(entries) == 1:
-        first, terms, types = entries[0].index, entries[0].term, int(entries[0].type)
-    elif entries:
-        first = entries[0].index
-        terms = [entry.term for entry in entries]
-        types = [int(entry.type) for entry in entries]
-        if terms[0] == terms[-1]:  # terms never decrease along the Raft log
-            terms = terms[0]
-        if types.count(types[0]) == len(types):
-            types = types[0]
-    content = bytes(_packer.pack((state, terms, types, datas)))
-    return Body(RecordType.BATCH, flags, first, len(datas), content)
+        entry = entries[0]
+        content = _pack((state, entry.term, entry.type, [entry.data]))
+        return RecordType.BATCH, flags, entry.index, 1, content
+    if not entries:
+        return RecordType.BATCH, flags, 0, 0, _pack((state, 0, 0, []))
+    terms, types, datas = zip(*map(_entry_fields, entries), strict=True)
+    count = len(datas)
+    if terms[0] == terms[-1]:  # terms never decrease along the Raft log
+        terms = terms[0]
+    if types.count(types[0]) == count:
+        types = types[0]
+    return RecordType.BATCH, flags, entries[0].index, count, _pack((state, terms, types, datas))
 
 
 def decode_batch(first: int, body: memoryview) -> Batch:
@@ -178,8 +172,7 @@ def decode_hard_state(body: memoryview) -> HardState:
 
 def encode_snapshot(snapshot: SnapshotMetadata, next_index: int, *, restarts: bool) -> Body:
     """Encode a snapshot record. `restarts` means that it invalidates all earlier entries."""
-    content = bytes(_packer.pack((_snapshot_columns(snapshot), restarts)))
-    return Body(RecordType.SNAPSHOT, 0, next_index, 0, content)
+    return RecordType.SNAPSHOT, 0, next_index, 0, _pack((_snapshot_columns(snapshot), restarts))
 
 
 def decode_snapshot(body: memoryview) -> tuple[SnapshotMetadata, bool]:
@@ -196,9 +189,8 @@ def encode_header(
     snapshot: SnapshotMetadata,
 ) -> Body:
     """Encode a segment's first record."""
-    state = (hard_state.term, hard_state.vote, hard_state.commit)
-    columns = (number, metadata, next_index, state, _snapshot_columns(snapshot))
-    return Body(RecordType.SEGMENT, 0, 0, 0, bytes(_packer.pack(columns)))
+    columns = (number, metadata, next_index, _state_fields(hard_state), _snapshot_columns(snapshot))
+    return RecordType.SEGMENT, 0, 0, 0, _pack(columns)
 
 
 def _snapshot_columns(snapshot: SnapshotMetadata) -> tuple[object, ...]:
@@ -222,7 +214,7 @@ def _snapshot(columns: tuple[int, int, tuple[Any, ...]]) -> SnapshotMetadata:
 
 
 def encode_record(
-    body: Body, *, seed: int, sequence: int, doubted: int, previous: int
+    body: Body, seed: int, sequence: int, doubted: int, previous: int
 ) -> tuple[tuple[bytes, ...], int]:
     """Serialize a record; return (byte strings to write consecutively, the record's CRC)."""
     record_type, flags, first, count, content = body

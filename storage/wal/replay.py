@@ -38,7 +38,6 @@ from trouped.storage.fs.files import Files
 from trouped.storage.wal.errors import WalCorruptError, WalMissingError, WalSyncError, WalWriteError
 from trouped.storage.wal.index import unpack_position
 from trouped.storage.wal.record import (
-    Body,
     Record,
     RecordType,
     SegmentHeader,
@@ -418,7 +417,7 @@ class Opening:
         header = encode_header(number, last.metadata, next_index, state.hard_state, state.snapshot)
         bodies = [header]
         bodies += [
-            Body(r.type, r.flags, r.first, r.entry_count, bytes(r.body))
+            (r.type, r.flags, r.first, r.entry_count, bytes(r.body))
             for r in doubted
             if r.type != RecordType.SEGMENT
         ]

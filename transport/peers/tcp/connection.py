@@ -54,7 +54,6 @@ RECORD_BYTES: Final = 16 << 10
 READS_PER_POLL: Final = 16
 FRAME_BYTES_MAX: Final = 512 << 20
 _LENGTH_BYTES: Final = 4
-_READS: Final = range(READS_PER_POLL)
 _FIXED_BYTES: Final = 40  # a frame's header without its counter
 _SINGLE: Final = struct.Struct(f"<I{_FIXED_BYTES}sQI")
 """What precedes the payload in a frame that has exactly one, as nearly all frames do.
@@ -243,34 +242,32 @@ class Inbound:
         self._buffer = bytearray()
         self._would_block = _would_block(connection)
 
-    def read(self, admits: Callable[[int, int, int], bool]) -> tuple[list[bytes], int, bool]:
+    def read(
+        self, admits: Callable[[int, int, int], bool], reads_max: int = READS_PER_POLL
+    ) -> tuple[list[bytes], int, bool]:
         """Read what has arrived; return (payloads, bytes read, whether the connection is open).
 
         `admits(cluster, sender, receiver)` is called once, to authorise the first frame.
         """
+        try:
+            data = self.socket.recv(READ_BYTES)
+        except OSError as error:
+            return [], 0, isinstance(error, self._would_block)
+        size = len(data)
+        if size >= _SINGLE_BYTES and not self._buffer:
+            predicted = (size - _LENGTH_BYTES, self._fixed, self._counter, size - _SINGLE_BYTES)
+            if _SINGLE.unpack_from(data) == predicted:
+                self._counter += 1
+                return [data[_SINGLE_BYTES:]], size, True
         payloads: list[bytes] = []
-        total = 0
-        for _ in _READS:
-            try:
-                data = self.socket.recv(READ_BYTES)
-            except self._would_block:
-                break
-            except OSError:
-                return payloads, total, False
-            size = len(data)
-            total += size
-            if size >= _SINGLE_BYTES and not self._buffer:
-                predicted = (size - _LENGTH_BYTES, self._fixed, self._counter, size - _SINGLE_BYTES)
-                if _SINGLE.unpack_from(data) == predicted:
-                    self._counter += 1
-                    payloads.append(data[_SINGLE_BYTES:])
-                    break
-            self._buffer += data
-            if not (data and self._parse(payloads, admits)):
-                return payloads, total, False
-            if size < (READ_BYTES if self._would_block is _PLAIN else RECORD_BYTES):
-                break  # probably drained; asking epoll is cheaper than a BlockingIOError
-        return payloads, total, True
+        self._buffer += data
+        if not (data and self._parse(payloads, admits)):
+            return payloads, size, False
+        # After a short read the socket is probably drained, and epoll is cheaper than an exception.
+        if size < (READ_BYTES if self._would_block is _PLAIN else RECORD_BYTES) or reads_max == 1:
+            return payloads, size, True
+        more, more_size, is_open = self.read(admits, reads_max - 1)
+        return payloads + more, size + more_size, is_open
 
     def _parse(self, payloads: list[bytes], admits: Callable[[int, int, int], bool]) -> bool:
         """Move the payloads of all complete frames to `payloads`; return False on a bad frame."""

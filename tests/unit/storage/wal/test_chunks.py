@@ -10,7 +10,7 @@ from tests.support.storage.wal_bench import FILES, entry
 from trouped.raft.state import HardState
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal
-from trouped.storage.wal.record import CHUNK_BYTES, Body, RecordType, encode_record, read_remains
+from trouped.storage.wal.record import CHUNK_BYTES, RecordType, encode_record, read_remains
 
 SEGMENT = 4 * CHUNK_BYTES
 
@@ -51,7 +51,7 @@ def test_record_after_zeros_is_found_at_any_offset(
     path = tmp_path / "segment"
     descriptor = FILES.create(path)
     FILES.truncate(descriptor, SEGMENT)
-    body = Body(RecordType.BATCH, 0, 1, 0, b"body")
+    body = (RecordType.BATCH, 0, 1, 0, b"body")
     parts, _ = encode_record(body, seed=7, sequence=9, doubted=1, previous=0)
     place = 2 * CHUNK_BYTES - before
     FILES.pwrite(descriptor, parts, place)
