@@ -7,7 +7,7 @@ the fields that it does not know.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from itertools import chain, count, repeat
 from operator import attrgetter
 from typing import Any, Final
@@ -148,15 +148,15 @@ def _plain_decoder(cls: type) -> _Decoder:
 
 def _decode_app(fields: Any) -> MsgApp:
     _, to, from_, term, log_term, index, commit, terms, kinds, datas = fields[:10]
-    _check_numbers(fields[1:7])
-    entries = _entries(terms, kinds, datas, count(index + 1))
+    _check(fields[1:7], terms, kinds, datas)
+    entries = (*map(Entry, terms, count(index + 1), datas, kinds),)
     return MsgApp(to, from_, term, log_term, index, entries, commit)
 
 
 def _decode_prop(fields: Any) -> MsgProp:
     _, to, from_, term, terms, kinds, datas = fields[:7]
-    _check_numbers(fields[1:4])
-    return MsgProp(to, from_, term, _entries(terms, kinds, datas, repeat(0)))
+    _check(fields[1:4], terms, kinds, datas)
+    return MsgProp(to, from_, term, (*map(Entry, terms, repeat(0), datas, kinds),))
 
 
 def _read_prop(fields: Any) -> MsgProp:
@@ -174,27 +174,22 @@ def _decode_snap(fields: Any) -> MsgSnap:
     types = [*map(type, (held, *conf[:5]))]
     if types != [bytes, tuple, tuple, tuple, tuple, bool]:
         raise PeerMessageError(f"a snapshot has fields of the types {types}")
-    _check_numbers((to, from_, term, index, snapshot_term, *chain(*conf[:4])))
+    _check((to, from_, term, index, snapshot_term, *chain(*conf[:4])))
     metadata = SnapshotMetadata(index, snapshot_term, ConfState(*conf[:5]))
     return MsgSnap(to, from_, term, Snapshot(held, metadata))
 
 
-def _check_numbers(values: Sequence[Any]) -> None:
-    """Raise PeerMessageError unless every index, term or id is a non-negative integer."""
-    if not _ONLY_INT.issuperset(map(type, values)) or min(values) < 0:
-        raise PeerMessageError(f"{values!r:.200} are not all valid indexes, terms or ids")
-
-
-def _entries(terms: Any, kinds: Any, datas: Any, indexes: Iterator[int]) -> tuple[Entry, ...]:
-    """Build entries from parallel arrays. Proposals have no indexes, and use 0."""
-    if terms == kinds == datas == ():
-        return ()
-    if not (len(terms) == len(kinds) == len(datas) and _ONLY_BYTES.issuperset(map(type, datas))):
-        raise PeerMessageError("the entries have invalid data, or arrays of different lengths")
-    _check_numbers(terms + kinds)
-    if not _KINDS.issuperset(kinds):
-        raise PeerMessageError(f"an entry has an unknown type: {kinds!r:.40}")
-    return (*map(Entry, terms, indexes, datas, kinds),)
+def _check(numbers: Any, terms: Any = (), kinds: Any = (), datas: Any = ()) -> None:
+    """Check a message's indexes, terms and ids, and the parallel arrays of its entries."""
+    numbers += terms + kinds  # raises TypeError unless they are arrays
+    if not _ONLY_INT.issuperset(map(type, numbers)) or min(numbers) < 0:
+        raise PeerMessageError(f"{numbers[:16]!r:.200} are not all valid indexes, terms or ids")
+    if not (
+        len(terms) == len(kinds) == len(datas)
+        and _KINDS.issuperset(kinds)
+        and _ONLY_BYTES.issuperset(map(type, datas))
+    ):
+        raise PeerMessageError("an entry is incomplete, or has an unknown type or invalid data")
 
 
 _ENCODERS: Final[dict[type, tuple[int, Callable[[Any], tuple[Any, ...]]]]] = {

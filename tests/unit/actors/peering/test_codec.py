@@ -58,6 +58,23 @@ def test_every_peer_message_type_round_trips(kind: type[PeerMessage]) -> None:
 
 
 @pytest.mark.parametrize(
+    ("message", "fields"),
+    [
+        (FULL[0], [2, ID, 2, 3, 2, 7, 6, [3, 3], [0, 2], [b"a" * 100, b""]]),
+        (FULL[2], [1, ID, 2, 0, [0, 0], [0, 1], [b"x", b"y"]]),
+        (FULL[3], [8, 1, 2, 3, b"name", 900, 3, [[1, 2, ID], [4], [1, 2], [5], True]]),
+        (MsgAppResp(1, 2, 3, 4), [3, 1, 2, 3, 4, False, 0, 0]),
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_wire_format_is_stable_and_ignores_newer_fields(
+    message: PeerMessage, fields: list[object]
+) -> None:
+    assert encode_peer(message) == msgpack.packb(fields)
+    assert decode_peer(msgpack.packb([*fields, "newer"])) == message
+
+
+@pytest.mark.parametrize(
     "data", [b"", b"\xc1", b"\x93\x63\x01\x02", b"\x92\x02\x01", b"\x01", b"\x80"]
 )
 def test_malformed_bytes_are_rejected(data: bytes) -> None:

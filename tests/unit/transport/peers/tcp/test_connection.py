@@ -100,6 +100,30 @@ def test_unread_tls_data_keeps_the_socket_readable(
     assert got == sent
 
 
+@pytest.mark.parametrize("payloads", [[b"one"], [b""], [b"one", b"two"]])
+def test_sent_bytes_are_a_frame_behind_its_length(
+    payloads: list[bytes], ends: tuple[socket.socket, socket.socket]
+) -> None:
+    outbound, _ = joined(*ends)
+    frame = encode_frame(Lane.APPEND, ROUTE, 2, payloads)
+
+    assert outbound.send(payloads) == len(frame)
+    assert ends[1].recv(1000) == framed(frame)
+
+
+def test_payload_that_looks_like_the_next_frame_is_not_parsed(
+    ends: tuple[socket.socket, socket.socket],
+) -> None:
+    _, inbound = joined(*ends)
+    payload = framed(encode_frame(Lane.APPEND, ROUTE, 2, [b"inner"]))
+    outer = framed(encode_frame(Lane.APPEND, ROUTE, 2, [payload]))
+
+    ends[0].sendall(outer.removesuffix(payload))
+    assert inbound.read(admits)[0] == []
+    ends[0].sendall(payload)
+    assert inbound.read(admits)[0] == [payload]
+
+
 def test_queued_payloads_expire(ends: tuple[socket.socket, socket.socket]) -> None:
     outbound, _ = joined(*ends)
     now = time.monotonic()
