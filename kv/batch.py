@@ -145,7 +145,12 @@ def session_prefix(session: int) -> bytes:
 
 
 def decode_batch(data: bytes) -> Batch:
-    """Decode the data of an entry, ignoring fields added by a newer release.
+    """Decode the data of an entry. Raises BatchDecodeError."""
+    return Batch(*batch_fields(data))
+
+
+def batch_fields(data: bytes) -> tuple[int, int, int, bytes, list[bytes], list[Caller] | None]:
+    """Return the fields of an encoded Batch, ignoring any added by a newer release.
 
     Raises BatchDecodeError.
     """
@@ -153,12 +158,15 @@ def decode_batch(data: bytes) -> Batch:
         session, mark, first_id, ops, requests, *more = msgpack.unpackb(data)
         if len(ops) != len(requests):
             raise BatchDecodeError(f"{len(ops)} ops for {len(requests)} requests")
-        callers = None
-        if more:
-            known = [(name, revision) for name, revision in more[0]]
-            callers = [known[position] for position in more[1]]
-            if len(callers) != len(ops):
-                raise BatchDecodeError(f"{len(callers)} callers for {len(ops)} requests")
+        callers = _callers(more, len(ops)) if more else None
     except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
         raise BatchDecodeError(f"not a batch: {error}") from error
-    return Batch(session, mark, first_id, ops, requests, callers)
+    return session, mark, first_id, ops, requests, callers
+
+
+def _callers(fields: list[Any], count: int) -> list[Caller]:
+    known = [(name, revision) for name, revision in fields[0]]
+    callers = [known[position] for position in fields[1]]
+    if len(callers) != count:
+        raise BatchDecodeError(f"{len(callers)} callers for {count} requests")
+    return callers

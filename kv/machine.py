@@ -39,7 +39,7 @@ from trouped.kv.auth.management import AuthManager, AuthOp
 from trouped.kv.auth.permissions import check_delete, check_lease, check_put, check_txn
 from trouped.kv.auth.ranges import NOTHING
 from trouped.kv.auth.state import UNASKED, USERS_AND_ROLES, AuthState
-from trouped.kv.batch import Batch, Op, decode_batch
+from trouped.kv.batch import Batch, Op, batch_fields, decode_batch
 from trouped.kv.cluster import MemberChange, change_members, remember
 from trouped.kv.counts import Counts
 from trouped.kv.errors import (
@@ -76,7 +76,7 @@ _ALARMED_OPS = _KEY_OPS | LEASE_OPS | {Op.COMPACT}
 _DATA_OPS = _ALARMED_OPS | {Op.AUTH, Op.V2}
 _CHANGES_GUARDS = frozenset((Op.AUTH, Op.ALARM, Op.FOLLOW))
 # An enum's members are slow to look up.
-_OPEN_SESSION, _PUT, _DELETE_RANGE, _TXN = Op.OPEN_SESSION, Op.PUT, Op.DELETE_RANGE, Op.TXN
+_OPEN_SESSION, _PUT, _TXN = Op.OPEN_SESSION, Op.PUT, Op.TXN
 _TOKEN_OPS = (AuthOp.TOKEN_ADD, AuthOp.TOKENS_USED)
 V2_LARGE_BYTES = 64 << 20
 """Limits the total size of the large results in one Raft entry.
@@ -245,10 +245,19 @@ class Machine:
         self.large_bytes = 0
         if not data:
             return Applied(0, 0, [])
-        batch = decode_batch(data)
+        session_id, mark, first_id, ops, requests, callers = batch_fields(data)
         if self._begins is not None:
-            self._begins(batch.ops)
-        return Applied(batch.session, batch.first_id, self._results(batch))
+            self._begins(ops)
+        session = self._sessions.get(session_id)
+        if session is None or not ops or ops[0] == _OPEN_SESSION:
+            return Applied(session_id, first_id, self._other_results(decode_batch(data)))
+        if mark > session.mark:
+            session.mark = mark
+        if first_id <= session.highest or first_id < session.mark:
+            return Applied(session_id, first_id, self._retry_results(session, decode_batch(data)))
+        results = self._execute(ops, requests, callers)
+        self._sessions.keep(session, first_id, self._kept(results) if self._big else results)
+        return Applied(session_id, first_id, results)
 
     def apply_conf_change(
         self, index: int, term: int, conf_state: ConfState, change: MemberChange | None
@@ -289,24 +298,19 @@ class Machine:
 
     # --- sessions ---------------------------------------------------------------------------------
 
-    def _results(self, batch: Batch) -> Sequence[Result | None]:
-        """Apply the requests of a batch that are new, by the rules of session.py."""
+    def _other_results(self, batch: Batch) -> list[Result]:
+        """Apply a batch that opens a session, only advances its mark, or has no open session."""
         if not batch.session:
             return self._execute(batch.ops, batch.requests, batch.callers)
-        sessions = self._sessions
-        session = sessions.get(batch.session)
-        if session is None or (batch.ops and batch.ops[0] == _OPEN_SESSION):
-            return self._open_sessions(batch)
-        sessions.move_mark(session, batch.mark)
-        if not batch.requests:
-            return []
-        if session.highest < batch.first_id >= session.mark:
-            results = self._execute(batch.ops, batch.requests, batch.callers)
-            sessions.keep(session, batch.first_id, self._kept(results))
-            return results
-        return self._results_of_retry(session, batch)
+        session = self._sessions.get(batch.session)
+        if session is not None and not batch.ops and batch.mark > session.mark:
+            session.mark = batch.mark
+            self._sessions.save(session)
+        return [self._open_session(batch, position) for position in range(len(batch.ops))]
 
-    def _results_of_retry(self, session: Session, batch: Batch) -> list[Result | None]:
+    def _retry_results(self, session: Session, batch: Batch) -> list[Result | None]:
+        """Answer the requests of a batch that have been applied before, and apply the others."""
+        self._sessions.save(session)  # its mark may have advanced
         answers = self._sessions.seen(session, batch)
         return [
             self._result_again(batch, position, answers[batch.first_id + position])
@@ -331,23 +335,18 @@ class Machine:
         compact = self._progress.compact_revision
         return recall(self._store, batch.ops[position], batch.requests[position], kept, compact)
 
-    def _kept(self, results: list[Result]) -> Sequence[Kept]:
+    def _kept(self, results: list[Result]) -> list[Kept]:
         """Convert results to the form in which they are stored for retries.
 
         A large result is replaced by (its revision, the revision at which its request started),
         from which result_replay.py can recompute it.
         """
-        if not self._big:
-            return results
         kept: list[Kept] = list(results)
         for position, began in self._big.items():
             result = results[position]
             assert not isinstance(result, int)
             kept[position] = (result[0], began)
         return kept
-
-    def _open_sessions(self, batch: Batch) -> list[Result]:
-        return [self._open_session(batch, position) for position in range(len(batch.ops))]
 
     def _open_session(self, batch: Batch, position: int) -> Result:
         if batch.ops[position] != Op.OPEN_SESSION:
@@ -372,7 +371,7 @@ class Machine:
             raise RevisionOverflowError(f"revision {progress.revision} is the last one")
         results: list[Result] = []
         self._big = {}
-        guards = self._writable_ranges(callers, len(ops))
+        guards = self._writable_ranges(callers, len(ops)) if self._auth.state.enabled else None
         set_value = self._prefetch(ops, requests) if len(ops) > 1 else None
         for op, data in zip(ops, requests, strict=True):
             if op == _PUT and not self._refuses:
@@ -494,21 +493,21 @@ class Machine:
         # Small responses are always allowed, since they cannot make an entry's results too large.
         budget = SizeBudget(max(BODY_BYTES_MAX, RESPONSE_BYTES_MAX - self.large_bytes))
         result: Result
-        if op == _PUT:
-            put = PutRequest.FromString(data)
-            if auth.enabled:
-                check_put(auth, caller, put, self._lease_keys(caller))
-            result = apply_put(writer, put, budget)
-        elif op == _DELETE_RANGE:
-            delete = DeleteRangeRequest.FromString(data)
-            if auth.enabled:
-                check_delete(auth, caller, delete)
-            result = apply_delete_range(writer, delete, budget)
-        else:
+        if op == _TXN:
             txn = TxnRequest.FromString(data)
             if auth.enabled:
                 check_txn(auth, caller, txn, self._lease_keys(caller))
             result = apply_txn(writer, txn, progress.compact_revision, budget)
+        elif op == _PUT:
+            put = PutRequest.FromString(data)
+            if auth.enabled:
+                check_put(auth, caller, put, self._lease_keys(caller))
+            result = apply_put(writer, put, budget)
+        else:
+            delete = DeleteRangeRequest.FromString(data)
+            if auth.enabled:
+                check_delete(auth, caller, delete)
+            result = apply_delete_range(writer, delete, budget)
         progress.revision = writer.revision
         return result
 

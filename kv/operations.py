@@ -9,6 +9,7 @@ opcodes (`Op`): for example, three opcodes map to the MEMBERSHIP bit.
 from __future__ import annotations
 
 from enum import IntFlag
+from functools import lru_cache
 from typing import Final
 
 from trouped.kv.batch import Op
@@ -63,6 +64,7 @@ for _op, _operation in _OF_OP.items():
 NAMES_MAX: Final = 3
 
 
+@lru_cache(maxsize=64)  # small batches repeat
 def operations_of(ops: bytes) -> int:
     """Return the mask of `Operation` flags for a batch's opcodes, given as one byte per request.
 

@@ -97,11 +97,9 @@ class Sessions:
         self._changed.pop(session_id, None)
         self._store.delete_session(session_id)
 
-    def move_mark(self, session: Session, mark: int) -> None:
-        """Advance the session's low-water mark; all requests below it have been answered."""
-        if mark > session.mark:
-            session.mark = mark
-            self._changed.setdefault(session.id, [])
+    def save(self, session: Session) -> None:
+        """Have the next `flush` write a session, even if it has no new results."""
+        self._changed.setdefault(session.id, [])
 
     def seen(self, session: Session, batch: Batch) -> dict[int, Kept | None]:
         """Find the requests of a batch that are duplicates; return their results by id.
@@ -131,9 +129,9 @@ class Sessions:
         """Write the changed sessions and their results to the store."""
         for session_id, runs in self._changed.items():
             session = self._sessions[session_id]
-            while runs and runs[0][0] + len(runs[0][1]) <= session.mark:
+            while len(runs) > 1 and runs[0][0] + len(runs[0][1]) <= session.mark:
                 del runs[0]  # the gateway has answered these requests already
-            if runs and not session.closed:
+            if runs and session.highest >= session.mark and not session.closed:
                 self._store.keep_results(session, runs)
             else:
                 self._store.save_session(session)

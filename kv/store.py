@@ -304,10 +304,9 @@ class Store(Reads, AuthRows, Protocol):
     def keep_results(self, session: Session, results: KeptResults) -> None:
         """Store the results of a session's requests, so that retries can be answered from them.
 
-        The session must already have been saved. This call also updates its low-water mark (the id
-        below which all requests have been answered) and its highest applied request id. The store
-        may delete the results of an earlier call once all of their request ids are below the
-        low-water mark.
+        The session must already have been saved, and its highest request id must not be below its
+        low-water mark. This call also saves these two ids. The store may delete the results of an
+        earlier call once all of their request ids are below the low-water mark.
         """
         ...
 

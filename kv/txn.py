@@ -129,12 +129,12 @@ def _choose(reads: Reads, request: TxnRequest, response: TxnResponse) -> list[St
 
 def _holds_now(reads: Reads, compare: Compare) -> bool:
     """Return whether a compare holds for every key in its range. Loads values only if needed."""
-    values = compare.target == _VALUE
     if compare.range_end:
-        kvs = reads.scan(compare.key, range_bounds(compare.range_end), values=values)
+        end = range_bounds(compare.range_end)
+        kvs = reads.scan(compare.key, end, values=compare.target == _VALUE)
         return all(map(partial(holds, compare), kvs)) if kvs else holds_for_none(compare)
-    kv = reads.get(compare.key) if values else without_value(reads, compare.key)
-    return holds_for_none(compare) if kv is None else holds(compare, kv)
+    kv = reads.get(compare.key) if compare.target == _VALUE else without_value(reads, compare.key)
+    return holds(compare, kv) if kv else holds_for_none(compare)
 
 
 def holds_for_none(compare: Compare) -> bool:
@@ -148,12 +148,11 @@ def holds(compare: Compare, kv: KV) -> bool:
 
     As in etcd, an unknown relation holds, and the operands of an unknown target are equal.
     """
-    relation, operands = _RELATIONS.get(compare.result), _OPERANDS.get(compare.target)
-    if relation is None:
-        return True
-    if operands is None:
-        return relation(0, 0)
-    return relation(kv[operands[0]], getattr(compare, operands[1]))
+    try:
+        column, field = _OPERANDS[compare.target]
+        return _RELATIONS[compare.result](kv[column], getattr(compare, field))
+    except KeyError:
+        return compare.result not in (Compare.NOT_EQUAL, Compare.GREATER, Compare.LESS)
 
 
 # --- checks ---------------------------------------------------------------------------------------

@@ -34,7 +34,8 @@ Change: TypeAlias = tuple[int, bytes, bytes | None, int]
 
 MERGED_KEYS_MAX: Final = 256
 """With more changed keys than this, a range read writes the buffer instead of searching it."""
-_HASHED: Final = Struct(">qqqqi").pack
+_HEAD: Final = Struct(">qqqqi")
+_HASHED: Final = _HEAD.pack
 _KEY_OF_CHANGE: Final = itemgetter(1)
 
 
@@ -124,7 +125,7 @@ class HistoryWriter:
 
     def newest(self, key: bytes) -> Latest:
         """Implement `Reads.newest`."""
-        if key in self.values:
+        if key in self.values and self._changes:
             self._link()
         elif key not in self._known:
             self._known[key] = self._store.newest(key)
@@ -187,9 +188,9 @@ class HistoryWriter:
 
         This is not a disk sync.
         """
-        self._link()
         history = self._history
-        if history:
+        if self.values:
+            self._link()
             self._store.write(history, self._changed)
         self._history, self._changed, self._known = [], {}, {}
         self.values, self.attached, self._leases = {}, {}, set()
@@ -197,31 +198,29 @@ class HistoryWriter:
 
     def _link(self) -> None:
         """Turn the buffered changes into history rows, each linked to its key's previous row."""
-        changes = self._changes
-        if not changes:
-            return
-        self._changes = []
-        self.prefetch(map(_KEY_OF_CHANGE, changes))
-        known, changed, history = self._known, self._changed, self._history
+        changes, known, counts = self._changes, self._known, self.counts
+        if unknown := set(map(_KEY_OF_CHANGE, changes)).difference(known):
+            known |= self._store.latest(unknown)
         hashed: list[bytes] = []
-        puts = put_bytes = 0
         for row, key, value, lease in changes:
-            previous, create_revision, version, _ = known[key]
+            previous, create_revision, version, _ = known.get(key, NO_ROW)
             if value is None:
                 create_revision = version = 0
                 value = b""
-            else:
-                if not version:
-                    create_revision = row >> SUB_BITS
+                counts.puts -= 1  # the totals below include this row
+                counts.put_bytes -= len(key)
+            elif version:
                 version += 1
-                puts += 1
-                put_bytes += len(key) + len(value)
-            known[key] = changed[key] = (row, create_revision, version, lease)
-            history.append((row, key, previous, create_revision, version, lease, value))
+            else:
+                create_revision, version = row >> SUB_BITS, 1
+            known[key] = self._changed[key] = (row, create_revision, version, lease)
+            self._history.append((row, key, previous, create_revision, version, lease, value))
             hashed += (_HASHED(row, create_revision, version, lease, len(key)), key, value)
-        self.hash = crc32(b"".join(hashed), self.hash)
-        self.counts.puts += puts
-        self.counts.put_bytes += put_bytes
+        data = b"".join(hashed)
+        self.hash = crc32(data, self.hash)
+        counts.puts += len(changes)
+        counts.put_bytes += len(data) - _HEAD.size * len(changes)
+        self._changes = []
 
     def write_recorded(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
         """Write complete rows from another store (replay.py). No change may be pending."""

@@ -69,12 +69,13 @@ class Applier(Actor):
 
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
-        self._waiting: list[Waiting] = []  # received, and not executed yet
+        self._waiting: list[Waiting] = []  # the entries after the applied index
         self._ops: list[bytes] = []  # the opcodes of each entry in the open transaction
         self._applied_index = 0  # as of the last COMMIT
         self._store_class = JournaledStore if context.config.backup_url else SqliteStore
         self._shared = ApplierStateWriter(self.shm)
         self._publisher = Publisher(self, self._shared)
+        self._slow_ns = int(context.config.warning_apply_duration_seconds * 1e9)
         self._operations_slot = self._block + Cell.OPERATIONS
 
     def on_start(self) -> None:
@@ -134,14 +135,12 @@ class Applier(Actor):
 
         If earlier entries are missing, ask the raft node for a new stream instead.
         """
-        waiting, first = self._waiting, message.first_index
-        known = self._applied_index + len(waiting) + 1 - first
+        known = self._applied_index + len(self._waiting) + 1 - message.first_index
         if known < 0:
             self.links.reopen("raft-node")
             return
-        indexes = range(first, first + len(message.datas))
-        entries = zip(indexes, message.terms, message.types, message.datas, strict=True)
-        waiting += islice(entries, known, None)
+        entries = zip(message.terms, message.types, message.datas, strict=True)
+        self._waiting += islice(entries, known, None) if known else entries
 
     @handles(Prune)
     def prune(self, message: Prune) -> None:
@@ -162,11 +161,11 @@ class Applier(Actor):
     @handles(Flush)
     def flush(self, _: Flush) -> None:
         """Apply the Raft log entries received since the last Flush, then run maintenance."""
-        maintenance = self._maintenance
-        while self._waiting and (entries := self._disk.admit(self._store, self._waiting)):
+        while entries := self._waiting:
+            if self._disk.is_tight and not (entries := self._disk.admit(self._store, entries)):
+                break
             self._apply_transaction(entries)
-            maintenance.after_transaction()
-        maintenance.serve_compactor()
+        self._maintenance.serve_compactor()
 
     @handles(Tick)
     def tick(self, message: Tick) -> None:
@@ -203,12 +202,15 @@ class Applier(Actor):
         index = machine.applied_index
         del self._waiting[: index - self._applied_index]
         self._applied_index = index
-        ops = b"".join(self._ops)
-        self._ops.clear()
-        self._publisher.committed(machine, ops, answers, rows, took_ns)
-        self._times.took(ops, machine.counts.refused, executed_ns - began_ns)
+        ops, self._ops = b"".join(self._ops), []
+        self._publisher.committed(machine, ops, answers, rows)
+        self._times.took(ops, machine.counts.refused, executed_ns - began_ns, took_ns)
         machine.counts.refused = b""
-        self._disk.committed(store)
+        if took_ns > self._slow_ns:
+            self._warn_slow(len(ops), took_ns)
+        if self._disk.is_tight:
+            self._disk.committed(store)
+        self._maintenance.after_transaction(time.monotonic())
 
     def _execute(self, entries: list[Waiting], end_ns: float) -> dict[str, list[Any]]:
         """Execute entries in order, stopping early at the time `end_ns` or at LARGE_BYTES_MAX.
@@ -218,7 +220,7 @@ class Applier(Actor):
         machine, publisher = self._machine, self._publisher
         answers: dict[str, list[Any]] = {}
         large_bytes = 0
-        for index, term, kind, data in entries:
+        for index, (term, kind, data) in enumerate(entries, self._applied_index + 1):
             publisher.unreported_bytes += len(data)
             if kind == _NORMAL:
                 failpoints.hit("beforeApplyOneEntryNormal")
@@ -252,6 +254,17 @@ class Applier(Actor):
         self._store.rollback()
         self._machine.reload()
         self._disk.schedule_retry(self._store, error)
+
+    def _warn_slow(self, requests: int, took_ns: int) -> None:
+        """Count a slow transaction, and log it with etcd's message."""
+        self.count(ApplierMetric.SLOW_APPLIES)
+        self.log.warning(
+            "apply request took too long",
+            took=f"{took_ns / 1e9:.6f}s",
+            expected_duration=f"{self._slow_ns / 1e9:g}s",
+            requests=requests,
+            applied_index=self._applied_index,
+        )
 
     def _begin_operations(self, ops: bytes) -> None:
         """Record the kinds of request that are about to execute, for tracing and timing."""

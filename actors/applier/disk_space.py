@@ -21,8 +21,8 @@ from trouped.policy.volume import PARTS, Volume
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.db.volume import allocate_for_checkpoint, measure
 
-Waiting: TypeAlias = tuple[int, int, int, bytes]
-"""An entry that waits to be applied: (index, term, type, data)."""
+Waiting: TypeAlias = tuple[int, int, bytes]
+"""An entry that waits to be applied: (term, type, data)."""
 
 RETRY_SECONDS_MIN: Final = 0.05
 RETRY_SECONDS_MAX: Final = 1.0
@@ -54,6 +54,8 @@ class DiskSpace:
         self.wal_file_bytes = 0
         self.needs_measuring = False
         self._measured_wal_bytes = 0
+        self.is_tight = False
+        """Whether space is so short that each transaction needs `admit` and `committed`."""
 
     def reserve(self, store: SqliteStore) -> None:
         """Create the ballast at startup, if there is enough free space for it."""
@@ -96,8 +98,11 @@ class DiskSpace:
         self.publish()
 
     def publish(self) -> None:
-        """Tell the gateways whether to refuse writes."""
-        self._shared.no_space = self._is_full or not self.ballast.present
+        """Tell the gateways whether to refuse writes, and update `is_tight`."""
+        no_space = self._shared.no_space = self._is_full or not self.ballast.present
+        self.is_tight = no_space or self._has_failed or self.wal_limit_bytes < LOG_BYTES_MAX
+        if not self._is_full:
+            self._held_since = None
 
     def admit(self, store: SqliteStore, entries: list[Waiting]) -> list[Waiting]:
         """Return the first entries, as many as one transaction may take now; possibly none."""
@@ -177,7 +182,7 @@ class DiskSpace:
             store.preallocate_wal(self.ballast.wal_reserve_bytes)
 
     def _release_ballast(self, error: Exception) -> int:
-        self._shared.no_space = 1
+        self._shared.no_space = self.is_tight = True
         freed = self.ballast.release()
         self._actor.log.error("no space left for the database", freed_bytes=freed, error=str(error))
         return freed

@@ -43,8 +43,8 @@ from trouped.storage.maintenance.vacuum import vacuum_slice
 REPORT_SECONDS: Final = 0.05
 REPEAT_SECONDS: Final = 1.0
 """The interval at which an unchanged report is repeated, in case the snapshotter has restarted."""
-UPKEEP_BYTES: Final = 128 << 10
-"""Between ticks, the upkeep runs whenever the SQLite WAL has grown by this much."""
+UPKEEP_FRAMES: Final = 64
+"""Between ticks, the upkeep runs whenever the SQLite WAL has grown by this many pages."""
 
 
 class Maintenance:
@@ -80,7 +80,7 @@ class Maintenance:
         self._checkpointed_bytes = 0  # of the SQLite WAL, as of the last checkpoint
         self._next_report = self._next_repeat = self._prune_retry_at = 0.0
         self._reported = (0, 0)
-        self._upkeep_bytes = 0  # the length of the SQLite WAL at the last upkeep
+        self._frames_without_upkeep = range(0)  # lengths of the SQLite WAL
         self._scheduled_revision = -1  # the compact revision that the compactor was sent
         self._wal_reset = WalReset(shared, self._request_checkpoint)
 
@@ -91,13 +91,13 @@ class Maintenance:
         self._scheduled_revision = machine.compact_revision
         self.rewriting.attach(store)
 
-    def after_transaction(self) -> None:
+    def after_transaction(self, now: float) -> None:
         """Do what the last transaction has made necessary, which is usually nothing."""
         if self._machine.compact_revision != self._scheduled_revision:
             self.schedule_pruning()
-        if (now := monotonic()) >= self._next_report:
+        if now >= self._next_report:
             self.report_wal_size(now)
-        if abs(self._store.wal_bytes() - self._upkeep_bytes) >= UPKEEP_BYTES:
+        if self._store.wal_frames() not in self._frames_without_upkeep:
             self.between_transactions()
 
     def serve_compactor(self) -> None:
@@ -127,7 +127,8 @@ class Maintenance:
             self.rewriting.start_if_grown()
         if self.pending_vacuum is not None and not self.rewriting.running:
             self._vacuum(self.pending_vacuum)
-        self._upkeep_bytes = self._store.wal_bytes()
+        frames = self._store.wal_frames()
+        self._frames_without_upkeep = range(frames, frames + UPKEEP_FRAMES)
 
     def _fit_wal(self) -> None:
         disk = self._disk

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from trouped.actors.applier.watch_feed import WatchFeed
 from trouped.actors.messages import Applied, AppliedTo, LeaseFacts
-from trouped.actors.metrics.layout import ApplierMetric, Histogram
+from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.metrics.lease import LeaseCounts
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierStateWriter
@@ -44,9 +44,7 @@ class Publisher:
         self._reported_index = 0
         self.unreported_bytes = 0
         """The size of the entries that have been executed since the last AppliedTo."""
-        self._commit_times = Histogram(actor.shm, actor.name, ApplierMetric.COMMIT)
         self._lease_counts = LeaseCounts(actor.shm, actor.name)
-        self._slow_ns = int(actor.context.config.warning_apply_duration_seconds * 1e9)
 
     def add_gateway(self, gateway: str, session: int) -> None:
         """Route the results of `session` to a gateway, in place of its previous session."""
@@ -55,12 +53,7 @@ class Publisher:
         self._gateways[gateway] = WatchFeed(GatewayState(self._actor.shm, gateway))
 
     def committed(
-        self,
-        machine: Machine,
-        ops: bytes,
-        answers: dict[str, list[Any]],
-        rows: list[HistoryRow],
-        took_ns: int,
+        self, machine: Machine, ops: bytes, answers: dict[str, list[Any]], rows: list[HistoryRow]
     ) -> None:
         """Publish a committed transaction: first its results, and then the bookkeeping.
 
@@ -68,12 +61,13 @@ class Publisher:
         its last history rows.
         """
         index, revision = machine.applied_index, machine.revision
-        changes_more_than_keys = ops.strip(_KEY_OPS)
-        if changes_more_than_keys or (rows and rows[0][0] != self._revision + 1 << SUB_BITS):
-            rows = []  # they are not all that watchers need to know
-        if changes_more_than_keys:
+        facts = None
+        if ops.strip(_KEY_OPS):  # other requests may change any state, and watchers must read it
             self.publish_state(machine)
+            rows, facts = [], machine.take_lease_facts()
         else:
+            if rows and rows[0][0] != self._revision + 1 << SUB_BITS:
+                rows = []  # the transaction has more
             self._shared.revision = self._revision = revision
             self._shared.applied_index = index
         for gateway, feed in self._gateways.items():
@@ -81,16 +75,13 @@ class Publisher:
                 own = answers.get(gateway, [])
                 applied = Applied(index, revision, own, 0, feed.admit(rows, revision), self._auth)
                 self._actor.send(gateway, applied, sum(map(len, map(_RESULTS, own))))
-        if changes_more_than_keys and (facts := machine.take_lease_facts()):
+        if facts:
             self._send_lease_facts(index, facts)
         # The raft node polls the applied index. It needs a message only if it may be waiting.
         if self.unreported_bytes >= UNREPORTED_BYTES_MAX:
             self._send_applied_to(index)
         self._shared.requests += len(ops)
         self._publish_counts(machine.counts)
-        self._commit_times.observe(took_ns)
-        if took_ns > self._slow_ns:
-            self._warn_slow(index, len(ops), took_ns)
 
     def report_next_commit(self) -> None:
         """Have the raft node told of the next commit at once, as a configuration change needs."""
@@ -149,14 +140,3 @@ class Publisher:
         self._reported_index = index
         self.unreported_bytes = 0
         self._actor.send("raft-node", AppliedTo(index))
-
-    def _warn_slow(self, index: int, requests: int, took_ns: int) -> None:
-        """Count a slow transaction, and log it with etcd's message."""
-        self._actor.count(ApplierMetric.SLOW_APPLIES)
-        self._actor.log.warning(
-            "apply request took too long",
-            took=f"{took_ns / 1e9:.6f}s",
-            expected_duration=f"{self._slow_ns / 1e9:g}s",
-            requests=requests,
-            applied_index=index,
-        )

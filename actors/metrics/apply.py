@@ -8,10 +8,13 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
+from functools import partial
+from itertools import groupby, repeat
+from operator import truediv
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.metrics.histograms import doubling, timings
-from trouped.actors.metrics.layout import ApplierMetric, Timings
+from trouped.actors.metrics.layout import ApplierMetric, Histogram, Timings
 from trouped.kv.batch import Op
 from trouped.net.grpc.rpcs import BY_OP
 from trouped.transport.shm.table import SharedTable
@@ -20,6 +23,7 @@ if TYPE_CHECKING:
     from prometheus_client.core import Metric
 
 BOUNDS: Final = doubling(0.0001, 20)
+_bucket: Final = partial(bisect_left, BOUNDS)
 SLOTS: Final = 24
 NAMES: Final = {op: rpc.type_label for op, rpc in BY_OP.items()} | {
     Op.LEASE_CHECKPOINT: "LeaseCheckpoint",
@@ -36,35 +40,41 @@ def apply_timings(shm: SharedTable) -> Timings:
 
 
 class ApplyTimes:
-    """Collects apply times and publishes them to shared memory. Only for the applier's thread."""
+    """Collects apply and commit times, and publishes them. Only for the applier's thread."""
 
     def __init__(self, shm: SharedTable) -> None:
         self._timings = apply_timings(shm)
-        self._shares: dict[tuple[bytes, bytes, int], list[float]] = defaultdict(list)
+        self._commits = Histogram(shm, "applier", ApplierMetric.COMMIT)
+        self._executed_ns: dict[tuple[bytes, bytes], list[int]] = defaultdict(list)
+        self._committed_ns: list[int] = []
 
-    def took(self, ops: bytes, refused: bytes, nanoseconds: int) -> None:
-        """Record a transaction's time. `refused` holds the opcodes of the requests that failed.
+    def took(self, ops: bytes, refused: bytes, executed_ns: int, committed_ns: int) -> None:
+        """Record a transaction's time until it was executed, and until it was committed.
 
-        Transactions with the same opcodes and the same bucket are later counted together.
+        `ops` holds the opcodes of its requests, and `refused` of those that failed.
         """
-        if ops:
-            share = nanoseconds / 1e9 / len(ops)
-            self._shares[ops, refused, bisect_left(BOUNDS, share)].append(share)
+        self._executed_ns[ops, refused].append(executed_ns)
+        self._committed_ns.append(committed_ns)
 
     def count(self) -> None:
         """Add the collected times to the histograms in shared memory."""
-        while self._shares:
-            (ops, refused, _), shares = self._shares.popitem()
-            ops, refused = ops.translate(EXPIRY), refused.translate(EXPIRY)
-            seconds = sum(shares) / len(shares)
-            while ops:
-                op = ops[0]
-                failed = refused.count(op)
-                if op in NAMES:
-                    self._timings.observe(2 * op, seconds, (ops.count(op) - failed) * len(shares))
-                    if failed:
-                        self._timings.observe(2 * op + 1, seconds, failed * len(shares))
-                ops = ops.translate(None, ops[:1])
+        if self._committed_ns:
+            self._commits.observe_all(self._committed_ns)
+            self._committed_ns.clear()
+        while self._executed_ns:
+            (ops, refused), durations = self._executed_ns.popitem()
+            shares = map(truediv, sorted(durations), repeat(1e9 * max(1, len(ops))))
+            for _, group in groupby(shares, _bucket):
+                self._count_alike(ops.translate(EXPIRY), refused.translate(EXPIRY), list(group))
+
+    def _count_alike(self, ops: bytes, refused: bytes, shares: list[float]) -> None:
+        """Count transactions that have the same requests, and whose shares are in one bucket."""
+        seconds = sum(shares) / len(shares)
+        for op in NAMES.keys() & set(ops):
+            failed = refused.count(op)
+            self._timings.observe(2 * op, seconds, (ops.count(op) - failed) * len(shares))
+            if failed:
+                self._timings.observe(2 * op + 1, seconds, failed * len(shares))
 
 
 def apply_family(shm: SharedTable) -> Metric:

@@ -11,7 +11,9 @@ stay readable. Counters are reset when the member restarts, not when an actor do
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from itertools import accumulate
 from math import inf
 from typing import Final
@@ -258,6 +260,12 @@ class Histogram:
         """Count one duration."""
         self._shm_slots[self._first + bisect_left(_BUCKET_NS, nanoseconds)] += 1
         self._shm_slots[self._first + 15] += nanoseconds
+
+    def observe_all(self, durations_ns: Sequence[int]) -> None:
+        """Count many durations."""
+        for bucket, count in Counter(map(partial(bisect_left, _BUCKET_NS), durations_ns)).items():
+            self._shm_slots[self._first + bucket] += count
+        self._shm_slots[self._first + 15] += sum(durations_ns)
 
     def read(self) -> tuple[list[int], float]:
         """Return the count of each bucket (not cumulative) and the sum in seconds."""

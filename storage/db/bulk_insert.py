@@ -11,17 +11,18 @@ from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import Any, Final
 
-ROWS: Final = (32, 8, 1)
+ROWS: Final = (32, 8, 7, 6, 5, 4, 3, 2, 1)
 """The numbers of rows that one statement can insert.
 
 There are only a few sizes, because each size needs its own prepared and cached statement.
 """
+_flatten: Final = chain.from_iterable
 
 
 class BulkInsert:
     """An INSERT for any number of rows."""
 
-    __slots__ = ("_single", "_statements")
+    __slots__ = ("_statements",)
 
     def __init__(self, statement: str, columns: int) -> None:
         """Prepare the SQL for inserting rows of `columns` values each.
@@ -30,23 +31,18 @@ class BulkInsert:
         by the placeholders for one or more rows.
         """
         row = f"({','.join('?' * columns)})"
-        self._single = statement.format(row)
-        self._statements = [
-            (count * columns, statement.format(",".join([row] * count))) for count in ROWS
-        ]
+        self._statements = {count: statement.format(",".join([row] * count)) for count in ROWS}
 
     def run(self, execute: Callable[..., Any], rows: Sequence[Sequence[Any]]) -> None:
         """Insert rows in order.
 
         After an error some rows may have been inserted, so the caller must roll back.
         """
-        if len(rows) == 1:
-            execute(self._single, rows[0])
+        if len(rows) in self._statements:
+            execute(self._statements[len(rows)], [*_flatten(rows)])
             return
-        values = tuple(chain.from_iterable(rows))
         start = 0
-        for size, statement in self._statements:
-            while start + size <= len(values):
-                execute(statement, values[start : start + size])
-                start += size
-        assert start == len(values), "a row has the wrong number of columns"
+        for count, statement in self._statements.items():
+            while start + count <= len(rows):
+                execute(statement, [*_flatten(rows[start : start + count])])
+                start += count

@@ -13,7 +13,6 @@ obsolete row is deleted instead only if it exceeds 4 KiB or its session has more
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from operator import itemgetter
 from typing import Final
 
 import apsw
@@ -35,7 +34,6 @@ _UPSERT: Final = (
     "mark = excluded.mark, highest = excluded.highest, closed = excluded.closed"
 )
 _KEEP: Final = "INSERT OR REPLACE INTO session_results VALUES (?, ?, ?, ?, ?, ?)"
-_FIRST_ID: Final = itemgetter(0)
 
 
 class SessionTable(LeaseTable):
@@ -111,23 +109,21 @@ class SessionTable(LeaseTable):
 
     def keep_results(self, session: Session, results: KeptResults) -> None:
         """Implement `Store.keep_results`."""
-        runs = sorted(results, key=_FIRST_ID)
-        first_id, last_id = runs[0][0], runs[-1][0] + len(runs[-1][1]) - 1
-        assert last_id >= session.mark, f"{last_id} has been answered, the mark is {session.mark}"
+        mark, last_id, rows = session.mark, session.highest, self._rows[session.id]
         packed = msgpack.packb(results)
-        rows = self._rows[session.id]
-        if rows and rows[0][0] < session.mark:
-            number = rows.popleft()[1]
-        elif self._free:
-            number = self._free.pop()
-        else:
-            number = self._numbers = self._numbers + 1
+        number = rows.popleft()[1] if rows and rows[0][0] < mark else self._unused_number()
         rows.append((last_id, number, len(packed)))
-        self.execute(_KEEP, (number, signed(session.id), session.mark, first_id, last_id, packed))
-        while rows[0][0] < session.mark and (len(rows) > ROWS_KEPT or rows[0][2] > ROW_BYTES_KEPT):
+        self.execute(_KEEP, (number, signed(session.id), mark, min(results)[0], last_id, packed))
+        while rows[0][0] < mark and (len(rows) > ROWS_KEPT or rows[0][2] > ROW_BYTES_KEPT):
             number = rows.popleft()[1]
             self.execute("DELETE FROM session_results WHERE number = ?", (number,))
             self._free.append(number)
+
+    def _unused_number(self) -> int:
+        if self._free:
+            return self._free.pop()
+        self._numbers += 1
+        return self._numbers
 
     def results(self, session_id: int, first_id: int, last_id: int) -> dict[int, Kept]:
         """Implement `Store.results`."""

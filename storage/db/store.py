@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from operator import add
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -235,7 +236,8 @@ class SqliteStore(SessionTable):
         The key table is updated first, and in key order, for cache locality: the caller has just
         looked up these keys with `Store.latest`, so their B-tree pages are still cached.
         """
-        _UPSERT_KEY.run(self.execute, [(key, *latest[key]) for key in sorted(latest)])
+        key_rows = map(add, zip(latest), latest.values())  # (key, *latest[key]) for each key
+        _UPSERT_KEY.run(self.execute, sorted(key_rows))
         _INSERT_HISTORY.run(self.execute, history)
 
     def save_conf_state(self, conf_state: ConfState) -> None:

@@ -131,7 +131,7 @@ def loads_values(statement: str) -> bool:
         (compare_and_put, 1, 2, 0),
         (compare_and_delete, 1, 2, 0),
         (transfer, 1, 4, 0),
-        (contended, 1, 4, 0),
+        (contended, 1, 2, 0),
         (lock, 2 + COUNT, 2, COUNT),  # the keys, the lease, and each txn's range
     ],
     ids=["put", "compare-and-put", "compare-and-delete", "STM", "contended STM", "lock"],

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from tests.support.actors.shm import make_shm
 from trouped.actors.metrics.apply import ApplyTimes, apply_family
+from trouped.actors.metrics.layout import ApplierMetric, Histogram
 from trouped.kv.batch import Op
 
 
@@ -14,9 +15,9 @@ def test_each_request_gets_its_share_and_failures_are_counted_separately(tmp_pat
     times = ApplyTimes(shm)
     ops = bytes((Op.PUT, Op.PUT, Op.LEASE_EXPIRE, Op.LEASE_REVOKE, Op.OPEN_SESSION))
 
-    times.took(ops, bytes((Op.LEASE_REVOKE,)), 5_000_000)
-    times.took(bytes((Op.TXN,)), b"", 1_000_000)
-    times.took(bytes((Op.TXN,)), b"", 1_500_000)
+    times.took(ops, bytes((Op.LEASE_REVOKE,)), 5_000_000, 9_000_000)
+    times.took(bytes((Op.TXN,)), b"", 1_000_000, 9_000_000)
+    times.took(bytes((Op.TXN,)), b"", 1_500_000, 9_000_000)
     times.count()
 
     found = {
@@ -28,6 +29,10 @@ def test_each_request_gets_its_share_and_failures_are_counted_separately(tmp_pat
         for sample in apply_family(shm).samples
         if "le" not in sample.labels
     }
+    assert Histogram(shm, "applier", ApplierMetric.COMMIT).read() == (
+        [0] * 4 + [3] + [0] * 10,
+        0.027,
+    )
     assert found == {
         ("Txn", "true", "count"): 2,
         ("Txn", "true", "sum"): 0.0025,

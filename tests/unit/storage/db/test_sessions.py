@@ -200,7 +200,8 @@ class Both:
         results: list[Kept] = [self.random.choice((5, (6, b"x" * 5000), (7, 6)))] * size
         for table, session in zip(self.tables, sessions, strict=True):
             assert session is not None
-            table.move_mark(session, min(session.mark + grow, session.highest + 1))
+            session.mark = min(session.mark + grow, session.highest + 1)
+            table.save(session)
             if size > 1 or grow < 6:
                 table.keep(session, session.highest + 1, list(results))
 
