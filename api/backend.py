@@ -118,7 +118,6 @@ class LeaseAnswer(Protocol[T_contra]):
         """Called after each batch of responses, so that the receiver can send them together."""
 
 
-Found = Callable[[View], bytes | None]
 Changed = Callable[[Sequence[Member], Member], None]
 
 
@@ -131,23 +130,12 @@ class Dispatcher(Protocol[V_co]):
     def propose(self, op: int, request: bytes, answer: Call | Answer) -> None:
         """Propose a request to the Raft log, and pass the result to `answer`."""
 
-    def read(
-        self,
-        call: W,
-        serve: Callable[[V_co, W], None],
-        *,
-        serializable: bool,
-        found: Found | None = None,
-    ) -> None:
+    def read(self, call: W, serve: Callable[[V_co, W], None], *, serializable: bool) -> None:
         """Queue a read, and call `serve(view, call)` with a read transaction when it may run.
 
         A serializable read uses the local database as it is. A linearizable read first waits until
         the database is known to be up to date. If `serve` raises EtcdError, the call fails with
         that error.
-
-        The optional `found(view)` lets the gateway compute the response speculatively, while a
-        ReadIndex is in flight. It returns the response that `serve` would send, or None if the
-        response depends on more than the view.
         """
 
     def probe(self, call: W, serve: Callable[[V_co, W], None], *, serializable: bool) -> None:

@@ -19,7 +19,6 @@ services call), dispatcher.py (the queues), session.py, startup.py and timers.py
 
 from __future__ import annotations
 
-import os
 import time
 from math import inf
 from typing import Any, Final
@@ -155,9 +154,6 @@ class Gateway(LoopActor):
         local.lease_calls.flush(now)
         serving.watches.hub.read_now()
         self._listeners.flush()
-        if reads.can_speculate:
-            os.sched_yield()  # to the raft node, in case it is waiting for this CPU
-            reads.speculate()
         return min(pauses) or max(pauses)
 
     def _reopen_if_replaced(self, serving: Components) -> None:

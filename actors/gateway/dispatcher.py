@@ -28,7 +28,7 @@ from trouped.actors.gateway.kv.quota import SpaceQuota, in_flight_room
 from trouped.actors.gateway.kv.reads import Reads, Serve
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import LeaseAsk, Propose, ReadIndex
-from trouped.api.backend import Changed, Found, LeaseAnswer, T, W, Waiter
+from trouped.api.backend import Changed, LeaseAnswer, T, W, Waiter
 from trouped.api.header import HeaderWriter
 from trouped.api.v3.kv import SMALL_RESPONSE_BYTES, refused
 from trouped.kv.batch import Caller, Op
@@ -240,9 +240,7 @@ class LocalDispatcher:
         self.reads.add(answer, serve, serializable=False)
         self._actor.schedule_flush()
 
-    def read(
-        self, call: W, serve: Serve[W], *, serializable: bool, found: Found | None = None
-    ) -> None:
+    def read(self, call: W, serve: Serve[W], *, serializable: bool) -> None:
         """Queue a read for the end of this event-loop iteration.
 
         The sole voter of a cluster skips ReadIndex, because its own database is always current. It
@@ -257,7 +255,7 @@ class LocalDispatcher:
             ):
                 return
         fresh = serializable or (self._status.is_sole_voter and not self._log_stalled)
-        reads.add(call, serve, serializable=fresh, found=found)
+        reads.add(call, serve, serializable=fresh)
         self._actor.schedule_flush()
 
     def catch_up(self, done: Callable[[], None]) -> bool:

@@ -121,16 +121,7 @@ class KvService:
                 return
             call.reply(self._backend.header(view.revision) + body)
 
-        def found(view: View) -> bytes | None:
-            if guard.on:
-                return None
-            body = view.range(request)
-            short = len(body) <= SMALL_RESPONSE_BYTES
-            return self._backend.header(view.revision) + body if short else None
-
-        # Read only single keys speculatively: a range could take longer than the wait it saves.
-        speculative = None if request.range_end else found
-        self._backend.read(call, serve, serializable=request.serializable, found=speculative)
+        self._backend.read(call, serve, serializable=request.serializable)
 
     def range_stream(self, call: Call, data: bytes) -> None:
         """Stream a range in chunks that are all read at one revision.

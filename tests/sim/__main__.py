@@ -54,7 +54,6 @@ POINTS: Final = (
     "proposal late",
     "proposed again",
     "read of the only voter",
-    "read ahead of its index",
     "session closed under a gateway",
     "snapshot lost on its way",
     "snapshot received",

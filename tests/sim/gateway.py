@@ -5,7 +5,6 @@ The glue between them is a minimal copy of that in actors/gateway/actor.py.
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 import msgpack
@@ -75,12 +74,7 @@ class SimGateway:
                 self._world.point("read of the only voter")
                 self._invariants.reads_at_once(self._member)
             serializable = call.serializable or bool(sole)
-            self._reads.add(
-                cast("Any", call),
-                cast("Any", self._serve),
-                serializable=serializable,
-                found=partial(self._found, request),
-            )
+            self._reads.add(cast("Any", call), cast("Any", self._serve), serializable=serializable)
         else:
             data = to_message(request).SerializeToString()
             self._proposals.add(OPS[type(request)], data, call)
@@ -101,13 +95,10 @@ class SimGateway:
 
     def _serve(self, view: View, call: Call) -> None:
         assert isinstance(call.request, Range)
-        call.reply(self._found(call.request, view))
-
-    def _found(self, request: Range, view: View) -> tuple[int, bytes]:
         response = range_response(
-            view.store, range_request(request), view.revision, view.compact_revision
+            view.store, range_request(call.request), view.revision, view.compact_revision
         )
-        return view.revision, response.SerializeToString()
+        call.reply((view.revision, response.SerializeToString()))
 
     # --- messages ---------------------------------------------------------------------------------
 
@@ -119,9 +110,6 @@ class SimGateway:
             if pause:
                 self._world.point("gateway waits for more")
                 self._world.after(pause, self._process.poke)
-            if self._reads.can_speculate:
-                self._world.point("read ahead of its index")
-                self._reads.speculate()
         elif isinstance(message, Tick):
             self._tick(now)
         elif isinstance(message, Applied):

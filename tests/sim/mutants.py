@@ -225,14 +225,11 @@ def reads_of_the_only_voter_beside_learners() -> list[Change]:
 
 
 def reads_are_not_as_new_as_their_index() -> list[Change]:
-    """A speculative read is returned even if it is older than the confirmed read index."""
+    """A read is served before the database has applied the confirmed read index."""
     original = Reads.confirmed
 
     def confirmed(self: Reads, read_id: int, index: int) -> None:
-        for each in self._rounds:
-            if each.found is not None:
-                each.found = each.found[0], index
-        original(self, read_id, index)
+        original(self, read_id, 0)
 
     return [(Reads, "confirmed", confirmed)]
 

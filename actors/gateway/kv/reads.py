@@ -6,7 +6,7 @@ served from one *view* (an SQLite read transaction).
 
 The applier's notifications only prompt the gateway to check the database. The gateway reads the
 applied index in the same transaction as the data, so a lost or early notification can make a read
-late but never stale. speculative_read.py lets a lone read execute while its ReadIndex is in flight.
+late but never stale.
 
 Invariants:
 
@@ -21,16 +21,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import field
-from typing import Any, Final
+from typing import Final
 
-from trouped.actors.gateway.kv.speculative_read import (
-    SpeculativeRead,
-    SpeculativeResult,
-    reply_if_fresh,
-)
 from trouped.actors.runtime.batching import BatchWindow
 from trouped.api.auth.tokens import TokenAheadError
-from trouped.api.backend import Found, W
+from trouped.api.backend import W, Waiter
 from trouped.base.records import slotted
 from trouped.kv.errors import INVALID_AUTH_TOKEN, TIMEOUT, Status
 from trouped.kv.operations import Operation
@@ -38,7 +33,7 @@ from trouped.net.containment import fail_request
 from trouped.storage.read.reader import Reader, View
 
 Serve = Callable[[View, W], None]
-Read = tuple[Any, Serve[Any]]  # a waiter, and a function that takes its type
+Read = tuple[Waiter, Serve[Waiter]]
 RETRY_SECONDS: Final = 0.5
 SOON_SECONDS: Final = 0.001
 NAMED_MAX: Final = 8
@@ -51,15 +46,8 @@ class _Round:
     reads: list[Read]
     asked: float
     deadline: float
-    found: SpeculativeResult | None = None
-    """The response computed before the ReadIndex was confirmed, if the batch has one read."""
-
-
-@slotted
-class _Parked:
-    index: int
-    reads: list[Read]
-    deadline: float
+    index: int = 0
+    """The commit index that the raft node has confirmed."""
 
 
 @slotted
@@ -87,42 +75,33 @@ class Reads:
     """Whether a client has asked for a serializable read since the gateway's last tick."""
     may_lag: bool = True
     """Whether the member may have been delaying entries on purpose (lazy_follower.py)."""
+    needs_flush: bool = False
+    """Whether `flush` has work: reads are queued, or the batching window awaits a round's end."""
+    parked: deque[_Round] = field(default_factory=deque)
+    """The confirmed rounds whose index the database has not applied yet."""
     _new: list[Read] = field(default_factory=list)
     _now: list[Read] = field(default_factory=list)
     _rounds: deque[_Round] = field(default_factory=deque)
-    _parked: deque[_Parked] = field(default_factory=deque)
     _window: BatchWindow = field(default_factory=BatchWindow)
     _next_id: int = 0
-    _speculation: SpeculativeRead = field(default_factory=SpeculativeRead)
 
     def __post_init__(self) -> None:
         self._next_id = self.incarnation << 32
 
     def __len__(self) -> int:
-        waiting = sum(len(r.reads) for r in self._rounds) + sum(len(p.reads) for p in self._parked)
+        waiting = sum(len(each.reads) for each in self._rounds + self.parked)
         return waiting + len(self._new) + len(self._now)
-
-    @property
-    def parked(self) -> bool:
-        """Whether any read is waiting for the database to apply its confirmed index."""
-        return bool(self._parked)
 
     def is_stalled(self, now: float, seconds: float) -> bool:
         """Return whether a linearizable read has been waiting for at least `seconds`."""
-        waiting = self._parked or self._rounds
+        waiting = self.parked or self._rounds
         return bool(waiting) and waiting[0].deadline - self.timeout + seconds <= now
 
-    def add(
-        self, call: W, serve: Serve[W], *, serializable: bool, found: Found | None = None
-    ) -> None:
-        """Queue a read for the next `flush`. `serve(view, call)` will answer it.
-
-        If `found` is given, the read may run speculatively: `found(view)` computes the response
-        while the ReadIndex is still in flight.
-        """
-        (self._now if serializable else self._new).append((call, serve))
-        if not serializable:
-            self._speculation.query = found
+    def add(self, call: W, serve: Serve[W], *, serializable: bool) -> None:
+        """Queue a read for the next `flush`. `serve(view, call)` will answer it."""
+        queue = self._now if serializable else self._new
+        queue.append((call, serve))  # type: ignore[arg-type]  # `serve` gets no other waiter
+        self.needs_flush = True
 
     def flush(self, now: float) -> float:
         """Send one ReadIndex for the new linearizable reads, and serve the serializable ones.
@@ -130,43 +109,22 @@ class Reads:
         If reads are being held back to form a larger batch, returns the delay in seconds until the
         next `flush` is due, and otherwise 0.0.
         """
-        pause = self._window.pause(len(self._new), now, in_flight=bool(self._rounds))
-        if self._new and not pause:
-            self._next_id += 1
-            self._rounds.append(_Round(self._next_id, self._new, now, now + self.timeout))
-            self._new = []
-            self.ask(self._next_id)
+        pause, window = 0.0, self._window
+        if self._new or window.unanswered:
+            pause = window.pause(len(self._new), now, in_flight=bool(self._rounds))
+            if self._new and not pause:
+                self._next_id += 1
+                self._rounds.append(_Round(self._next_id, self._new, now, now + self.timeout))
+                self._new = []
+                self.ask(self._next_id)
+        self.needs_flush = bool(self._new or window.unanswered)
         if self._now:
             due, self._now = self._now, []
             with self.reader.view() as view:
-                for call, serve in self.serve_all(view, due):
+                for call, serve in self._serve_all(view, due):
                     self.add(call, serve, serializable=False)
                     pause = pause or SOON_SECONDS
         return pause
-
-    @property
-    def can_speculate(self) -> bool:
-        """Whether to execute a read speculatively, before its ReadIndex is confirmed.
-
-        That requires that exactly one read is waiting for confirmation, and that no other is
-        queued.
-        """
-        if (
-            self._speculation.query is None
-            or len(self._rounds) != 1
-            or not self._speculation.pays_off
-        ):
-            return False
-        return len(self._rounds[0].reads) == 1 and not self._new
-
-    def speculate(self) -> None:
-        """Execute the single pending read speculatively, while its ReadIndex is in flight."""
-        only = self._rounds[0]
-        with self.reader.view() as view:
-            self.on_view(view)
-            result = self._speculation.execute(view, only.reads[0][0])
-        if result is not None:
-            only.found = result
 
     def operations(self) -> int:
         """Return the kinds of read in the newest ReadIndex batch, as a kv.operations bit mask.
@@ -184,32 +142,23 @@ class Reads:
 
         Their reads are served as soon as the database has applied `index`.
         """
-        reads: list[Read] = []
-        deadline = 0.0
-        was_behind = False
-        while self._rounds and self._rounds[0].id <= read_id:
-            first = self._rounds.popleft()
-            if first.found is not None:
-                if reply_if_fresh(first.reads[0][0], first.found, index):
-                    continue
-                was_behind = True
-            reads += first.reads
-            deadline = first.deadline
-        if reads:
-            self._parked.append(_Parked(index, reads, deadline))
-            self.wake()
-            self._speculation.pays_off = not (self._parked or was_behind)
+        rounds = self._rounds
+        while rounds and rounds[0].id <= read_id:
+            rounds[0].index = index
+            self.parked.append(rounds.popleft())
+        self.wake()
 
     def wake(self) -> None:
         """Serve the waiting reads whose confirmed index the database has now applied."""
-        if not self._parked:
+        parked = self.parked
+        if not parked:
             return
         with self.reader.view() as view:
-            while self._parked and self._parked[0].index <= view.applied_index:
-                due = self._parked.popleft().reads
-                fail_all(self.serve_all(view, due), INVALID_AUTH_TOKEN)
+            while parked and parked[0].index <= view.applied_index:
+                if token_too_new := self._serve_all(view, parked.popleft().reads):
+                    fail_all(token_too_new, INVALID_AUTH_TOKEN)
 
-    def serve_all(self, view: View, reads: list[Read]) -> list[Read]:
+    def _serve_all(self, view: View, reads: list[Read]) -> list[Read]:
         """Serve reads from one read transaction. An exception in one read fails only that read.
 
         Returns the reads that were not served because their auth token may have been issued after
@@ -240,7 +189,7 @@ class Reads:
         """Fail all linearizable reads that wait for a ReadIndex or for an index to be applied."""
         self.wake()
         reads, self._new = self._new, []
-        for waiting in (self._rounds, self._parked):
+        for waiting in (self._rounds, self.parked):
             while waiting:
                 reads += waiting.popleft().reads
         fail_all(reads, status)
@@ -256,9 +205,9 @@ class Reads:
             expired = self._rounds.popleft()
             self.failed += 1
             fail_all(expired.reads, self.timed_out(expired.deadline - self.timeout))
-        while self._parked and self._parked[0].deadline <= now:
+        while self.parked and self.parked[0].deadline <= now:
             self.failed += 1
-            fail_all(self._parked.popleft().reads, TIMEOUT)
+            fail_all(self.parked.popleft().reads, TIMEOUT)
         if self._rounds and now - self._rounds[-1].asked >= RETRY_SECONDS:
             self._rounds[-1].asked = now
             self.ask_again()

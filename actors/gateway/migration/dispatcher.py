@@ -25,7 +25,7 @@ from trouped.actors.source.client import Source
 from trouped.actors.source.connection import client_of
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
-from trouped.api.backend import Changed, Found, LeaseAnswer, T, W, Waiter
+from trouped.api.backend import Changed, LeaseAnswer, T, W, Waiter
 from trouped.api.v3.lease import RENEW
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op
@@ -197,12 +197,10 @@ class MigrationDispatcher:
 
     # --- reads ------------------------------------------------------------------------------------
 
-    def read(
-        self, call: W, serve: Serve[W], *, serializable: bool, found: Found | None = None
-    ) -> None:
+    def read(self, call: W, serve: Serve[W], *, serializable: bool) -> None:
         """Queue a read. A linearizable one first catches up with the source."""
         if self.replica.is_promoted or getattr(call, "path", b"") in LOCAL_PATHS:
-            self.local.read(call, serve, serializable=serializable, found=found)
+            self.local.read(call, serve, serializable=serializable)
         elif not serializable:
             self._read_after_source(self.local.read, call, serve)
         elif status := self.relay.refusal():

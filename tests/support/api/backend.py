@@ -96,9 +96,8 @@ class Backend:
 
         self.read(call, serve, serializable=False)
 
-    def read(self, call: Any, serve: Any, *, serializable: bool, found: Any = None) -> None:
+    def read(self, call: Any, serve: Any, *, serializable: bool) -> None:
         self.reads.append((call, serve, serializable))
-        self.found = found
 
     def serve(self) -> None:
         """Serve every queued read whose call is still open."""

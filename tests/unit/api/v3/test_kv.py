@@ -183,15 +183,6 @@ def test_one_key_is_read_from_a_view_with_its_revision_in_the_header(
     )
 
 
-def test_the_speculative_read_equals_the_response(harness: Harness) -> None:
-    caller = harness.ask("Range", RangeRequest(key=b"k"))
-    found = harness.backend.found(harness.backend.view)
-
-    harness.backend.serve()
-
-    assert caller.outcomes == [found]
-
-
 def test_a_range_that_may_be_big_is_a_scan(harness: Harness) -> None:
     request = RangeRequest(key=b"a", range_end=b"z", serializable=True)
 

@@ -47,10 +47,6 @@ class Asker:
         self.closed = True
         self.outcomes.append(view.applied_index)
 
-    def reply(self, found: Any) -> None:
-        self.closed = True
-        self.outcomes.append(found)
-
     def fail(self, status: Status) -> None:
         self.closed = True
         self.outcomes.append(status)
@@ -67,16 +63,6 @@ class Harness:
     def ask(self, *, serializable: bool = False) -> Asker:
         asker = Asker()
         self.reads.add(asker, asker.serve, serializable=serializable)  # type: ignore[arg-type]
-        return asker
-
-    def ask_speculatively(self) -> Asker:
-        """Queue a read that may be executed speculatively."""
-        asker = Asker()
-
-        def found(view: View) -> Any:
-            return f"found at {view.applied_index}"
-
-        self.reads.add(asker, asker.serve, serializable=False, found=found)  # type: ignore[arg-type]
         return asker
 
 
@@ -113,56 +99,17 @@ def test_a_round_waits_for_the_clients_that_were_just_answered(harness: Harness)
     assert len(harness.asked) == 2
 
 
-def test_a_single_read_is_executed_while_its_read_index_is_in_flight(harness: Harness) -> None:
-    before = harness.ask()
-    harness.reads.flush(0.0)
-    harness.reads.confirmed(harness.asked[-1], 0)
-    harness.reads.flush(0.5)
-
-    single = harness.ask_speculatively()
-    harness.reads.flush(1.0)
-    harness.reads.speculate()
-    waited = single.outcomes[:]
-    harness.reads.confirmed(harness.asked[-1], 0)
-
-    assert before.outcomes == [0]
-    assert waited == []
-    assert single.outcomes == ["found at 0"]
-    assert not len(harness.reads)
-
-
-def test_a_speculative_result_older_than_the_confirmed_index_is_discarded(harness: Harness) -> None:
+def test_a_flush_is_needed_until_the_last_round_has_ended(harness: Harness) -> None:
+    reads = harness.reads
+    needed = [reads.needs_flush]
     harness.ask()
-    harness.reads.flush(0.0)
-    harness.reads.confirmed(harness.asked[-1], 0)
-    harness.reads.flush(0.5)
-    single = harness.ask_speculatively()
-    harness.reads.flush(1.0)
-    harness.reads.speculate()
+    needed.append(reads.needs_flush)
+    reads.flush(0.0)
+    reads.confirmed(harness.asked[0], 0)
+    needed.append(reads.needs_flush)
+    reads.flush(0.001)
 
-    harness.reads.confirmed(harness.asked[-1], 7)
-    waited = single.outcomes[:]
-    harness.reader.applied_index = 7
-    harness.reads.wake()
-    harness.ask_speculatively()
-    harness.reads.flush(2.0)
-
-    assert waited == []
-    assert single.outcomes == [7]
-    assert not harness.reads.can_speculate  # until the database has kept up once
-
-
-def test_only_a_single_read_is_executed_speculatively(harness: Harness) -> None:
-    harness.ask()
-    harness.reads.flush(0.0)
-    harness.reads.confirmed(harness.asked[-1], 0)
-
-    harness.ask_speculatively()
-    alone = harness.reads.can_speculate  # no ReadIndex has been sent yet
-    harness.ask_speculatively()
-    harness.reads.flush(1.0)
-
-    assert (alone, harness.reads.can_speculate) == (False, False)
+    assert [*needed, reads.needs_flush] == [False, True, True, False]
 
 
 def test_a_serializable_read_sends_no_read_index(harness: Harness) -> None:
