@@ -5,9 +5,9 @@ share. It works with any asyncio loop.
 
 Rules:
 
-1. Output is written to sockets only in a *flush*. A connection with pending output is listed once
-   in `_dirty`, and a flush writes the output of each listed connection. A flush runs at most once
-   per event-loop iteration, unless the server's owner calls `flush` directly.
+1. Output is written to sockets only in a *flush*. A connection with pending output is listed in
+   `ClientServer.dirty`, and a flush writes the output of each listed connection. The first listing
+   schedules a flush for the end of the event-loop iteration; the server's owner may flush earlier.
 2. While a transport's write buffer is full, no output is taken from its connection and no input is
    read (backpressure). Unsent output waits in the connection, within that connection's limits.
 3. All connections share one receive buffer, so input must be consumed before the read callback
@@ -76,6 +76,9 @@ class Connection(Protocol):
     def wake_at(self) -> float:
         """The clock time at which `wake` must next be called."""
 
+    def mark(self) -> None:
+        """Set `dirty`, and ask the server for a flush unless `dirty` was already set."""
+
     def receive(self, data: memoryview) -> None:
         """Process bytes from the client."""
 
@@ -107,7 +110,6 @@ class ClientProtocol(asyncio.BufferedProtocol):
         "_server",
         "_unsent",
         "connection",
-        "dirty",
         "timer_at",
         "transport",
         "wake_at",
@@ -126,7 +128,6 @@ class ClientProtocol(asyncio.BufferedProtocol):
         self._lingers = False
         self._paused_writing = False
         self._paused_reading = False
-        self.dirty = False
         self.wake_at = NEVER  # the deadline of protocol detection, or of closing
         self.timer_at = NEVER  # this protocol's earliest entry in the server's timer heap
 
@@ -188,11 +189,8 @@ class ClientProtocol(asyncio.BufferedProtocol):
             if connection is None:
                 return
         connection.receive(data)
-        self._after_receive(connection)
-
-    def _after_receive(self, connection: Connection) -> None:
         if connection.wake_at < self.timer_at:
-            self._server.schedule(self)
+            server.schedule(self)
         if isinstance(connection, Http1Connection) and (
             self._paused_reading or not connection.reading
         ):
@@ -266,7 +264,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 server.limits,
                 server.clock,
                 peer=peer,
-                on_dirty=self.mark,
+                on_dirty=self._on_dirty,
                 intercept=server.intercept,
                 identify=server.identify,
                 sanitizer_state=server.sanitizer_state,
@@ -281,53 +279,48 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 server.limits,
                 server.clock,
                 peer=peer,
-                on_dirty=self.mark,
+                on_dirty=self._on_dirty,
                 date=server.date,
                 peer_common_name=self.certificate_name,
             )
         if server.draining:
             self.connection.drain()
-        self.mark()
+        self.connection.mark()
 
-    def mark(self) -> None:
-        """Schedule this connection for the server's next flush."""
-        if not self.dirty:
-            self.dirty = True
-            self._server.mark(self)
+    def _on_dirty(self) -> None:
+        server = self._server
+        if not server.dirty:
+            server.loop.call_soon(server.flush)
+        server.dirty.append(self)
 
     def flush(self) -> None:
         """Write the pending output, and close the socket if the connection has ended."""
-        self.dirty = False
-        connection = self.connection
-        transport = self.transport
+        connection, transport = self.connection, self.transport
         if connection is None or transport is None or self._lingers:
             return
-        sent = 0
-        while not self._paused_writing:
-            data = connection.data_to_send(SEND_BYTES)
-            if not data:
-                break
-            sent += len(data)
+        while not self._paused_writing and (data := connection.data_to_send(SEND_BYTES)):
             transport.write(data)
+            if not isinstance(connection, Http1Connection):
+                self._server.bytes_sent += len(data)
             if len(data) < SEND_BYTES and not connection.closed:
                 break
+        if self._paused_writing:
+            connection.dirty = False  # so that it reports its next change, such as a new deadline
         if connection.closed:
-            if self.wake_at == NEVER:
-                self._unsent = transport.get_write_buffer_size()
-                self.wake_at = self._server.clock() + CLOSE_TIMEOUT
-                self._server.schedule(self)
-            if not self._paused_writing and not transport.is_closing():
-                self._close(transport, connection)
+            self._close(transport, connection)
         elif connection.wake_at < self.timer_at:
             self._server.schedule(self)
-        if isinstance(connection, Http1Connection):
-            if self._paused_reading:
-                self._update_read_pause()
-        else:
-            self._server.bytes_sent += sent
+        if self._paused_reading:
+            self._update_read_pause()
 
     def _close(self, transport: asyncio.Transport, connection: Connection) -> None:
         """Close after all output is sent; half-close instead if the client may still be sending."""
+        if self.wake_at == NEVER:
+            self._unsent = transport.get_write_buffer_size()
+            self.wake_at = self._server.clock() + CLOSE_TIMEOUT
+            self._server.schedule(self)
+        if self._paused_writing or transport.is_closing():
+            return
         if isinstance(connection, Http1Connection):
             self._lingers = connection.refused
         else:  # a client that is reading sends WINDOW_UPDATEs
@@ -360,7 +353,8 @@ class ClientProtocol(asyncio.BufferedProtocol):
         """Resume output and input after `pause_writing`."""
         self._paused_writing = False
         self._update_read_pause()
-        self.mark()
+        if self.connection is not None:
+            self.connection.mark()
 
     def _update_read_pause(self) -> None:
         connection = self.connection
@@ -396,13 +390,13 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 self.transport.abort()
         elif self.connection is not None:
             self.connection.wake(now)
-            self.mark()
+            self.connection.mark()
 
     def drain(self) -> None:
         """Start a graceful shutdown. A client that is not being served yet is disconnected."""
         if self.connection is not None:
             self.connection.drain()
-            self.mark()
+            self.connection.mark()
         elif self.transport is not None:
             self.transport.abort()
 
@@ -451,7 +445,7 @@ class ClientServer:
         limits: Limits,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._loop = loop
+        self.loop = loop
         self.router = router
         self.http_routes = http_routes
         self.limits = limits
@@ -473,12 +467,12 @@ class ClientServer:
         self.bytes_sent = 0
         self.draining = False
         self.holds = False
+        self.dirty: list[ClientProtocol] = []
+        """The clients whose output the next flush writes."""
         self._protocols: set[ClientProtocol] = set()
         self._sockets: dict[socket.socket, Callable[[ClientServer], ClientProtocol]] = {}
         self._paused = False
         self._accepting: set[asyncio.Task[object]] = set()
-        self._dirty: list[ClientProtocol] = []
-        self._flush_scheduled = False
         self._timers: list[tuple[float, int, ClientProtocol]] = []
         self._timer_number = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -508,7 +502,7 @@ class ClientServer:
         sock.setblocking(False)
         self._sockets[sock] = speak
         if not self._paused:
-            self._loop.add_reader(sock.fileno(), self._accept, sock)
+            self.loop.add_reader(sock.fileno(), self._accept, sock)
 
     def release(self) -> None:
         """Start serving gRPC, including the clients that connected before the server was ready."""
@@ -521,20 +515,20 @@ class ClientServer:
         if not self._paused:
             self._paused = True
             for sock in self._sockets:
-                self._loop.remove_reader(sock.fileno())
+                self.loop.remove_reader(sock.fileno())
 
     def resume_accept(self) -> None:
         """Resume accepting clients, unless the server is shutting down."""
         if self._paused and not self.draining:
             self._paused = False
             for sock in self._sockets:
-                self._loop.add_reader(sock.fileno(), self._accept, sock)
+                self.loop.add_reader(sock.fileno(), self._accept, sock)
 
     def _accept(self, sock: socket.socket) -> None:
         for _ in range(ACCEPTS_PER_ITERATION):
             if self.may_accept is not None and not self.may_accept(self.connections):
                 self.pause_accept()
-                self._loop.call_later(LEAVE_PAUSE, self.resume_accept)  # in case no other does
+                self.loop.call_later(LEAVE_PAUSE, self.resume_accept)  # in case no other does
                 return
             try:
                 client, _ = sock.accept()
@@ -546,10 +540,10 @@ class ClientServer:
                 self.accept_failures += 1
                 if not self._paused:
                     self.pause_accept()
-                    self._loop.call_later(ACCEPT_PAUSE, self.resume_accept)
+                    self.loop.call_later(ACCEPT_PAUSE, self.resume_accept)
                 return
             self.accepted += 1
-            task: asyncio.Task[object] = self._loop.create_task(
+            task: asyncio.Task[object] = self.loop.create_task(
                 self._connect(client, self._sockets[sock])
             )
             self._accepting.add(task)
@@ -563,7 +557,7 @@ class ClientServer:
             client.setblocking(False)
             if client.family in (socket.AF_INET, socket.AF_INET6):
                 client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            await self._loop.connect_accepted_socket(lambda: speak(self), client)
+            await self.loop.connect_accepted_socket(lambda: speak(self), client)
         except OSError:
             client.close()
             self.rejected += 1
@@ -588,20 +582,11 @@ class ClientServer:
 
     # Sending.
 
-    def mark(self, protocol: ClientProtocol) -> None:
-        """Schedule a client's pending output to be written in the next flush."""
-        self._dirty.append(protocol)
-        if not self._flush_scheduled:
-            self._flush_scheduled = True
-            self._loop.call_soon(self._run_scheduled_flush)
-
-    def _run_scheduled_flush(self) -> None:
-        self._flush_scheduled = False
-        self.flush()
-
     def flush(self) -> None:
         """Write the pending output of every connection now."""
-        dirty, self._dirty = self._dirty, []
+        if not self.dirty:  # the owner has flushed already
+            return
+        dirty, self.dirty = self.dirty, []
         for protocol in dirty:
             try:
                 protocol.flush()
@@ -626,7 +611,7 @@ class ClientServer:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer_due = due
-            self._timer = self._loop.call_later(max(0.0, due - self.clock()), self._run_timers)
+            self._timer = self.loop.call_later(max(0.0, due - self.clock()), self._run_timers)
 
     def _run_timers(self) -> None:
         self._timer = None

@@ -65,9 +65,9 @@ class _Period:
         self.writes = self.reads = 0
         self.weight_max = dict.fromkeys(_TABLES, 1)
 
-    def add(self, table_name: str, item: Any, weight: int) -> None:
+    def add(self, table_name: str, item: Any, weight: int, samples: int) -> None:
         table = self.tables[table_name]
-        table[item] = table.get(item, 0) + weight
+        table[item] = table.get(item, 0) + weight * samples
         if weight > self.weight_max[table_name]:
             self.weight_max[table_name] = weight
         if len(table) >= ENTRIES_MAX:
@@ -89,21 +89,21 @@ class HotCounts:
         if number > self._periods[-1].number:
             self._periods.append(_Period(number))
 
-    def add_key(self, key: bytes, weight: int, *, writes: bool) -> None:
-        """Count a write or a read of a key, and of its prefixes."""
+    def add_key(self, key: bytes, weight: int, samples: int = 1, *, writes: bool) -> None:
+        """Count writes or reads of a key, and of its prefixes."""
         period, key = self._periods[-1], key[:NAME_BYTES_MAX]
-        period.add("written_keys" if writes else "read_keys", key, weight)
+        period.add("written_keys" if writes else "read_keys", key, weight, samples)
         for prefix in prefixes(key, PREFIX_DEPTH):
-            period.add("written_prefixes" if writes else "read_prefixes", prefix, weight)
+            period.add("written_prefixes" if writes else "read_prefixes", prefix, weight, samples)
 
-    def add_request(self, client: Client, weight: int, *, writes: bool) -> None:
-        """Count a client's request."""
+    def add_request(self, client: Client, weight: int, samples: int = 1, *, writes: bool) -> None:
+        """Count requests of a client."""
         period = self._periods[-1]
-        period.add("writers" if writes else "readers", client, weight)
+        period.add("writers" if writes else "readers", client, weight, samples)
         if writes:
-            period.writes += weight
+            period.writes += weight * samples
         else:
-            period.reads += weight
+            period.reads += weight * samples
 
     def report(self, now: float) -> Report:
         """Return the counts and rates, for `merged`. Another thread may call this."""

@@ -37,7 +37,6 @@ from trouped.actors.runtime.base import handles, run
 from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.runtime.faults import REFUSED
 from trouped.actors.runtime.loop_actor import LoopActor
-from trouped.actors.wire import WATCHED_REQUESTS_MAX
 from trouped.kv.errors import STOPPED
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import Handler
@@ -123,7 +122,7 @@ class Gateway(LoopActor):
         """Run the gateway's periodic work (one tick), and return the seconds until the next."""
         serving = self._serving
         if serving is not None and self._timers is not None:
-            self._reopen_if_replaced(serving)
+            self._refresh(serving)
             self._timers.tick(now)
         is_open = serving is not None and serving.backend.local.proposals.open
         pause = TICK_SECONDS if is_open else self._start_pause(now)
@@ -139,37 +138,47 @@ class Gateway(LoopActor):
         if serving is None:
             return 0.0
         local = serving.backend.local
-        reads, proposals = local.reads, local.proposals
         now = time.monotonic()
-        self._reopen_if_replaced(serving)
-        local.header.term = self._status.term
-        local.guard.now = boottime_ns() / 1e9  # after a pause, requests arrive before the tick
-        if proposals.stopped:  # the member was removed, so no leader will answer it
-            reads.fail_linearizable(STOPPED)
+        pause = 0.0
+        if local.proposals.stopped:  # the member was removed, so no leader will answer it
+            local.reads.fail_linearizable(STOPPED)
             local.lease_calls.fail_all(STOPPED)
         # Messages to other processes go first, so that those can work in parallel with the rest.
-        pauses = reads.flush(now), proposals.flush(now)
-        local.check_member()
+        if local.reads.needs_flush:
+            self._refresh(serving)
+            pause = local.reads.flush(now)
+        if local.proposals.needs_flush:
+            if local.guard.on:
+                self._refresh(serving)
+            if held := local.proposals.flush(now):
+                pause = min(held, pause or inf)
+        if local.lease_calls.queued:
+            local.lease_calls.flush(now)
+        if local.member_changes.waiting:
+            local.member_changes.poll(now)
         serving.subscription.subscribe_if_needed()
-        local.lease_calls.flush(now)
+        self._listeners.clients.flush()
         serving.watches.hub.read_now()
-        self._listeners.flush()
-        return min(pauses) or max(pauses)
+        return pause
 
-    def _reopen_if_replaced(self, serving: Components) -> None:
-        """Switch to the new database file if a snapshot or a rewrite has replaced the open one.
+    def _refresh(self, serving: Components) -> None:
+        """Take from shared memory and the clock what the next responses depend on.
 
-        Pending writes and reads are then checked against the new file, because the snapshot may
-        already include the entries that they are waiting for.
+        If a snapshot or a rewrite has replaced the database file, the gateway switches to the new
+        one. Pending writes and reads are then checked against it, because the snapshot may already
+        include the entries that they are waiting for.
         """
-        generation = self._status.applier.generation
-        if generation == self._generation:
-            return
-        self._generation = generation
-        if serving.backend.reader.reopen():
-            serving.watches.hub.reopen()
-            serving.session.recover()
-            serving.backend.local.reads.wake()
+        local, status = serving.backend.local, self._status
+        local.header.term = status.raft.term
+        local.guard.now = boottime_ns() / 1e9  # after a pause, requests arrive before the tick
+        generation = status.applier.generation
+        if generation != self._generation:
+            self._generation = generation
+            if local.reader.reopen():
+                serving.watches.hub.reopen()
+                serving.session.recover()
+                local.reads.wake()
+        status.verify_sole_voter(local.reader)
 
     # --- messages ---------------------------------------------------------------------------------
 
@@ -179,9 +188,8 @@ class Gateway(LoopActor):
         serving = self._serving
         if serving is None:
             return
-        self._reopen_if_replaced(serving)
+        self._refresh(serving)
         local, hub = serving.backend.local, serving.watches.hub
-        local.header.term = self._status.term
         if self._status.is_learner:  # it must serve as soon as it is promoted
             self._status.refresh(local.reader)
         serving.session.applied(message)
@@ -189,19 +197,14 @@ class Gateway(LoopActor):
             hub.notice()
         if serving.subscription.v2 is not None:
             serving.subscription.v2.poll()
-        local.reads.wake()
-        if len(local.proposals) <= WATCHED_REQUESTS_MAX:
-            self._listeners.flush()  # under light load, do not wait for the end of the iteration
+        if local.reads.parked:
+            local.reads.wake()
 
     @handles(ReadStates)
     def read_states(self, message: ReadStates) -> None:
         """Serve the reads whose ReadIndex the raft node has confirmed."""
-        if self._serving is None:
-            return
-        reads = self._serving.backend.local.reads
-        reads.confirmed(message.id, message.index)
-        if len(reads) <= WATCHED_REQUESTS_MAX:
-            self._listeners.flush()  # under light load, do not wait for the end of the iteration
+        if self._serving is not None:
+            self._serving.backend.local.reads.confirmed(message.id, message.index)
 
     @handles(LeaseTold)
     def lease_answered(self, message: LeaseTold) -> None:
@@ -211,12 +214,18 @@ class Gateway(LoopActor):
 
     @handles(LeaderIs)
     def leader_is(self, message: LeaderIs) -> None:
-        """After a failover, resend whatever the previous leader left unanswered."""
-        if self._serving is not None and message.leader:
-            local = self._serving.backend.local
-            self._serving.session.recover()
+        """Note a change of leader, and resend whatever the previous leader left unanswered."""
+        serving, now = self._serving, time.monotonic()
+        if serving is None:
+            return
+        self._refresh(serving)
+        local = serving.backend.local
+        self._resources.timeouts.check_leader(now)
+        local.transfers.poll(now)
+        if message.leader:
+            serving.session.recover()
             local.reads.ask_again()
-            local.lease_calls.ask_again(time.monotonic())
+            local.lease_calls.ask_again(now)
             local.member_changes.ask_again()
 
     @handles(Welcome)
@@ -281,7 +290,7 @@ class Gateway(LoopActor):
         return {
             "pending": len(serving.backend.local.proposals),
             **identity,
-            "connections": self._listeners.connections,
+            "connections": self._listeners.clients.connections,
             "calls": serving.call_counts.open(),
             "watch_streams": self.shm.get(self.name, Cell.METRICS + GatewayMetric.WATCH_STREAMS),
             "watchers": {

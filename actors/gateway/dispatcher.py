@@ -160,31 +160,18 @@ class LocalDispatcher:
         self.read(call, checked, serializable=False)
 
     def check_member(self) -> None:
-        """Poll the member's leader and membership, and decide whether to refuse new writes.
+        """Poll the member's status for what a new request only tests as a flag. Call it each tick.
 
-        Pending leadership transfers and membership changes are answered if they have finished.
-        Writes are refused while the disk is full or too many committed entries are unapplied. Both
-        conditions are computed here, once per event-loop iteration, so that each request only tests
-        two flags. A flag is old if the gateway was idle, so it is confirmed before a refusal.
+        Writes are refused while the disk is full or too many committed entries are unapplied. A
+        flag may be a tick old, so it is confirmed before a refusal. While writes to the Raft log
+        have stalled, `read` uses ReadIndex even if this member is the only voter.
         """
-        status = self._status
-        now = time.monotonic()
-        if self._timeouts.check_leader(now) or len(self.transfers):
-            self.transfers.poll(now)
-        self.member_changes.poll(now)
-        status.verify_sole_voter(self.reader)
-        self._no_space = status.no_space
+        self._no_space = self._status.no_space
         self._overloaded = self._is_overloaded()
+        self._log_stalled = self._status.is_log_stalled(time.monotonic_ns())
 
     def _is_overloaded(self) -> bool:
         return self._status.committed_index - self._status.applied_index > UNAPPLIED_MAX
-
-    def check_log_stall(self) -> None:
-        """Record whether writes to the Raft log have stalled.
-
-        During a stall, `read` uses ReadIndex even if this member is the only voter.
-        """
-        self._log_stalled = self._status.is_log_stalled(time.monotonic_ns())
 
     def is_removed(self) -> bool:
         """Whether a peer or the database reports that this member has been removed."""
@@ -311,7 +298,9 @@ class LocalDispatcher:
             fail_request(answer, error)
 
     def _send_propose(self, message: Propose) -> bool:
-        return self._actor.send("raft-node", message, message.count)
+        is_sent = self._actor.send("raft-node", message, message.count)
+        self._no_space = self._status.no_space  # a tick's worth of writes could use up the ballast
+        return is_sent
 
     def _send_lessor(self, message: LeaseAsk) -> bool:
         actor = self._actor

@@ -93,7 +93,8 @@ class Listeners:
         streams = (path for path, method in router.items() if method.kind is not Kind.UNARY)
         clients.intercept = ClientRequests(self._shm, self._context.name, interceptor, streams)
         clients.identify = backend.guard.identify
-        self._clients = clients
+        self.clients = clients
+        """The server of the client URLs."""
         self._json = JsonRoutes(
             loop,
             router,
@@ -118,7 +119,7 @@ class Listeners:
 
     def _listen(self, loop: asyncio.AbstractEventLoop) -> None:
         """Attach each listening socket to its server, with plaintext or TLS."""
-        config, sockets, clients = self._context.config, self._context.sockets, self._clients
+        config, sockets, clients = self._context.config, self._context.sockets, self.clients
         speaks = {what: how for what, how in config.speaks.items() if what != "peer"}
         protocols: dict[str, Callable[[ClientServer], ClientProtocol]] = {
             "plaintext": ClientProtocol
@@ -137,21 +138,12 @@ class Listeners:
 
     def release(self) -> None:
         """Serve the clients that were waiting for the member to become ready."""
-        self._clients.release()
+        self.clients.release()
         self._json.release()
-
-    @property
-    def connections(self) -> int:
-        """The number of connections on the client URLs."""
-        return self._clients.connections
-
-    def flush(self) -> None:
-        """Write the responses that this event-loop iteration has produced."""
-        self._clients.flush()
 
     def tick(self, now: float, *, leaderless: bool) -> None:
         """Update load balancing and metrics. If `leaderless`, end streams that require a leader."""
-        clients = self._clients
+        clients = self.clients
         if leaderless:
             clients.end_leaderless()
         self._balance.tick(now)
@@ -161,7 +153,7 @@ class Listeners:
 
     async def shutdown(self, answer_seconds: float) -> None:
         """Stop accepting, let in-flight requests finish, and give streams a short grace period."""
-        servers = (self._clients, *self._http_servers.values())
+        servers = (self.clients, *self._http_servers.values())
         if any(server.has_responses_in_flight for server in servers):
             until = time.monotonic() + answer_seconds
             self._shared.answers_until = int(until * 1e9)

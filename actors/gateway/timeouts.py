@@ -45,17 +45,14 @@ class Timeouts:
         self._elected_at = 0.0
         self._led_at: float | None = None
 
-    def check_leader(self, now: float) -> bool:
-        """Record the current leader, and return whether it has changed. Call this frequently."""
+    def check_leader(self, now: float) -> None:
+        """Record the current leader. Call this on each tick, and when the leader has changed."""
         leader = self._status.leader
         if leader or self._led_at is None:
             self._led_at = now
-        if leader == self._leader:
-            return False
-        self._leader = leader
-        if leader:
+        if leader and leader != self._leader:
             self._elected_at = now
-        return True
+        self._leader = leader
 
     def is_leaderless(self, now: float) -> bool:
         """Whether the member has had no leader for NO_LEADER_TIMEOUTS election timeouts.

@@ -34,7 +34,8 @@ class Timers:
         """Run one round of the gateway's periodic work: retries, timeouts, watches and metrics."""
         local = self._components.backend.local
         local.check_member()
-        local.check_log_stall()
+        self._resources.timeouts.check_leader(now)
+        local.transfers.poll(now)
         self._tick_session(now)
         self._tick_requests(now)
         self._tick_connections(now)

@@ -9,6 +9,8 @@ gateway continues from the stored counts, so no counter decreases while the memb
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import compress
+from operator import attrgetter
 from typing import Final
 
 from trouped.actors.metrics.layout import GatewayMetric
@@ -57,17 +59,16 @@ class CallCounts:
 
     def publish(self) -> None:
         """Copy this gateway's counts to shared memory. Takes microseconds."""
-        expired = sum(method.expired for method in self._methods)
+        methods = self._methods
+        expired = sum(map(attrgetter("expired"), methods))
         self._shm_slots[self._expired] = self._expired_before + expired
-        for position, method in enumerate(self._methods):
-            if method.started:
-                first = 1 + position * CODES
-                for code, count in enumerate(method.handled):
-                    if count:
-                        self._publish(first + code, count)
-                self._publish(first + STARTED, method.started)
-                self._publish(first + RECEIVED, method.received)
-                self._publish(first + SENT, method.sent)
+        for position, method in compress(enumerate(methods), map(attrgetter("started"), methods)):
+            first = 1 + position * CODES
+            for code, count in compress(enumerate(method.handled), method.handled):
+                self._publish(first + code, count)
+            self._publish(first + STARTED, method.started)
+            self._publish(first + RECEIVED, method.received)
+            self._publish(first + SENT, method.sent)
 
     def open(self) -> dict[str, int]:
         """Return the number of calls in flight at this gateway, by method. Thread-safe.

@@ -45,7 +45,7 @@ class SharedMemberStatus:
 
         While the member is the only voter, the raft node publishes an applied index in shared
         memory. Linearizable reads may skip ReadIndex once the gateway's connection has reached that
-        index; see `is_sole_voter`. Call this in every event-loop iteration.
+        index; see `is_sole_voter`. Call this regularly.
         """
         if self.raft.sole_voter > self._verified_index:
             with reader.view() as view:

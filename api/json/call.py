@@ -87,7 +87,7 @@ class JsonCall(Call):
         soon: Soon,
     ) -> None:
         connection = cast(Any, request.connection)  # like a gRPC connection: one client, one peer
-        super().__init__(connection, 0, method, path, None)
+        super().__init__(connection, 0, method, path)
         self.half_closed = True
         self.request = request
         self.timer: Any = None

@@ -17,7 +17,6 @@ from google.protobuf.message import DecodeError, Message
 
 from trouped.api.backend import Backend, Dispatcher, View
 from trouped.api.v3.validate import (
-    check_compact_request,
     check_delete_request,
     check_put_request,
     check_range_request,
@@ -44,7 +43,7 @@ from trouped.kv.errors import (
 )
 from trouped.kv.quota import hides_puts
 from trouped.kv.range import has_filters, is_in_key_order, is_small
-from trouped.kv.txn import CHECKS, is_read_only, is_serializable, is_small_txn
+from trouped.kv.txn import CHECKS, is_serializable, is_small_txn
 from trouped.net.grpc.connection import Call
 from trouped.net.grpc.frames import MALFORMED_MESSAGE, MALFORMED_REQUEST
 
@@ -55,21 +54,34 @@ SMALL_RESPONSE_BYTES: Final = 1024
 Such a response is not much larger than its request, so a client that does not read cannot make the
 server buffer much more than the client has sent.
 """
+_READ_ONLY: Final = frozenset(("request_range",))
+"""The operations of a read-only txn. As in etcd, a nested txn is not among them."""
 NO_CUSTOM_SORT = "RangeStream does not support custom sort orders"
 NO_FILTERS = "RangeStream does not support revision filters"
 
 
-def parsed(message_type: type[M], call: Call, data: bytes) -> M | None:
-    """Parse a request. If it is malformed, fail the call as grpc-go does and return None."""
+def parsed(
+    message_type: type[M], call: Call, data: bytes, check: Callable[[M], None] | None = None
+) -> M | None:
+    """Parse a request, and pass it to `check`, which raises EtcdError if it is invalid.
+
+    If the request is malformed or invalid, fail the call as etcd does and return None.
+    """
     try:
-        return message_type.FromString(data)
+        request = message_type.FromString(data)
+        if check is not None:
+            check(request)
+    except EtcdError as error:
+        call.fail(error.status)
     except DecodeError as error:
         if message_type is TxnRequest and "MaxDepth" in str(error):
             call.fail(TOO_MANY_OPS)  # over 50 levels deep; etcd's error at --max-txn-ops
-            return None
-        text = MALFORMED_REQUEST if call.method.is_unary else MALFORMED_MESSAGE
-        call.finish(Code.INTERNAL, text)
-        return None
+        else:
+            text = MALFORMED_REQUEST if call.method.is_unary else MALFORMED_MESSAGE
+            call.finish(Code.INTERNAL, text)
+    else:
+        return request
+    return None
 
 
 class KvService:
@@ -84,21 +96,12 @@ class KvService:
 
     def put(self, call: Call, data: bytes) -> None:
         """Put one key."""
-        try:
-            request = PutRequest.FromString(data)
-            check_put_request(request)
-            if len(data) > self._max_request_bytes:
-                raise EtcdError(REQUEST_TOO_LARGE)
-        except EtcdError as error:
-            call.fail(error.status)
-        except DecodeError:
-            parsed(PutRequest, call, data)
-        else:
-            self._backend.propose(Op.PUT, data, call)
+        if parsed(PutRequest, call, data, check_put_request) is not None:
+            self._write(call, Op.PUT, data)
 
     def range(self, call: Call, data: bytes) -> None:
         """Read a key or a range."""
-        request = self._parse_and_check(RangeRequest, call, data, check_range_request)
+        request = parsed(RangeRequest, call, data, check_range_request)
         if request is None:
             return
         if not request.serializable and self._status.is_learner:
@@ -130,7 +133,7 @@ class KvService:
         in etcd if the request has a sort target but no sort order: etcd then sorts each chunk
         separately, and so repeats and loses keys in a range of more than ten keys.
         """
-        request = self._parse_and_check(RangeRequest, call, data, check_range_request)
+        request = parsed(RangeRequest, call, data, check_range_request)
         if request is None:
             return
         if not is_in_key_order(request):
@@ -142,27 +145,29 @@ class KvService:
 
     def delete_range(self, call: Call, data: bytes) -> None:
         """Delete a key or a range."""
-        request = self._parse_and_check(DeleteRangeRequest, call, data, check_delete_request)
-        if request is not None:
+        if parsed(DeleteRangeRequest, call, data, check_delete_request) is not None:
             self._write(call, Op.DELETE_RANGE, data)
 
     def txn(self, call: Call, data: bytes) -> None:
         """Evaluate the comparisons and execute one of the two branches, atomically."""
-
-        def check(request: TxnRequest) -> None:
-            check_txn_request(request, self._max_txn_ops)
-
-        request = self._parse_and_check(TxnRequest, call, data, check)
+        request = parsed(TxnRequest, call, data)
         if request is None:
             return
-        if not is_read_only(request):
-            call.context = request  # for refused()
-            if hides_puts(request) and len(data) <= self._max_request_bytes:
-                self._backend.propose_if(check_space, Op.TXN, data, call)
-            else:
-                self._write(call, Op.TXN, data)
+        try:
+            kinds = check_txn_request(request, self._max_txn_ops)
+        except EtcdError as error:
+            call.fail(error.status)
             return
+        if kinds <= _READ_ONLY:
+            self._read_txn(call, request)
+            return
+        call.context = request  # for refused()
+        if "request_txn" in kinds and hides_puts(request) and len(data) <= self._max_request_bytes:
+            self._backend.propose_if(check_space, Op.TXN, data, call)
+        else:
+            self._write(call, Op.TXN, data)
 
+    def _read_txn(self, call: Call, request: TxnRequest) -> None:
         serializable = is_serializable(request)
         if not is_small_txn(request):
             self._backend.scan_txn(call, request, serializable=serializable)
@@ -183,7 +188,7 @@ class KvService:
 
     def compact(self, call: Call, data: bytes) -> None:
         """Discard history before a revision. With `physical`, respond once it is pruned on disk."""
-        request = self._parse_and_check(CompactionRequest, call, data, check_compact_request)
+        request = parsed(CompactionRequest, call, data)  # only the store can check its revision
         if request is None:
             return
         answer = _PhysicalCompaction(self._backend, call, request) if request.physical else call
@@ -194,19 +199,6 @@ class KvService:
             call.fail(REQUEST_TOO_LARGE)
         else:
             self._backend.propose(op, data, call)
-
-    def _parse_and_check(
-        self, message_type: type[M], call: Call, data: bytes, check: Callable[[M], None]
-    ) -> M | None:
-        request = parsed(message_type, call, data)
-        if request is None:
-            return None
-        try:
-            check(request)
-        except EtcdError as error:
-            call.fail(error.status)
-            return None
-        return request
 
 
 def check_space(view: View) -> None:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from itertools import chain
 from typing import Final
 
 from trouped.etcdpb.rpc_pb2 import (
-    CompactionRequest,
     DeleteRangeRequest,
     LeaseGrantRequest,
     PutRequest,
@@ -66,47 +66,46 @@ def check_lease_grant_request(request: LeaseGrantRequest) -> None:
         raise EtcdError(LEASE_TTL_TOO_LARGE)
 
 
-def check_compact_request(request: CompactionRequest) -> None:
-    """Accept every Compact: only the store can decide whether its revision is valid."""
-
-
-def check_txn_request(request: TxnRequest, max_ops: int) -> None:
+def check_txn_request(request: TxnRequest, max_ops: int) -> set[str]:
     """Reject a Txn with too many operations, an invalid operation, or a key written twice.
 
     The checks run in that order. `max_ops` is a budget shared by all levels of nesting. A txn uses
     as much of it as the longest of its `compare`, `success` and `failure` lists, and each nested
     txn may use the remainder.
+
+    Returns the kinds of the operations at the top level, as the names of RequestOp's fields.
     """
-    _check_budget(request, max_ops)
+    kinds = _check_operations(request, max_ops)
     # Check for overlaps only now, when the number of operations is known to be bounded.
-    _check_overlaps(request.success)
-    _check_overlaps(request.failure)
+    if len(request.success) > 1 or len(request.failure) > 1 or "request_txn" in kinds:
+        _check_overlaps(request.success)
+        _check_overlaps(request.failure)
+    return kinds
 
 
-def _check_budget(request: TxnRequest, max_ops: int) -> None:
-    used = max(len(request.compare), len(request.success), len(request.failure))
+def _check_operations(request: TxnRequest, max_ops: int) -> set[str]:
+    compares, success, failure = request.compare, request.success, request.failure
+    used = max(len(compares), len(success), len(failure))
     if used > max_ops:
         raise EtcdError(TOO_MANY_OPS)
-    for compare in request.compare:
+    for compare in compares:
         if not compare.key:
             raise EtcdError(EMPTY_KEY)
-    for operations in (request.success, request.failure):
-        for operation in operations:
-            _check_operation(operation, max_ops - used)
-
-
-def _check_operation(operation: RequestOp, max_ops: int) -> None:
-    kind = operation.WhichOneof("request")
-    if kind == "request_put":
-        check_put_request(operation.request_put)
-    elif kind == "request_range":
-        check_range_request(operation.request_range)
-    elif kind == "request_delete_range":
-        check_delete_request(operation.request_delete_range)
-    elif kind == "request_txn":
-        _check_budget(operation.request_txn, max_ops)
-    else:
-        raise EtcdError(KEY_NOT_FOUND)
+    kinds: set[str] = set()
+    for operation in chain(success, failure):
+        kind = operation.WhichOneof("request")
+        if kind == "request_put":
+            check_put_request(operation.request_put)
+        elif kind == "request_range":
+            check_range_request(operation.request_range)
+        elif kind == "request_delete_range":
+            check_delete_request(operation.request_delete_range)
+        elif kind == "request_txn":
+            _check_operations(operation.request_txn, max_ops - used)
+        else:
+            raise EtcdError(KEY_NOT_FOUND)
+        kinds.add(kind)
+    return kinds
 
 
 class _Intervals:

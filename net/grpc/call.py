@@ -200,18 +200,13 @@ class Call:
     )
 
     def __init__(
-        self,
-        connection: CallConnection,
-        stream_id: int,
-        method: Method,
-        path: bytes,
-        encoding: bytes | None,
+        self, connection: CallConnection, stream_id: int, method: Method, path: bytes
     ) -> None:
         self._connection = connection
         self.stream_id = stream_id
         self.method = method
         self.path = path
-        self.encoding = encoding
+        self.encoding: bytes | None = None
         self.needs_leader = False
         self.is_proxied = False
         self.deadline: float | None = None

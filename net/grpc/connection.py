@@ -16,7 +16,7 @@ full of calls with a five-second timeout is scanned every five seconds.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Any, Final
 
 from trouped.kv.errors import NO_LEADER, Code, Status
 from trouped.net.containment import fail_request
@@ -34,6 +34,7 @@ from trouped.net.grpc.frames import FrameError, FrameReader, decompress, parse_t
 from trouped.net.grpc.interceptors import HAS_LEADER, requires_leader
 from trouped.net.http.header_sanitizer import SanitizerState
 from trouped.net.http.http2 import (
+    CONTROL_EVENTS,
     NEVER,
     DataReceived,
     ErrorCode,
@@ -52,6 +53,7 @@ from trouped.net.http.uploads import Uploads
 __all__ = ["Call", "GrpcConnection", "Kind", "Limits", "Method", "Payload", "StreamHandler"]
 
 _GRPC: Final = b"application/grpc"
+_USUAL_FIELDS: Final = {b":method": b"POST", b"content-type": _GRPC}.items()
 _ENCODING_BYTES_MAX: Final = 64
 _TOKEN_BYTES_MAX: Final = 1024
 DEADLINE_SLACK: Final = 0.05
@@ -91,6 +93,7 @@ class GrpcConnection:
         "_blocked",
         "_clock",
         "_date",
+        "_has_backlog",
         "_http",
         "_http_routes",
         "_identify",
@@ -102,7 +105,6 @@ class GrpcConnection:
         "_rejected_streams",
         "_router",
         "_sanitizer_state",
-        "_statuses",
         "_token",
         "_unacknowledged",
         "_uploads",
@@ -152,12 +154,11 @@ class GrpcConnection:
         self._date = date
         self._http: HttpStreams | None = None  # created for the first non-gRPC request
         self.answered = False
-        self._rejected_streams: list[
-            int
-        ] = []  # streams that libnghttp2 rejected before they became calls
+        self._rejected_streams: list[int] = []  # by libnghttp2, before they became calls
         self.calls: dict[int, Call] = {}  # by stream, until the stream is closed
         self.dirty = False
         self.answered_early: list[int] = []  # streams answered before the client half-closed
+        self._has_backlog = False  # output was left unsent, or a call was told to wait for room
         self._paced: dict[int, Call] = {}  # calls that check `writable`
         self._paced_bytes = 0  # queued by paced calls at the last flush; 0 if negligible
         self._blocked: dict[int, Call] = {}  # paced calls that were found not writable
@@ -200,49 +201,38 @@ class GrpcConnection:
 
     def receive(self, data: bytes | bytearray | memoryview) -> None:
         """Process bytes from the client. Handlers are called before this returns."""
-        if self.http2.closing:
+        http2 = self.http2
+        if http2.closing:
             return
         now = self._clock()
-        for event in self.http2.receive(data, now):
-            kind = type(event)
-            if kind is RequestReceived:
-                self._on_request(event, now)  # type: ignore[arg-type]
-            elif kind is DataReceived:
-                self._on_data(event, now)  # type: ignore[arg-type]
-            else:
-                self._on_other(event, now)
-        self.mark()
+        for event in http2.receive(data, now):
+            if handle := _EVENT_HANDLERS.get(type(event)):
+                handle(self, event, now)
+        # A request that is answered later causes no output, and so needs no flush.
+        if not http2.is_quiet or self._has_backlog or self._http is not None:
+            self.mark()
 
     def _on_request(self, event: RequestReceived, now: float) -> None:
-        stream_id = event.stream_id
         fields = dict(event.headers)
         path = fields.get(b":path", b"")
         method = self._router.get(path)
-        content_type = fields.get(b"content-type", b"")
-        is_usual = content_type == _GRPC and fields.get(b":method") == b"POST"
-        if (method is None or not is_usual) and self._divert(event, fields, now):
-            return
-        assert method is not None
-        self.http2.last_stream_id = stream_id
-        encoding = fields.get(b"grpc-encoding")
-        call = Call(self, stream_id, method, path, encoding and encoding[:_ENCODING_BYTES_MAX])
-        self.calls[stream_id] = call
+        if method is None or not fields.items() >= _USUAL_FIELDS:
+            if self._divert(event, fields, now):
+                return
+            assert method is not None
+        stream_id = self.http2.last_stream_id = event.stream_id
+        call = self.calls[stream_id] = Call(self, stream_id, method, path)
         method.started += 1
+        if b"grpc-encoding" in fields:
+            call.encoding = fields[b"grpc-encoding"][:_ENCODING_BYTES_MAX]
         if self.certificate_name:
             call.is_proxied = b"grpcgateway-accept" in fields
-        token = fields.get(b"token")
-        if token is not None and token == self._token:  # a connection mostly uses one token
-            call.identity = self._identity
-        elif (token is not None or b"authorization" in fields) and self._identify is not None:
-            call.identity = self._identity = self._identify(fields)
-            self._token = token if token and len(token) <= _TOKEN_BYTES_MAX else None
-        if self.intercept is not None:
-            refused = self.intercept(path, fields)
-            if refused is not None:
-                call.fail(refused)
-                return
-        timeout = fields.get(b"grpc-timeout")
-        if timeout is not None:
+        if b"token" in fields or b"authorization" in fields:
+            call.identity = self._identity_of(fields)
+        if self.intercept is not None and (refused := self.intercept(path, fields)):
+            call.fail(refused)
+            return
+        if (timeout := fields.get(b"grpc-timeout")) is not None:
             seconds = parse_timeout(timeout)
             if seconds is None:
                 text = "malformed grpc-timeout: " + timeout.decode("latin-1")
@@ -260,6 +250,14 @@ class GrpcConnection:
                 return
         if event.end_stream:
             self._half_close(call)
+
+    def _identity_of(self, fields: dict[bytes, bytes]) -> object:
+        """Identify a call with credentials. A connection mostly uses one token, which is cached."""
+        token = fields.get(b"token")
+        if (token is None or token != self._token) and self._identify is not None:
+            self._identity = self._identify(fields)
+            self._token = token if token and len(token) <= _TOKEN_BYTES_MAX else None
+        return self._identity
 
     def _divert(self, event: RequestReceived, fields: dict[bytes, bytes], now: float) -> bool:
         """Handle a request that may not be a valid gRPC call: serve it as HTTP, or reject it.
@@ -311,35 +309,36 @@ class GrpcConnection:
             self.answered_early.append(stream_id)
 
     def _on_data(self, event: DataReceived, now: float) -> None:
-        stream_id = event.stream_id
-        data = event.data
-        end_stream = event.end_stream
-        if data:
-            self._acknowledge(stream_id, len(data))
-        elif not end_stream:
+        stream_id, data = event.stream_id, event.data
+        if size := len(data):
+            self._acknowledge(stream_id, size)
+        elif not event.end_stream:
             self.http2.count_empty_frame(now)
         call = self.calls.get(stream_id)
         if call is None or call.closed:
             if self._http is not None:
                 self._http.receive(stream_id, data, now)
-                if end_stream:
+                if event.end_stream:
                     self._http.complete(stream_id, now)
             return
-        handler = call.method.message
-        if end_stream and call.reader is None and handler is not None and len(data) >= 5:
-            # The hot path: one whole message in one frame that is also the last one.
-            flag, length = PREFIX.unpack_from(data)
-            if flag == 0 and length == len(data) - 5 and length <= self.limits.message_bytes_max:
-                call.half_closed = True
-                call.method.received += 1
-                try:
-                    handler(call, data[5:])
-                except Exception as error:  # noqa: BLE001
-                    fail_request(call, error)
-                return
+        method = call.method
+        if (  # the usual request: one whole, uncompressed message in the stream's only DATA frame
+            event.end_stream
+            and call.reader is None
+            and method.message is not None
+            and 0 <= (length := size - 5) <= self.limits.message_bytes_max
+            and PREFIX.unpack_from(data) == (0, length)
+        ):
+            call.half_closed = True
+            method.received += 1
+            try:
+                method.message(call, data[5:])
+            except Exception as error:  # noqa: BLE001
+                fail_request(call, error)
+            return
         if data:
             self._assemble(call, data, now)
-        if end_stream and not call.closed:
+        if event.end_stream and not call.closed:
             self._half_close(call)
 
     def _assemble(self, call: Call, data: bytes, now: float) -> None:
@@ -410,19 +409,17 @@ class GrpcConnection:
         except Exception as error:  # noqa: BLE001
             fail_request(call, error)
 
-    def _on_other(self, event: Event, now: float) -> None:
-        if isinstance(event, StreamClosed):
-            self._on_stream_closed(event)
-        elif isinstance(event, TrailersReceived):
-            call = self.calls.get(event.stream_id)
-            if call is not None:
-                self._half_close(call)
-            elif self._http is not None:
-                self._http.complete(event.stream_id, now)
-        else:
-            self.http2.control(event, now, calls=self.busy)
+    def _on_trailers(self, event: TrailersReceived, now: float) -> None:
+        call = self.calls.get(event.stream_id)
+        if call is not None:
+            self._half_close(call)
+        elif self._http is not None:
+            self._http.complete(event.stream_id, now)
 
-    def _on_stream_closed(self, event: StreamClosed) -> None:
+    def _on_control(self, event: Event, now: float) -> None:
+        self.http2.control(event, now, calls=self.busy)
+
+    def _on_stream_closed(self, event: StreamClosed, _now: float = 0.0) -> None:
         stream_id = event.stream_id
         call = self.calls.pop(stream_id, None)
         if call is None:
@@ -478,6 +475,7 @@ class GrpcConnection:
         if not queued or (queued < self._stream_bound() and not self._is_over_limit()):
             return True
         self._blocked[call.stream_id] = call
+        self._has_backlog = True
         return False
 
     def _stream_bound(self) -> int:
@@ -505,6 +503,7 @@ class GrpcConnection:
             self._overflow_bytes += size
             return True
         self._awaiting_capacity[call.stream_id] = call
+        self._has_backlog = True
         return False
 
     def _is_over_limit(self) -> bool:
@@ -554,19 +553,25 @@ class GrpcConnection:
         if self.answered_early and self._reset_answered():
             data += http2.data_to_send()
             self._collect()
+        if self._has_backlog or http2.queued_body_size():
+            self._regulate()
+        if self._http is not None:
+            self._resume_http(self._http)
+        if http2.draining and http2.drained and not self.busy:
+            http2.finish()
+        return data
+
+    def _regulate(self) -> None:
+        """Apply or release backpressure, according to the output that the client has not read."""
         if self._paced:
             self._paced_bytes = self._count_paced()
         if self._blocked:
             self._unblock()
         if self._awaiting_capacity:
             self._resume_awaiting_capacity()
-        if self.limits.connection_queue_bytes and not http2.closing:
+        if self.limits.connection_queue_bytes and not self.http2.closing:
             self._throttle()
-        if self._http is not None:
-            self._resume_http(self._http)
-        if http2.drained and not self.busy and not http2.closing:
-            http2.finish()
-        return data
+        self._has_backlog = bool(self.http2.queued_body_size())
 
     def _resume_http(self, http: HttpStreams) -> None:
         http.unblock()
@@ -702,6 +707,16 @@ class GrpcConnection:
         if http is not None:
             for stream_id in list(http.streams):
                 http.close(stream_id, self._clock())
+
+
+_EVENT_HANDLERS: Final[dict[type[Event], Callable[[GrpcConnection, Any, float], None]]] = {
+    RequestReceived: GrpcConnection._on_request,
+    DataReceived: GrpcConnection._on_data,
+    TrailersReceived: GrpcConnection._on_trailers,
+    StreamClosed: GrpcConnection._on_stream_closed,
+    **dict.fromkeys(CONTROL_EVENTS, GrpcConnection._on_control),
+}
+"""Other events, such as window updates, are fully handled by libnghttp2."""
 
 
 def is_grpc(content_type: bytes) -> bool:

@@ -168,11 +168,10 @@ def decompress(message: bytes, flag: int, encoding: bytes, limit: int) -> bytes:
 
 def parse_timeout(value: bytes) -> float | None:
     """Return the seconds of a grpc-timeout such as b"200m"; None when it is malformed."""
-    unit = _UNITS.get(value[-1]) if 2 <= len(value) <= 9 else None
     digits = value[:-1]
-    if unit is None or not digits.isdigit():
-        return None
-    return int(digits) * unit
+    if len(digits) <= 8 and digits.isdigit() and (unit := _UNITS.get(value[-1])):
+        return int(digits) * unit
+    return None
 
 
 def percent_encode(text: str) -> bytes:

@@ -51,6 +51,7 @@ if TYPE_CHECKING:  # troupectl starts faster without the settings
     from trouped.base.actor_config import ActorConfig
 
 __all__ = [
+    "CONTROL_EVENTS",
     "PREFACE",
     "DataReceived",
     "ErrorCode",
@@ -65,6 +66,8 @@ __all__ = [
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 NEVER: Final = float("inf")
+CONTROL_EVENTS: Final = (PingReceived, PingAcknowledged, SettingsReceived, StreamReset)
+"""The types of event that the owner passes to `Http2Connection.control`."""
 RESERVED_DESCRIPTORS: Final = 150  # etcd's reservedInternalFDNum: not used for clients
 GRPC_OVERHEAD_BYTES: Final = 512 * 1024  # etcd's grpcOverheadBytes
 DRAIN_NOTICE_TIMEOUT: Final = 1.0
@@ -292,8 +295,10 @@ class Http2Connection:
         return self._engine.events()
 
     def control(self, event: Event, now: float, *, calls: int) -> None:
-        """Handle a connection-level event. `calls` is the number of calls currently open."""
-        if isinstance(event, SettingsReceived):
+        """Handle one of the CONTROL_EVENTS. `calls` is the number of calls currently open."""
+        if isinstance(event, PingReceived):
+            self._police_ping(now, calls)
+        elif isinstance(event, SettingsReceived):
             if not self.settled:
                 self.settled = True
                 self.wake_at = now + self._limits.keepalive_interval
@@ -302,9 +307,7 @@ class Http2Connection:
         elif isinstance(event, StreamReset):
             if not self._resets.take(now):
                 self._expel("too_many_resets")
-        elif isinstance(event, PingReceived):
-            self._police_ping(now, calls)
-        elif isinstance(event, PingAcknowledged) and self._drain_at is not None:
+        elif self._drain_at is not None:
             self._schedule_final_goaway()
 
     def set_stream_window(self, stream_id: int, size: int) -> None:
@@ -422,6 +425,12 @@ class Http2Connection:
         From then on, the connection can safely be closed as soon as it is idle.
         """
         return self.draining and self._drain_at is None
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether there is no output to send, and the connection is not about to end."""
+        engine = self._engine
+        return not (self.closing or self.draining or engine.want_write) and engine.want_read
 
     def finish(self) -> None:
         """Mark the connection as closing, without sending a GOAWAY."""

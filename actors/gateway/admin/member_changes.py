@@ -86,11 +86,11 @@ class MemberChanges:
         self._timeout = timeout
         self._strict = strict
         self._learners_max = learners_max
-        self._waiting: list[_Waiting] = []
+        self.waiting: list[_Waiting] = []
         self._seen_index = 0
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return len(self.waiting)
 
     def begin(self, call: Waiter, kind: Kind, member: Member, done: Changed) -> None:
         """Validate and propose a membership change. A new member is assigned its id here.
@@ -113,7 +113,7 @@ class MemberChanges:
             now = time.monotonic()
             pending = _Waiting(call, change, done, now, ask_at=inf)
             if not self._try_finish(pending, view, now):
-                self._waiting.append(pending)
+                self.waiting.append(pending)
                 self._ask(pending, now)
 
         self._read(call, serve)
@@ -142,19 +142,19 @@ class MemberChanges:
 
     def poll(self, now: float) -> None:
         """Answer finished changes and resend overdue ones. Call this frequently."""
-        if not self._waiting:
+        if not self.waiting:
             return
         index = self._status.applied_index
-        if index != self._seen_index or any(pending.ask_at == inf for pending in self._waiting):
+        if index != self._seen_index or any(pending.ask_at == inf for pending in self.waiting):
             with self._reader.view() as view:
                 self._seen_index = min(index, view.applied_index)  # shared memory may be ahead
-                self._waiting = [
-                    pending for pending in self._waiting if not self._try_finish(pending, view, now)
+                self.waiting = [
+                    pending for pending in self.waiting if not self._try_finish(pending, view, now)
                 ]
-        for pending in self._waiting[:]:
+        for pending in self.waiting[:]:
             if pending.call.closed or now >= pending.began + self._timeout:
                 pending.call.fail(self._timed_out(pending.began))
-                self._waiting.remove(pending)
+                self.waiting.remove(pending)
             else:
                 self._ask(pending, now)
 
@@ -182,6 +182,6 @@ class MemberChanges:
 
     def ask_again(self) -> None:
         """Resend the validated changes at the next poll, because they may have been lost."""
-        for pending in self._waiting:
+        for pending in self.waiting:
             if pending.ask_at != inf:
                 pending.ask_at = 0.0

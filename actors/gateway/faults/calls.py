@@ -129,7 +129,7 @@ class _InterceptedCall(Call):
     __slots__ = ("_on_response", "_real")
 
     def __init__(self, real: Call, on_response: Callable[[Payload], None]) -> None:
-        super().__init__(real.connection, real.stream_id, real.method, real.path, None)
+        super().__init__(real.connection, real.stream_id, real.method, real.path)
         self.identity, self.deadline = real.identity, real.deadline
         self.is_proxied = real.is_proxied  # or else a proxy's certificate would count as the user
         self._real = real

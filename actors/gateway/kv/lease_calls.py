@@ -95,7 +95,8 @@ class LeaseCalls:
         self._has_leader = has_leader
         self._timeout = timeout
         self._next_id = random.SystemRandom().getrandbits(62)
-        self._new: list[_Request] = []
+        self.queued: list[_Request] = []
+        """The requests that the next `flush` sends."""
         self._in_flight: dict[int, _Request] = {}  # in the order in which they were last sent
         self._waiting = 0
 
@@ -109,12 +110,12 @@ class LeaseCalls:
             return
         self._next_id += 1
         self._waiting += 1
-        self._new.append(_Request(self, self._next_id, kind, lease, answer, token))
+        self.queued.append(_Request(self, self._next_id, kind, lease, answer, token))
 
     def flush(self, now: float) -> None:
         """Send the queued requests to the lessor."""
-        if self._new:
-            new, self._new = self._new, []
+        if self.queued:
+            new, self.queued = self.queued, []
             for start in range(0, len(new), BATCH_MAX):
                 self._ask(new[start : start + BATCH_MAX], now)
 
@@ -174,7 +175,7 @@ class LeaseCalls:
         request.answer.settle()
 
     def _ask_later(self, request: _Request) -> None:
-        self._later(request.pause, lambda: self._new.append(request))
+        self._later(request.pause, lambda: self.queued.append(request))
         request.pause = min(PAUSE_SECONDS_MAX, 2 * request.pause)
 
     def _time_out(self, request: _Request) -> None:
@@ -192,7 +193,7 @@ class LeaseCalls:
 
     def fail_all(self, status: Status) -> None:
         """Fail every request that is waiting for the lessor."""
-        requests, self._new = [*self._in_flight.values(), *self._new], []
+        requests, self.queued = [*self._in_flight.values(), *self.queued], []
         for request in requests:
             request.fail(status)
 
@@ -213,4 +214,4 @@ class LeaseCalls:
             if request.deadline <= now and not request.answer.call.closed:
                 self._time_out(request)
             else:
-                self._new.append(request)
+                self.queued.append(request)

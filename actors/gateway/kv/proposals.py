@@ -8,8 +8,8 @@ carries the session's low-water *mark*, the lowest request number that is still 
 state machine may delete the stored results below the mark.
 
 At most CREDIT_REQUESTS requests and CREDIT_BYTES bytes may be in flight, and further requests wait
-in a queue. Lease revocations have a separate queue, so they do not wait behind other requests and
-are accepted even when the main queue is full.
+in a queue. Lease revocations go to the front of the queue, and are accepted even when it is full
+of other requests.
 
 Invariants:
 
@@ -20,9 +20,10 @@ Invariants:
 
 from __future__ import annotations
 
-from collections import deque
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import field
+from itertools import accumulate
+from math import inf
 from typing import Any, Final
 
 from trouped.actors.messages import Propose
@@ -66,102 +67,27 @@ class SessionClosedError(Exception):
 
 @slotted
 class _Batch:
-    first_id: int
-    payload: bytes
-    count: int
-    answers: list[Receiver]
-    deadline: float
+    message: Propose
+    answers: Sequence[Receiver]
+    proposed_at: float
     next_try: float
-    pause: float
-    operations: int = 0
+    pause: float = RETRY_SECONDS
     awaited_index: int = 0
     """The index that must be applied before a large batch is proposed again."""
 
 
 @slotted
-class _Draft:
-    """The requests that are being collected for one batch. `size` is their total in bytes."""
+class _Arrival:
+    """The time from which the requests queued between two calls of `check_overdue` count their age.
 
-    ops: bytearray = field(default_factory=bytearray)
-    requests: list[bytes] = field(default_factory=list)
-    answers: list[Receiver] = field(default_factory=list)
-    size: int = 0
+    The requests share this object, so that queueing one does not read the clock.
+    """
+
+    at: float = inf
 
 
-class _Queue:
-    """A FIFO queue of requests that have not been proposed yet."""
-
-    __slots__ = ("_ages", "_items", "_taken", "bytes")
-
-    def __init__(self) -> None:
-        self.bytes = 0
-        self._items: deque[tuple[int, bytes, Receiver]] = deque()
-        self._taken = 0  # the total number of requests ever removed
-        self._ages: deque[tuple[float, int]] = deque()  # (time, total added by then)
-
-    def __len__(self) -> int:
-        return len(self._items)
-
-    @property
-    def is_full(self) -> bool:
-        return len(self._items) >= QUEUE_MAX or self.bytes >= QUEUE_BYTES_MAX
-
-    def add(self, op: int, request: bytes, answer: Receiver) -> None:
-        self._items.append((op, request, answer))
-        self.bytes += len(request)
-
-    def take_into(self, batch: _Draft, limit: int) -> None:
-        """Move requests into `batch` until it holds `limit` requests or BATCH_BYTES_MAX bytes.
-
-        Requests whose call has closed are dropped.
-        """
-        items, ops, requests, answers = self._items, batch.ops, batch.requests, batch.answers
-        size, before, queued_bytes = batch.size, len(items), self.bytes
-        if not requests and before <= limit and queued_bytes < BATCH_BYTES_MAX:  # usually, all fit
-            for op, request, answer in items:
-                if not answer.closed:
-                    ops.append(op)
-                    requests.append(request)
-                    answers.append(answer)
-            items.clear()
-            batch.size, self.bytes = queued_bytes, 0
-            self._taken += before
-            return
-        while items and len(requests) < limit and size < BATCH_BYTES_MAX:
-            op, request, answer = items.popleft()
-            queued_bytes -= len(request)
-            if not answer.closed:
-                ops.append(op)
-                requests.append(request)
-                answers.append(answer)
-                size += len(request)
-        batch.size, self.bytes = size, queued_bytes
-        self._taken += before - len(items)
-
-    def take_all(self) -> list[Receiver]:
-        """Empty the queue, and return the receiver of each request that was in it."""
-        answers = [answer for _, _, answer in self._items]
-        self._taken += len(answers)
-        self._items.clear()
-        self.bytes = 0
-        return answers
-
-    def take_older(self, now: float, timeout: float) -> Iterator[tuple[Receiver, float]]:
-        """Remove the requests that have timed out, and yield (answer, start time) for each.
-
-        Requests carry no timestamp. A request's age counts from the first call of this method that
-        finds it in the queue.
-        """
-        ages = self._ages
-        while ages and ages[0][0] + timeout <= now:
-            start, added = ages.popleft()
-            while self._taken < added:
-                _, request, answer = self._items.popleft()
-                self.bytes -= len(request)
-                self._taken += 1
-                yield answer, start
-        if self._items:
-            ages.append((now, self._taken + len(self._items)))
+_Queued = tuple[int, bytes, Receiver, _Arrival]
+"""An opcode, the request, the receiver of its result, and its arrival."""
 
 
 class Proposals:
@@ -176,7 +102,7 @@ class Proposals:
         timeout: float,
         timed_out: Callable[[float], Status] = lambda start: TIMEOUT,
         refuse: Callable[[Receiver, Status], None] = lambda answer, status: answer.fail(status),
-        callers: Callable[[list[Receiver]], list[Caller] | None] = lambda answers: None,
+        callers: Callable[[Sequence[Receiver]], list[Caller] | None] = lambda answers: None,
         again: Callable[[int, bytes, Receiver], None] | None = None,
         is_removed: Callable[[], bool] = lambda: False,
     ) -> None:
@@ -195,6 +121,8 @@ class Proposals:
         """The number of txns proposed so far, not counting retries."""
         self.stopped = False
         """Whether the session has ended permanently. Every request then fails with STOPPED."""
+        self.needs_flush = False
+        """Whether `flush` has work: requests are queued, or the batching window awaits results."""
         self._is_removed = is_removed
         self._send = send
         self._deliver = deliver
@@ -204,8 +132,10 @@ class Proposals:
         self._timeout = timeout
         self._timed_out = timed_out
         self._next_id = 1
-        self._urgent = _Queue()
-        self._queue = _Queue()
+        self._queue: list[_Queued] = []
+        self._queued_bytes = 0
+        self._urgent = 0  # the number of URGENT requests, which are at the front of the queue
+        self._arrival = _Arrival()
         self._batches: dict[int, _Batch] = {}
         self._outstanding = 0
         self._outstanding_bytes = 0
@@ -214,20 +144,16 @@ class Proposals:
         self._window = BatchWindow()
 
     def __len__(self) -> int:
-        return self._queued + self._outstanding
-
-    @property
-    def _queued(self) -> int:
-        return len(self._urgent) + len(self._queue)
+        return len(self._queue) + self._outstanding
 
     @property
     def unanswered_bytes(self) -> int:
         """The size of the writes that are queued or in flight."""
-        return self._queue.bytes + self._outstanding_bytes
+        return self._queued_bytes + self._outstanding_bytes
 
     def is_congested(self) -> bool:
         """Whether the queued writes total CREDIT_BYTES or more, so large requests should wait."""
-        return self._queue.bytes >= CREDIT_BYTES
+        return self._queued_bytes >= CREDIT_BYTES
 
     def refuses(self, op: int, *, overloaded: bool = False) -> bool:
         """Whether a new request must be refused with `too many requests`.
@@ -235,19 +161,25 @@ class Proposals:
         `overloaded` means that too many committed entries are still waiting to be applied.
         """
         if op in URGENT:
-            return self._urgent.is_full
-        return overloaded or self._queue.is_full
+            return self._urgent >= QUEUE_MAX or self._queued_bytes >= 2 * QUEUE_BYTES_MAX
+        if len(self._queue) - self._urgent >= QUEUE_MAX:
+            return True
+        return overloaded or self._queued_bytes >= QUEUE_BYTES_MAX
 
     @property
     def mark(self) -> int:
         """The low-water mark: the lowest request number that has not been answered."""
-        for first_id in self._batches:
-            return first_id
-        return self._next_id
+        return next(iter(self._batches), self._next_id)
 
     def add(self, op: int, request: bytes, answer: Receiver) -> None:
         """Queue one request for the next batch."""
-        (self._urgent if op in URGENT else self._queue).add(op, request, answer)
+        if op in URGENT:
+            self._queue.insert(self._urgent, (op, request, answer, self._arrival))
+            self._urgent += 1
+        else:
+            self._queue.append((op, request, answer, self._arrival))
+        self._queued_bytes += len(request)
+        self.needs_flush = True
 
     def flush(self, now: float) -> float:
         """Propose queued requests, up to the limits on requests and bytes in flight.
@@ -255,50 +187,62 @@ class Proposals:
         Requests whose call has closed are dropped. If requests are being held back to form a larger
         batch, returns the delay in seconds until the next `flush` is due, and otherwise 0.0.
         """
-        if self.stopped:
-            self._fail_all()
         waiting = len(self._queue)
-        is_full = waiting >= BATCH_REQUESTS_MAX or self._queue.bytes >= BATCH_BYTES_MAX
-        if self.open and not self._urgent and not is_full:
-            pause = self._window.pause(waiting, now, in_flight=bool(self._batches))
-            if pause or not waiting:
-                return pause
-        while self.open and self._queued and self._outstanding < CREDIT_REQUESTS:
-            if self._outstanding_bytes >= CREDIT_BYTES:
+        if not waiting:
+            self._window.pause(0, now, in_flight=bool(self._batches))
+            self.needs_flush = self._window.unanswered > 0
+            return 0.0
+        if not self.open:
+            if self.stopped:
+                self._fail_all()
+            return 0.0
+        if (
+            waiting < BATCH_REQUESTS_MAX
+            and self._queued_bytes < BATCH_BYTES_MAX
+            and not self._urgent
+            and (pause := self._window.pause(waiting, now, in_flight=bool(self._batches)))
+        ):
+            return pause
+        while self._queue and self._outstanding_bytes < CREDIT_BYTES:
+            room = CREDIT_REQUESTS - self._outstanding
+            if room <= 0:
                 break
-            self._propose_batch(now)
+            self._propose_batch(self._take_batch(min(room, BATCH_REQUESTS_MAX)), now)
         return 0.0
 
-    def _propose_batch(self, now: float) -> None:
-        draft = _Draft()
-        limit = min(BATCH_REQUESTS_MAX, CREDIT_REQUESTS - self._outstanding)
-        for queue in (self._urgent, self._queue):
-            queue.take_into(draft, limit)
-        count = len(draft.requests)
-        if not count:
+    def _take_batch(self, count: int) -> list[_Queued]:
+        """Remove up to `count` requests from the queue, or as many as reach BATCH_BYTES_MAX."""
+        if len(self._queue) <= count and self._queued_bytes < BATCH_BYTES_MAX:  # usually, all fit
+            taken, self._queue = self._queue, []
+            self._queued_bytes = self._urgent = 0
+            return taken
+        totals = list(accumulate(len(request) for _, request, _, _ in self._queue[:count]))
+        return self._take(0, min(count, bisect_left(totals, BATCH_BYTES_MAX) + 1))
+
+    def _take(self, start: int, end: int) -> list[_Queued]:
+        """Remove and return a slice of the queue."""
+        taken = self._queue[start:end]
+        del self._queue[start:end]
+        self._queued_bytes -= sum(len(request) for _, request, _, _ in taken)
+        self._urgent -= max(0, min(end, self._urgent) - start)
+        return taken
+
+    def _propose_batch(self, taken: list[_Queued], now: float) -> None:
+        wanted = [each for each in taken if not each[2].closed]
+        if not wanted:
             return
-        first_id = self._next_id
-        self._next_id += count
-        mark = self.mark if self._batches else first_id
-        kinds = bytes(draft.ops)
-        self.txns += kinds.count(Op.TXN)
-        callers = self._callers(draft.answers)
-        payload = encode_batch(self.session, mark, first_id, kinds, draft.requests, callers)
-        self._mark_sent = mark
-        self._idle_since = None
-        self._batches[first_id] = _Batch(
-            first_id,
-            payload,
-            count,
-            draft.answers,
-            now + self._timeout,
-            now + RETRY_SECONDS,
-            RETRY_SECONDS,
-            operations := operations_of(kinds),
-        )
+        opcodes, requests, answers, _ = zip(*wanted)  # noqa: B905
+        ops, first_id, count = bytes(opcodes), self._next_id, len(answers)
+        mark = self._mark_sent = self.mark
+        payload = encode_batch(self.session, mark, first_id, ops, requests, self._callers(answers))
+        message = Propose(self.session, first_id, count, payload, operations_of(ops))
+        self._send(message)
+        self._batches[first_id] = _Batch(message, answers, now, now + RETRY_SECONDS)
+        self._next_id = first_id + count
         self._outstanding += count
         self._outstanding_bytes += len(payload)
-        self._send(Propose(self.session, first_id, count, payload, operations))
+        self._idle_since = None
+        self.txns += ops.count(Op.TXN)
 
     def open_session(self, member_id_and_slot: bytes) -> None:
         """Propose the request that opens this gateway's session in the state machine.
@@ -331,7 +275,8 @@ class Proposals:
         answers = [answer for batch in self._batches.values() for answer in batch.answers]
         self._batches.clear()
         self._outstanding = self._outstanding_bytes = 0
-        for answer in (*answers, *self._urgent.take_all(), *self._queue.take_all()):
+        answers += [answer for _, _, answer, _ in self._take(0, len(self._queue))]
+        for answer in answers:
             if not answer.closed:
                 answer.fail(STOPPED)
 
@@ -345,38 +290,36 @@ class Proposals:
         batch = self._batches.get(first_id)
         if batch is None:
             return
-        self.check(results)
-        if self.stopped:
+        if results[0] == CLOSED:
+            self.check(results)
             return
         del self._batches[first_id]
-        assert len(results) == batch.count, f"{len(results)} results for {batch.count} requests"
-        self._outstanding -= batch.count
-        self._outstanding_bytes -= len(batch.payload)
-        auth_changed = False
+        count = batch.message.count
+        assert len(results) == count, f"{len(results)} results for {count} requests"
+        self._outstanding -= count
+        self._outstanding_bytes -= len(batch.message.batch)
         for answer, result in zip(batch.answers, results, strict=True):
             if answer.closed:
                 continue
             if type(result) is int:
                 if result > 0:
                     self._deliver(answer, result, b"")
-                elif result == _AUTH_CHANGED and self._retry_after_auth_change is not None:
-                    auth_changed = True
-                else:
+                elif result != _AUTH_CHANGED or self._retry_after_auth_change is None:
                     self._refuse(answer, by_number(-result))
             elif result is None:
                 answer.fail(ANSWERED_ALREADY)
             else:
                 self._deliver(answer, result[0], result[1])  # type: ignore[index,arg-type]
-        if auth_changed and self._retry_after_auth_change is not None:
-            known = decode_batch(batch.payload)
+        if _AUTH_CHANGED in results and self._retry_after_auth_change is not None:
+            known = decode_batch(batch.message.batch)
             for offset, answer in enumerate(batch.answers):
                 if results[offset] == _AUTH_CHANGED and not answer.closed:
                     self._retry_after_auth_change(known.ops[offset], known.requests[offset], answer)
 
     def unanswered(self) -> Iterator[tuple[int, int]]:
         """Yield (first id, count) for every batch in flight."""
-        for batch in self._batches.values():
-            yield batch.first_id, batch.count
+        for first_id, batch in self._batches.items():
+            yield first_id, batch.message.count
 
     def propose_again(self, now: float) -> int:
         """Propose every unanswered batch again, in order, and return the number of requests."""
@@ -387,9 +330,7 @@ class Proposals:
 
     def _resend(self, batch: _Batch, now: float) -> None:
         batch.next_try = now + batch.pause
-        self._send(
-            Propose(self.session, batch.first_id, batch.count, batch.payload, batch.operations)
-        )
+        self._send(batch.message)
 
     def check_overdue(self, now: float) -> list[tuple[int, int]]:
         """Fail the calls that have timed out, and return (first id, count) of each batch to retry.
@@ -397,18 +338,27 @@ class Proposals:
         Call this method regularly. Queued requests have no timestamps, so a request's timeout
         starts when this method first finds it in the queue.
         """
-        for queue in (self._urgent, self._queue):
-            for answer, start in queue.take_older(now, self._timeout):
-                self._time_out((answer,), start)
+        if self._queue:
+            self._arrival.at, self._arrival = now, _Arrival()
+            self._expire_queued(self._urgent, len(self._queue), now)
+            self._expire_queued(0, self._urgent, now)
         due = []
-        for batch in self._batches.values():
-            if now >= batch.deadline:
-                self._time_out(batch.answers, batch.deadline - self._timeout)
+        for first_id, batch in self._batches.items():
+            if now >= batch.proposed_at + self._timeout:
+                self._time_out(batch.answers, batch.proposed_at)
             if now >= batch.next_try:
                 batch.pause = min(RETRY_SECONDS_MAX, 2 * batch.pause)
                 batch.next_try = now + batch.pause
-                due.append((batch.first_id, batch.count))
+                due.append((first_id, batch.message.count))
         return due
+
+    def _expire_queued(self, start: int, end: int, now: float) -> None:
+        """Fail the requests that have timed out in a slice of the queue that is ordered by age."""
+        young = bisect_right(
+            self._queue, now, start, end, key=lambda each: each[3].at + self._timeout
+        )
+        for _, _, answer, arrival in self._take(start, young):
+            self._time_out((answer,), arrival.at)
 
     def _time_out(self, answers: Sequence[Receiver], start: float) -> None:
         waiting = [answer for answer in answers if not answer.closed]
@@ -427,7 +377,7 @@ class Proposals:
         batch = self._batches.get(first_id)
         if batch is None:
             return
-        if len(batch.payload) >= LARGE_BATCH_BYTES:
+        if len(batch.message.batch) >= LARGE_BATCH_BYTES:
             batch.awaited_index = batch.awaited_index or committed
             if applied < batch.awaited_index:
                 self._propose_mark()
@@ -442,7 +392,7 @@ class Proposals:
         results below the session's low-water mark (the lowest unanswered request number), which
         normally arrives with the next batch. An idle gateway sends the mark in an empty batch.
         """
-        if self._batches or self._queued or self._mark_sent == self._next_id or not self.open:
+        if self._batches or self._queue or self._mark_sent == self._next_id or not self.open:
             self._idle_since = None
             return
         if self._idle_since is None:

@@ -59,11 +59,11 @@ def test_with_a_leader_and_its_link_all_the_time_it_is_a_plain_time_out(member: 
 
 def test_a_leader_elected_during_the_request_means_leader_failure(member: Member) -> None:
     member.leads(0)
-    lost = member.timeouts.check_leader(101.0)
+    member.timeouts.check_leader(101.0)
     member.leads(THIRD)
-    elected = member.timeouts.check_leader(102.0)
+    member.timeouts.check_leader(102.0)
+    member.timeouts.check_leader(102.5)
 
-    assert (lost, elected, member.timeouts.check_leader(102.5)) == (True, True, False)
     assert member.timeouts.of_proposal(101.0) == TIMEOUT_DUE_TO_LEADER_FAIL
     assert member.timeouts.of_read(101.0) == LEADER_CHANGED
 

@@ -9,14 +9,12 @@ from typing import Any
 import pytest
 
 from trouped.api.v3.validate import (
-    check_compact_request,
     check_delete_request,
     check_put_request,
     check_range_request,
     check_txn_request,
 )
 from trouped.etcdpb.rpc_pb2 import (
-    CompactionRequest,
     Compare,
     DeleteRangeRequest,
     PutRequest,
@@ -88,10 +86,9 @@ def test_a_put_does_not_carry_what_it_says_to_ignore() -> None:
     assert check(key=b"k", lease=1, ignore_lease=True) == LEASE_PROVIDED
 
 
-def test_a_delete_needs_a_key_and_a_compaction_nothing() -> None:
+def test_a_delete_needs_a_key() -> None:
     assert refusal(lambda: check_delete_request(DeleteRangeRequest())) == EMPTY_KEY
     assert refusal(lambda: check_delete_request(DeleteRangeRequest(key=b"k"))) is None
-    assert refusal(lambda: check_compact_request(CompactionRequest(revision=-1))) is None
 
 
 @pytest.mark.parametrize("part", ["compare", "success", "failure"])

@@ -518,9 +518,21 @@ def test_on_dirty_is_called_once_until_the_bytes_are_taken() -> None:
     assert len(marks) == 1
 
     wire.exchange()
-    wire.open(ECHO)
-    wire.exchange()
+    wire.call(ECHO, b"")
     assert len(marks) == 2
+
+
+def test_a_request_that_causes_no_output_does_not_ask_for_a_flush() -> None:
+    wire = Wire()
+    marks: list[str] = []
+    wire.server.on_dirty = lambda: marks.append("dirty")
+
+    wire.call(LATER, b"")
+    after_request = marks[:]
+    wire.client.ping(b"12345678")
+    wire.exchange()
+
+    assert (after_request, marks) == ([], ["dirty"])
 
 
 def kept() -> int:

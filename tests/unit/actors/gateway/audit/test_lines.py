@@ -55,7 +55,7 @@ def test_the_fast_path_for_puts_writes_the_same_lines() -> None:
     general: list[Any] = []
     path = PutFastPath(log, lambda call: 'an"na', lambda call, response: general.append(response))
     header, key = HeaderWriter(2**63, 5), bytes(range(128))
-    call = Call(SimpleNamespace(peer="a:1"), 1, Method.unary(print), b"", None)
+    call = Call(SimpleNamespace(peer="a:1"), 1, Method.unary(print), b"")
 
     for revision in (*range(1, 300), 129, 16383, 16384, 4096, 2**40):
         header.term = revision // 200
@@ -71,7 +71,7 @@ def test_the_fast_path_for_puts_writes_the_same_lines() -> None:
 def test_a_promotion_is_recorded_although_its_response_has_no_header() -> None:
     log = AuditLog(PrefixFilter([]), lambda lines: None, lambda flush: None)
     replied, _ = CallAudit(log, None, by_certificate=False).observe(RPCS["Follow/Promote"])
-    call = Call(SimpleNamespace(peer="a:1"), 1, Method.unary(print), b"", None)
+    call = Call(SimpleNamespace(peer="a:1"), 1, Method.unary(print), b"")
     call.request_bytes = b""
 
     replied(call, BytesValue(value=b"{}" * 200).SerializeToString())
