@@ -98,10 +98,9 @@ class LessorActor(Actor):
         self._v2_proposed = (0, 0)  # the expiry for which a SYNC was proposed, and when
         self._raft = RaftState(self.shm)
         self._applier = ApplierState(self.shm)
-        metrics = self._metrics
         self._counts_at_start = (
-            self._shm_slots[metrics + LessorMetric.RENEWED],
-            self._shm_slots[metrics + LessorMetric.EXPIRED],
+            self.metrics[LessorMetric.RENEWED],
+            self.metrics[LessorMetric.EXPIRED],
         )
 
     # --- the leader lease -------------------------------------------------------------------------

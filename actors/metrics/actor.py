@@ -41,6 +41,12 @@ def _oldest_seconds(shm: SharedTable, actor: str) -> float:
     return max(0.0, (time.monotonic_ns() - sent) / 1e9) if sent else 0.0
 
 
+def _handled(shm: SharedTable, actor: str) -> int:
+    """Count an actor's handler calls. Only a gateway's flushes are not Flush messages."""
+    flushes = 0 if actor.startswith("gateway-") else shm.get(actor, Cell.BATCHES)
+    return read(shm, actor, Latency.WORK).count + shm.get(actor, Cell.LOCAL) + flushes
+
+
 def _in(*offsets: Edge) -> Callable[[SharedTable, str], float]:
     """Return a function that sums the counters at `offsets` over an actor's incoming edges."""
     return lambda shm, actor: sum(
@@ -74,6 +80,7 @@ _COUNTERS: Final[tuple[tuple[str, str, _Value], ...]] = (
         "CPU time of the actor's current process.",
         lambda shm, actor: cpu_seconds(shm.get(actor, Cell.PID)),
     ),
+    ("trouped_actor_handled", "Messages handled.", _handled),
     (
         "trouped_actor_received",
         "Messages received from other actors.",

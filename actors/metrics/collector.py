@@ -483,7 +483,6 @@ class MemberCollector:
                 "Restarts of the actor.",
                 Cell.RESTARTS,
             ),
-            (CounterMetricFamily, "trouped_actor_handled", "Messages handled.", Cell.HANDLED),
             (CounterMetricFamily, "trouped_actor_batches", "Batches flushed.", Cell.BATCHES),
         )
         children = [name for name in self._shm.names if name != "root"]

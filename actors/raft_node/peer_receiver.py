@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
-from itertools import repeat
+from functools import partial
 
 from trouped.actors.messages import PeerReceived
 from trouped.actors.peering.codec import read_peer
@@ -24,28 +23,23 @@ class PeerReceiver:
         deliver: Callable[[list[PeerMessage]], None],
     ) -> None:
         """`deliver(messages)` is called with the valid messages of each delivery, in order."""
-        self._actor = actor
-        self._own_ids = repeat(own_id)
+        self._own_id = own_id
         self._reject_log = reject_log
         self._deliver = deliver
+        self.direct = partial(actor.observer.peer_received, self._decode)
+        """Handles and records (sender, lane, payloads, size) from a direct connection."""
 
     def relayed(self, message: PeerReceived) -> None:
         """Handle payloads that the transport has received."""
+        for sender, payload in zip(message.senders, message.payloads, strict=True):
+            self._decode(sender, [payload])
+
+    def _decode(self, sender: int, payloads: list[bytes]) -> None:
         messages = []
-        for sender, read in zip(
-            message.senders,
-            map(read_peer, message.senders, self._own_ids, message.payloads),
-            strict=True,
-        ):
+        for payload in payloads:
+            read = read_peer(sender, self._own_id, payload)
             if read is None:
                 self._reject_log.note(sender, "not a Raft message, or wrong sender or receiver")
             else:
                 messages.append(read)
         self._deliver(messages)
-
-    def direct(self, sender: int, lane: int, payloads: list[bytes], size: int) -> None:
-        """Handle and record payloads from a direct connection as if the transport had sent them."""
-        count = len(payloads)
-        body = PeerReceived([sender] * count, [lane] * count, payloads)
-        self._actor.links.taken = ("transport", body, count, time.monotonic_ns(), 0, size)
-        self._actor.on_receive(body)

@@ -45,6 +45,7 @@ class PeerSender:
         self.log = actor.log
         self.faults_enabled = actor.context.config.enable_faults
         self.received = receiver.direct
+        self.sent = actor.observer.peer_sent
 
     def send(self, messages: Sequence[PeerMessage]) -> None:
         """Send one or more messages. A peer whose messages are dropped is reported to Raft."""
@@ -111,12 +112,6 @@ class PeerSender:
     def may_be_direct(self) -> bool:
         """Return False while a fault is injected that only the transport can simulate."""
         return self._actor.links.faults is None and not self._transport.faults
-
-    def sent(self, member: int, lane: int, payloads: list[bytes]) -> None:
-        """Record payloads for a peer as if they had been sent through the transport."""
-        count = len(payloads)
-        body = PeerMessages([member] * count, [lane] * count, payloads)
-        self._actor.links.note_sent("transport", body, count)
 
     def broken(self, member: int) -> None:
         """Report to the core that messages for a peer were lost."""

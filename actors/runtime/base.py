@@ -1,15 +1,18 @@
 """The base class of all actors: one process with one mailbox and dispatch by message type.
 
-pykka's actor loop runs on the process's main thread. The control socket is served by a separate
-thread, so a busy or stuck actor can still be inspected. An exception in a handler exits the
-process, and the supervisor decides whether to restart it.
+pykka starts and stops the actor. In between, the mailbox's loop (transport/local/mailbox.py) runs
+on the process's main thread. The control socket is served by a separate thread, so a busy or stuck
+actor can still be inspected. An exception in a handler exits the process, and the supervisor
+decides whether to restart it.
 """
 
 from __future__ import annotations
 
 import gc
+import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from types import TracebackType
 from typing import Any, ClassVar, Final, TypeVar
 
@@ -34,7 +37,7 @@ from trouped.transport.local.log import Logger
 from trouped.transport.local.mailbox import Flush, Mailbox, Tick
 from trouped.transport.local.run_directory import SHM_FILE
 from trouped.transport.local.streams import Links, Welcome
-from trouped.transport.shm.table import Cell, SharedTable, State
+from trouped.transport.shm.table import BLOCK_SLOTS, Cell, SharedTable, State
 
 H = TypeVar("H", bound=Callable[..., Any])
 NANOSECONDS: Final = 1_000_000_000
@@ -80,10 +83,8 @@ class Actor(pykka.ThreadingActor):
         self.log = Logger(context.log_fd, context.name)
         self._shm_slots = self.shm.slots
         self._block = self.shm.block(context.name)
-        self._metrics = self._block + int(Cell.METRICS)
-        self._tag = self._block + int(Cell.TAG)
-        self._since = self._block + int(Cell.SINCE_NS)
-        self._handled = self._block + int(Cell.HANDLED)
+        self.metrics = self._shm_slots[self._block + Cell.METRICS : self._block + BLOCK_SLOTS]
+        """This actor's counters in shared memory, indexed by the offsets of metrics/layout.py."""
         self.failure: BaseException | None = None
         self._next_collection = time.monotonic() + COLLECTION_SECONDS
         self._batches_before = 0
@@ -99,17 +100,17 @@ class Actor(pykka.ThreadingActor):
             clock=time.monotonic,
             correlations=CORRELATIONS,
         )
-        self.observer = Observer(self.links, self.shm, context.name)
-        self.troubled = False
+        self.send: Callable[..., bool] = self.links.send
+        """Sends (receiver, message, items=1) without blocking; returns False if it was dropped."""
+        self._bound = {cls: getattr(self, name) for cls, name in self._handlers.items()}
+        by_tag = {tag: self._bound.get(cls, self._reject) for cls, tag in codec.tags.items()}
+        self.observer = Observer(self.links, self.shm, context.name, by_tag)
         failpoints.arm(context.run_dir, self.note_progress)
         self.faults = ActorFaults(self, enabled=context.config.enable_faults)
         super().__init__()
-        self._bound = {
-            cls: (getattr(self, name), _tag_of(cls)) for cls, name in self._handlers.items()
-        }
 
     def _create_actor_inbox(self) -> Mailbox:  # type: ignore[override]
-        return Mailbox(self.links, self.shm, self.name, tick_seconds=self.tick_seconds)
+        return Mailbox(self.links, self.observer.handle_frame, tick_seconds=self.tick_seconds)
 
     def have(self, sender: str) -> int:
         """Return this actor's position in the stream from `sender`, such as an applied index.
@@ -126,42 +127,24 @@ class Actor(pykka.ThreadingActor):
         """
         return []
 
-    def send(self, receiver: str, message: object, items: int = 1) -> bool:
-        """Send a message to another actor without blocking; return False if it was dropped."""
-        return self.links.send(receiver, message, items)
-
     def metric(self, metric_slot: int, value: int) -> None:
         """Set one of this actor's metrics in shared memory."""
-        self._shm_slots[self._metrics + metric_slot] = value
+        self.metrics[metric_slot] = value
 
     def count(self, metric_slot: int, amount: int = 1) -> None:
         """Add to one of this actor's metrics counters in shared memory."""
-        self._shm_slots[self._metrics + metric_slot] += amount
-
-    def _handle_receive(self, message: Any) -> Any:
-        """Dispatch known messages directly, skipping pykka's checks for its own proxy messages."""
-        if type(message) in self._bound:
-            return self.on_receive(message)
-        return super()._handle_receive(message)
+        self.metrics[metric_slot] += amount
 
     def on_receive(self, message: Any) -> Any:
-        """Call the handler for the message's type. A type without a handler crashes the actor."""
-        bound = self._bound.get(type(message))
-        if bound is None:
-            raise UnexpectedMessageError(f"{type(self).__name__}: {type(message).__name__}")
-        handler, tag = bound
-        slots, observer = self._shm_slots, self.observer
-        slots[self._since] = began = time.monotonic_ns()
-        slots[self._tag] = tag
-        slot = observer.begins(message, tag, began) if self.links.taken is not None else 0
-        if self.troubled:
-            self.faults.before(tag)
-        handler(message)
-        observer.ends(slot, tag, began)
+        """Handle a local message. Those from other actors go straight to their handlers."""
+        tag = TICK_TAG if type(message) is Tick else LOCAL_TAG
+        self.observer.handle_local(self._bound.get(type(message), self._reject), message, tag)
         if tag == TICK_TAG:
             self.collect_garbage(message.now)
-        slots[self._handled] += 1
-        slots[self._tag] = 0
+
+    def _reject(self, message: Any) -> None:
+        """Crash the actor, because it has no handler for the message's type."""
+        raise UnexpectedMessageError(f"{type(self).__name__}: {type(message).__name__}")
 
     def note_progress(self) -> None:
         """Signal progress to the watchdog, so that a long wait is not mistaken for a hang."""
@@ -219,7 +202,7 @@ class Actor(pykka.ThreadingActor):
 
     def queued(self) -> list[dict[str, Any]]:
         """Return up to QUEUED_SHOWN messages that were received but not handled, oldest first."""
-        now = time.monotonic_ns()
+        frames, now = self.actor_inbox.peek()[:QUEUED_SHOWN], time.monotonic_ns()
         return [
             {
                 "sender": sender,
@@ -230,14 +213,8 @@ class Actor(pykka.ThreadingActor):
                 "age_ms": round((now - sent_ns) / 1e6, 3),
                 "fields": described(body),
             }
-            for sender, body, items, sent_ns, sequence, size in self.actor_inbox.peek()[
-                :QUEUED_SHOWN
-            ]
+            for sender, body, items, sent_ns, sequence, size in map(self.links.inspect, frames)
         ]
-
-    def _observe(self, request: dict[str, Any]) -> dict[str, Any]:
-        self.observer.switch(on=bool(request["on"]))
-        return {}
 
     def _handle_failure(
         self,
@@ -258,6 +235,22 @@ class Actor(pykka.ThreadingActor):
             self.links.start()
             self.shm.set(self.name, Cell.STATE, State.RUNNING)
 
+    def _actor_loop_running(self) -> None:
+        if self.actor_stopped.is_set():
+            return
+        flush = partial(self.observer.handle_flush, self._bound[Flush])
+        try:
+            self.actor_inbox.run(self._handle_envelope, flush)
+        except Exception:  # noqa: BLE001 - `_actor_loop` raises it again
+            self._handle_failure(*sys.exc_info())
+
+    def _handle_envelope(self, envelope: Envelope[Any]) -> bool:
+        """Pass pykka a local message, such as its stop request; return whether the actor lives."""
+        response = self._handle_receive(envelope.message)
+        if envelope.reply_to is not None:
+            envelope.reply_to.set(response)
+        return not self.actor_stopped.is_set()
+
     def _actor_loop(self) -> None:
         control = ControlServer(
             self.context.run_dir / f"{self.name}.ctl",
@@ -267,7 +260,6 @@ class Actor(pykka.ThreadingActor):
                 "tap": self.observer.taps.start,
                 "tap-read": self.observer.taps.read,
                 "tap-stop": self.observer.taps.stop,
-                "observe": self._observe,
                 "fault": self.faults.order,
                 "stop": lambda _: self._ask_stop(),
                 **self.control_verbs(),
@@ -283,15 +275,6 @@ class Actor(pykka.ThreadingActor):
         """Handle the control command `stop`. Subclasses override this to stop gracefully."""
         self.actor_inbox.put(Envelope(pykka.messages._ActorStop()))
         return {}
-
-
-def _tag_of(message_type: type[Any]) -> int:
-    if message_type is Flush:
-        return FLUSH_TAG
-    if message_type is Tick:
-        return TICK_TAG
-    # A type without a wire tag is local to the process, such as a control command.
-    return codec.tags.get(message_type, LOCAL_TAG)
 
 
 def run(actor_class: type[Actor], context: ActorContext) -> None:

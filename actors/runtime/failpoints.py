@@ -247,18 +247,15 @@ class Failpoints:
         self._wait(DEBUGGER_SECONDS)
 
 
-_armed: Failpoints | None = None
+_NONE_ACTIVE: Final[dict[str, Any]] = {}
+hit: Callable[[str], Any] = _NONE_ACTIVE.get
+"""Evaluates a failpoint. Call it as `failpoints.hit(name)`, because `arm` replaces it."""
 
 
 def arm(run_dir: Path, progress: Callable[[], None]) -> None:
     """Enable failpoints in this process, if the supervisor has created their file."""
-    global _armed
+    global hit
     try:
-        _armed = Failpoints(run_dir, progress)
+        hit = Failpoints(run_dir, progress).hit
     except FileNotFoundError:
-        _armed = None
-
-
-def hit(name: str) -> Any:
-    """Evaluate a failpoint. Does nothing unless failpoints are enabled and this one is active."""
-    return None if _armed is None else _armed.hit(name)
+        hit = _NONE_ACTIVE.get

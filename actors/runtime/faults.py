@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 
 from trouped.actors.messages import Noise
-from trouped.actors.runtime.instrumentation import FLUSH_TAG
+from trouped.actors.runtime.instrumentation import FLUSH_TAG, Observer
 from trouped.actors.wire import WIRE
 from trouped.base.records import message
 from trouped.transport.local.edge_faults import VERBS, EdgeFaults, Rule
@@ -97,8 +97,7 @@ class FaultTarget(Protocol):
     """The parts of an Actor that fault injection needs."""
 
     links: Links
-    troubled: bool
-    """Whether `ActorFaults.before` must be called before each message."""
+    observer: Observer
 
     def inject(self, message: Any) -> None:
         """Queue a local message. Thread-safe."""
@@ -192,7 +191,7 @@ class ActorFaults:
         """Apply an active `hang` or `slow` fault before a message with this tag is handled."""
         now = time.monotonic()
         if now >= max(self._slow_until, self._hang_until):
-            self._actor.troubled = False
+            self._actor.observer.fault = None
             return
         if tag == self._hang_tag and now < self._hang_until:
             until, self._hang_until = self._hang_until, 0.0
@@ -231,7 +230,7 @@ class ActorFaults:
             return self._queue_fault(request, seconds)
         self._hang_tag = tag
         self._hang_until = time.monotonic() + seconds
-        self._actor.troubled = True
+        self._actor.observer.fault = self.before
         return {"for": seconds, "type": request["type"]}
 
     def _resume(self, _: dict[str, Any], __: float) -> dict[str, Any]:
@@ -246,7 +245,7 @@ class ActorFaults:
         self._slow_one_in = 1 if name == "ms" else SLOW_ONE_IN
         self._slow_seen = 0
         self._slow_seconds = wait / 1000
-        self._actor.troubled = True
+        self._actor.observer.fault = self.before
         return {"for": seconds, name: wait}
 
     def _flood(self, request: dict[str, Any], _: float) -> dict[str, Any]:

@@ -1,9 +1,10 @@
-"""Records how long each message waited in an actor's mailbox and how long its handler took.
+"""Runs an actor's handlers, and records how long each message waited and its handler took.
 
-Each actor has one Observer, used only by the actor's thread. The Observer writes latency histograms
-and the flight recorder, a ring buffer of recent messages, to shared memory. Tools read them there
-without involving the actor. Each record carries a *correlation number*, such as a request id or a
-Raft index, by which `observe.explain` follows a request from actor to actor.
+Each actor has one Observer, used only by the actor's thread. The Observer writes the actor's
+current activity, its latency histograms and its flight recorder, a ring buffer of recent messages,
+to shared memory. The watchdog and tools read them there without involving the actor. Each record
+carries a *correlation number*, such as a request id or a Raft index, by which `observe.explain`
+follows a request from actor to actor.
 
 The cost is about a microsecond per message for both the sender and the receiver, and nothing per
 request.
@@ -11,14 +12,17 @@ request.
 
 from __future__ import annotations
 
-import time
+from collections.abc import Callable, Mapping
+from operator import attrgetter
+from time import monotonic_ns
 from typing import Any, Final
 
 from trouped.actors import messages
 from trouped.actors.runtime.tap import Taps
 from trouped.actors.wire import WIRE, codec
+from trouped.transport.local.mailbox import Flush
 from trouped.transport.local.streams import Correlations, Links
-from trouped.transport.shm.latency import Latency
+from trouped.transport.shm.latency import BUCKETS, Latency
 from trouped.transport.shm.recorder import Kind
 from trouped.transport.shm.table import Cell, SharedTable
 
@@ -37,9 +41,18 @@ MESSAGE_NAMES: Final = {tag: cls.__name__ for tag, cls in WIRE.items()} | {
 """Maps the number that identifies a message type in shared memory (its tag) to the type's name."""
 NOTED_NS: Final = 1_000_000
 """A Tick, or a Flush without messages, is recorded only if it takes at least this long."""
+_FLUSH: Final = Flush()
 _APPLIED: Final = codec.tags[messages.Applied]
-_IN: Final = int(Kind.IN)
-_LOCAL: Final = int(Kind.LOCAL)
+_PEER_RECEIVED: Final = codec.tags[messages.PeerReceived]
+_PEER_MESSAGES: Final = codec.tags[messages.PeerMessages]
+# Plain ints: each use of an enum member would add a tenth to the cost per message.
+_TAG: Final = int(Cell.TAG)
+_SINCE_NS: Final = int(Cell.SINCE_NS)
+_BATCHES: Final = int(Cell.BATCHES)
+_OPERATIONS: Final = int(Cell.OPERATIONS)
+_WAIT_NS: Final = int(Latency.WAIT_NS)
+_WORK_NS: Final = int(Latency.WORK_NS)
+_FLUSH_NS: Final = int(Latency.FLUSH_NS)
 
 
 def _sender(message: messages.PeerReceived) -> int:
@@ -53,110 +66,170 @@ def _applied(message: messages.Applied) -> int:
 
 
 CORRELATIONS: Final[Correlations] = {
-    messages.Propose: lambda message: message.first_id,
-    messages.ReadIndex: lambda message: message.id,
-    messages.ReadStates: lambda message: message.id,
-    messages.Apply: lambda message: message.first_index,
+    messages.Propose: attrgetter("first_id"),
+    messages.ReadIndex: attrgetter("id"),
+    messages.ReadStates: attrgetter("id"),
+    messages.Apply: attrgetter("first_index"),
     messages.Applied: _applied,
-    messages.AppliedTo: lambda message: message.index,
-    messages.Durable: lambda message: message.applied_index,
+    messages.AppliedTo: attrgetter("index"),
+    messages.Durable: attrgetter("applied_index"),
     messages.PeerReceived: _sender,
 }
 """For each message class, the function that returns its correlation number."""
 
 
 class Observer:
-    """Measures one actor's handlers. `begins` and `ends` are called around each of them."""
+    """Calls one actor's handlers and measures them. `handlers` has one for each wire tag."""
 
-    def __init__(self, links: Links, shm: SharedTable, name: str) -> None:
+    def __init__(
+        self,
+        links: Links,
+        shm: SharedTable,
+        name: str,
+        handlers: Mapping[int, Callable[[Any], None]],
+    ) -> None:
         self._links = links
-        self._recorder = links.recorder
-        self._shm_slots = shm.slots
-        first = shm.latency(name)
-        # Plain ints: each use of an enum member would add a tenth to the cost per message.
-        self._wait = first + int(Latency.WAIT)
-        self._work = first + int(Latency.WORK)
-        self._flush = first + int(Latency.FLUSH)
-        self._wait_ns = first + int(Latency.WAIT_NS)
-        self._work_ns = first + int(Latency.WORK_NS)
-        self._flush_ns = first + int(Latency.FLUSH_NS)
-        self._tick_ns = first + int(Latency.TICK_NS)
-        self._operations = shm.block(name) + int(Cell.OPERATIONS)
-        self._shm_slots[self._operations] = 0
-        self._positions = {other: shm.position(other) for other in shm.names}
-        self._correlations = links.correlations
-        self._position = shm.position(name)
-        self._pending = False
-        self.taps = Taps(links, self._position)
+        self._handlers = handlers
+        self._cells = shm.slots[shm.block(name) :]
+        self._cells[_OPERATIONS] = 0
+        self._totals = latency = shm.slots[shm.latency(name) :]
+        self._waits = latency[Latency.WAIT :][:BUCKETS]
+        self._works = latency[Latency.WORK :][:BUCKETS]
+        self._flushes = latency[Latency.FLUSH :][:BUCKETS]
+        self._position = own = shm.position(name)
+        transport = shm.position("transport") if "transport" in shm.names else own
+        recorder = links.recorder
+        self._received = recorder.messages(Kind.IN)
+        self._from_peer = recorder.events(Kind.IN, _PEER_RECEIVED, transport, own)
+        self._to_peer = recorder.events(Kind.OUT, _PEER_MESSAGES, own, transport)
+        self._flushed = recorder.events(Kind.LOCAL, FLUSH_TAG, own, own, 0, 0, 0)
+        self._local = recorder.events(Kind.LOCAL)
+        self._has_batch = False  # whether a message has been handled since the last Flush
+        self.taps = Taps(links, own)
+        self.fault: Callable[[int], None] | None = None
+        """While a fault is injected into the handlers, it is called with each message's tag."""
 
-    def switch(self, *, on: bool) -> None:
-        """Turn the flight recorder and histograms on or off. Message counters are always on."""
-        self._recorder.enabled = on
-
-    def begins(self, message: Any, tag: int, began: int) -> int:
-        """Record that a handler starts at `began` (CLOCK_MONOTONIC in ns).
-
-        Returns the shared-memory position at which `ends` stores the handler's duration, or 0 if
-        the message is not recorded.
-        """
-        links = self._links
-        taken, links.taken = links.taken, None
-        if taken is None or not self._recorder.enabled:
-            return 0
-        self._pending = True
-        sender, _, items, sent_ns, sequence, size = taken
-        wait = max(0, began - sent_ns)
-        slots = self._shm_slots
-        slots[self._wait + wait.bit_length()] += 1
-        slots[self._wait_ns] += wait
-        correlate = self._correlations.get(type(message))
+    def handle_frame(self, frame: bytes) -> None:
+        """Handle a frame from another actor."""
+        accepted = self._links.accept(frame)
+        if accepted is None:
+            return
+        message, tag, sent_ns = accepted
+        cells = self._cells
+        cells[_SINCE_NS] = began = monotonic_ns()
+        cells[_TAG] = tag
+        record = next(self._received)
+        record(frame, began, 0)
+        wait = began - sent_ns
+        totals = self._totals
+        self._waits[wait.bit_length()] += 1
+        totals[_WAIT_NS] += wait
         if self.taps.open:
+            sender, _, items, _, sequence, size = self._links.inspect(frame)
             self.taps.received(sender, message, items, began, sequence, size, wait)
-        return self._recorder.note(
-            _IN,
-            tag,
-            self._positions[sender],
-            sequence,
-            items,
-            size,
-            correlate(message) if correlate is not None else 0,
-            began,
-            wait,
-        )
+        if self.fault is not None:
+            self.fault(tag)
+        self._handlers[tag](message)
+        ended = monotonic_ns()
+        record(frame, began, ended)
+        work = ended - began
+        self._works[work.bit_length()] += 1
+        totals[_WORK_NS] += work
+        self._has_batch = True
+        cells[_TAG] = 0
 
-    def ends(self, slot: int, tag: int, began: int) -> None:
-        """Record that a handler has returned. `slot` is the result of `begins`."""
-        if not self._recorder.enabled:
-            return
-        work = time.monotonic_ns() - began
-        slots = self._shm_slots
-        if slot:
-            slots[slot] = work or 1
-            slots[self._work + work.bit_length()] += 1
-            slots[self._work_ns] += work
-            return
-        if tag == FLUSH_TAG:
-            slots[self._flush_ns] += work
-            if self._pending:
-                slots[self._flush + work.bit_length()] += 1
-        else:
-            slots[self._tick_ns] += work
-        if work >= NOTED_NS or (self._pending and tag == FLUSH_TAG):
-            self.note(tag, began, work, slots[self._operations])
-        if tag == FLUSH_TAG:
-            self._pending = False
-            if slots[self._operations]:
-                slots[self._operations] = 0
+    def peer_received(
+        self,
+        handler: Callable[[int, list[bytes]], None],
+        sender: int,
+        lane: int,
+        payloads: list[bytes],
+        size: int,
+    ) -> None:
+        """Call `handler(sender, payloads)` for what was read from a direct connection to a peer.
+
+        Tools show it as the PeerReceived that the transport would have sent instead. It has not
+        waited in the mailbox, so it has no waiting time.
+        """
+        cells = self._cells
+        cells[_SINCE_NS] = began = monotonic_ns()
+        cells[_TAG] = _PEER_RECEIVED
+        count = len(payloads)
+        record = next(self._from_peer)
+        record(sender, count, size, 0, began, 0)
+        if self.taps.open:
+            message = messages.PeerReceived([sender] * count, [lane] * count, payloads)
+            self.taps.received("transport", message, count, began, 0, size, 0)
+        if self.fault is not None:
+            self.fault(_PEER_RECEIVED)
+        handler(sender, payloads)
+        ended = monotonic_ns()
+        record(sender, count, size, 0, began, ended)
+        work = ended - began
+        self._works[work.bit_length()] += 1
+        self._totals[_WORK_NS] += work
+        self._has_batch = True
+        cells[_TAG] = 0
+
+    def peer_sent(self, member: int, lane: int, payloads: list[bytes]) -> None:
+        """Record payloads that were sent on a direct connection. Tools show a PeerMessages."""
+        size = sum(map(len, payloads))
+        next(self._to_peer)(member, len(payloads), size, 0, monotonic_ns(), 0)
+        if self.taps.open:
+            count = len(payloads)
+            message = messages.PeerMessages([member] * count, [lane] * count, payloads)
+            self.taps.sent("transport", message, count, monotonic_ns(), 0, size)
+
+    def handle_local(self, handler: Callable[[Any], None], message: Any, tag: int) -> None:
+        """Handle a message that did not come from another actor, such as a Tick."""
+        cells = self._cells
+        cells[_SINCE_NS] = began = monotonic_ns()
+        cells[_TAG] = tag
+        if self.fault is not None:
+            self.fault(tag)
+        handler(message)
+        work = monotonic_ns() - began
+        self._totals[Latency.TICK_NS] += work
+        if work >= NOTED_NS:
+            self.note(tag, began, work)
+        cells[Cell.LOCAL] += 1
+        cells[_TAG] = 0
+
+    def handle_flush(self, handler: Callable[[Flush], None]) -> None:
+        """End a batch by calling the handler of Flush."""
+        cells = self._cells
+        cells[_SINCE_NS] = began = monotonic_ns()
+        cells[_TAG] = FLUSH_TAG
+        if self.fault is not None:
+            self.fault(FLUSH_TAG)
+        handler(_FLUSH)
+        self.flushed(began)
+        cells[_TAG] = 0
+
+    def flushed(self, began: int) -> None:
+        """Record the end of a Flush that started at `began` (CLOCK_MONOTONIC in ns)."""
+        ended = monotonic_ns()
+        work = ended - began
+        cells = self._cells
+        cells[_BATCHES] += 1
+        self._totals[_FLUSH_NS] += work
+        if self._has_batch:
+            self._has_batch = False
+            self._flushes[work.bit_length()] += 1
+            next(self._flushed)(cells[_OPERATIONS], began, ended)
+        elif work >= NOTED_NS:
+            next(self._flushed)(cells[_OPERATIONS], began, ended)
+        cells[_OPERATIONS] = 0
 
     def found(self, correlation: int, items: int) -> None:
         """Record in the flight recorder that a gateway read `items` results from the database.
 
         The record stands in for the applier's Applied message, which may never arrive.
         """
-        if self._recorder.enabled:
-            now, own = time.monotonic_ns(), self._position
-            self._recorder.note(_LOCAL, _APPLIED, own, 0, items, 0, correlation, now, work_ns=1)
+        now, own = monotonic_ns(), self._position
+        next(self._local)(_APPLIED, own, own, correlation, items, 0, 0, now, now)
 
-    def note(self, tag: int, began: int, work: int, operations: int = 0) -> None:
-        """Record work that no incoming message triggered, such as a Flush or a sync."""
-        self._recorder.note(_LOCAL, tag, self._position, 0, 0, 0, 0, began, 0, work, operations)
+    def note(self, tag: int, began: int, work: int) -> None:
+        """Record work that no incoming message triggered, such as a sync."""
+        own, operations = self._position, self._cells[_OPERATIONS]
+        next(self._local)(tag, own, own, 0, 0, 0, operations, began, began + work)

@@ -1,4 +1,4 @@
-"""The base class of actors that run an asyncio event loop (uvloop) instead of pykka's loop.
+"""The base class of actors that run an asyncio event loop (uvloop) instead of the mailbox's loop.
 
 The mailbox socket is one more reader in that loop. All input of one event-loop iteration is handled
 before `flush_iteration` is called, so the iteration's output is sent as one batch.
@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from typing import Any, Final
 
 import uvloop
-import zmq
 
-from trouped.actors.runtime.base import FLUSH_TAG, Actor
+from trouped.actors.runtime.base import Actor
 from trouped.transport.local.context import ActorContext
-from trouped.transport.local.streams import has_more
 from trouped.transport.shm.table import Cell
 
 TIMER_SECONDS: Final = 0.001
@@ -70,8 +69,8 @@ class LoopActor(Actor):
     def _actor_loop_running(self) -> None:
         loop = self.loop
         asyncio.set_event_loop(loop)
-        loop.add_reader(self.links.socket.getsockopt(zmq.FD), self._readable)
-        loop.call_soon(self._readable)
+        for descriptor, callback in self.actor_inbox.callbacks.items():
+            loop.add_reader(descriptor, self._readable, callback)
         loop.call_soon(self.begin)
         loop.call_soon(self._on_timer)
         loop.set_exception_handler(self._loop_failed)
@@ -86,25 +85,10 @@ class LoopActor(Actor):
         self.failure = error if error is not None else RuntimeError(str(context.get("message")))
         loop.stop()
 
-    def _readable(self) -> None:
-        """Handle incoming messages. Output is flushed before the socket is checked for more."""
-        links = self.links
-        socket = links.socket
-        more = True
-        while more:
-            try:
-                while more:
-                    accepted = links.accept(socket.recv(zmq.NOBLOCK))
-                    if accepted is not None:
-                        links.handled(accepted[0])
-                        links.taken = accepted
-                        self.on_receive(accepted[1])
-                    more = links.has_pending()
-            except zmq.Again:
-                self._flush_turn()
-                return
-            self._flush_turn()
-            more = has_more(socket)
+    def _readable(self, deliver: Callable[[], None]) -> None:
+        """Handle a batch of messages, and flush without waiting for the end of the iteration."""
+        deliver()
+        self._flush_turn()
 
     def _on_timer(self) -> None:
         """Run the timers: stream handshakes, garbage collection and the actor's own."""
@@ -121,8 +105,7 @@ class LoopActor(Actor):
         pause = self.flush_iteration()
         if pause or self._flush_timer is not None:
             self._set_flush_timer(began / 1e9, pause)
-        self._shm_slots[self._block + Cell.BATCHES] += 1
-        self.observer.ends(0, FLUSH_TAG, began)
+        self.observer.flushed(began)
 
     def _set_flush_timer(self, now: float, pause: float) -> None:
         """Have the next flush run within `pause` seconds, or cancel the timer if that is 0.0."""

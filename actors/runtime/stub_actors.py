@@ -175,11 +175,11 @@ class Neighbours:
             received = links.accept(frame)
             if received is None:
                 continue
-            links.handled(received[0])
-            if isinstance(received[1], Welcome):
-                self.welcomes[peer] = received[1].info
+            message = received[0]
+            if isinstance(message, Welcome):
+                self.welcomes[peer] = message.info
             else:
-                found.append(Heard(peer, received[1], time.monotonic()))
+                found.append(Heard(peer, message, time.monotonic()))
 
     def close(self) -> None:
         """Close every socket."""

@@ -56,7 +56,7 @@ class ProcessState(SharedState):
 
     since_ns = Slot(
         Cell.SINCE_NS,
-        readers="supervisor, gateways",
+        readers="supervisor, gateways, raft node",
         ordering=Ordering.NONE,
         if_stale=(
             "Paired with a newer tag, it is the start of the previous message. A gateway then "
@@ -73,16 +73,7 @@ class ProcessState(SharedState):
         if_stale="Progress is seen one poll later, far within the timeout.",
         why_shared="It reveals that the writer is frozen.",
     )
-    """The number of iterations of the actor's loop."""
-
-    handled = Slot(
-        Cell.HANDLED,
-        readers="supervisor, raft node",
-        ordering=Ordering.NONE,
-        if_stale="Progress is seen one poll later, far within the timeout.",
-        why_shared="It reveals that the writer is frozen.",
-    )
-    """The number of messages that the actor has handled."""
+    """How often the actor has signalled progress other than by handling messages."""
 
     batches = Slot(
         Cell.BATCHES,
@@ -96,4 +87,4 @@ class ProcessState(SharedState):
     @property
     def progress(self) -> int:
         """A number that changes at least once a second, unless the actor is stuck or busy."""
-        return self.loops + self.handled + self.batches
+        return self.loops + self.batches + self.since_ns

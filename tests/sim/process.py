@@ -150,9 +150,6 @@ class SimLinks:
         self._process.moment()
         return self._process.member.edges.send(self._process.name, receiver, body)
 
-    def note_sent(self, receiver: str, body: object, items: int) -> None:
-        """There is no recorder."""
-
 
 class Process:
     """One process of a member. `actor` is set while it lives."""
@@ -436,10 +433,15 @@ def _construct(actor: Any, context: Any) -> None:
     actor.links = SimLinks(process)
     actor.actor_inbox = process.inbox
     actor.failure = None
-    actor.observer = SimpleNamespace(note=lambda *_: None)
+    actor.send = actor.links.send
+    actor.observer = SimpleNamespace(
+        note=lambda *_: None,
+        peer_received=lambda handler, sender, lane, payloads, size: handler(sender, payloads),
+        peer_sent=lambda *_: None,
+    )
     actor._shm_slots = actor.shm.slots
     actor._block = actor.shm.block(context.name)
-    actor._metrics = actor._block + Cell.METRICS
+    actor.metrics = actor._shm_slots[actor._block + Cell.METRICS :]
     actor._bound = {cls: getattr(actor, name) for cls, name in actor._handlers.items()}
 
 

@@ -1,7 +1,8 @@
 """Serialises messages as MessagePack arrays: [tag, field, ...].
 
 A tag is a number that identifies a message class. The caller supplies the table that maps tags to
-classes, and that table defines the whole wire format.
+classes, and that table defines the whole wire format. Between the actors of a member, the tag
+travels in the frame's header instead of the array (streams.py).
 
 To keep versions compatible, tags are never reused, and a field may only be appended, with a
 default. An older process then ignores unknown fields, and a newer one fills in missing ones.
@@ -12,7 +13,7 @@ with one list per field instead of one object per request.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any
 
@@ -30,43 +31,29 @@ class Codec:
 
     def __init__(self, wire: Mapping[int, type]) -> None:
         assert len(set(wire.values())) == len(wire), "a class has two tags"
-        self._wire = dict(wire)
         self.tags = {cls: tag for tag, cls in wire.items()}
         """The tag of each message class."""
-        self._fields = {cls: _getter(cls) for cls in wire.values()}
-        self._width = {tag: 1 + len(field_names(cls)) for tag, cls in wire.items()}
+        self.getters = {cls: _getter(cls) for cls in wire.values()}
+        """For each message class, the function that returns a message's fields."""
+        self.classes = {tag: (cls, slice(len(field_names(cls)))) for tag, cls in wire.items()}
+        """For each tag, the message class and the slice of the fields that this version knows."""
         self._pack = msgpack.Packer().pack
-
-    def tag(self, message: object) -> int:
-        """Return the tag of a message.
-
-        Raises KeyError for a process-local message, which has none.
-        """
-        return self.tags[type(message)]
-
-    def name(self, tag: int) -> str:
-        """Return the name of the message class with this tag, for display."""
-        cls = self._wire.get(tag)
-        return cls.__name__ if cls else f"?{tag}"
 
     def encode(self, message: object) -> bytes:
         """Serialise a message."""
         cls = type(message)
-        packed: bytes = self._pack((self.tags[cls], *self._fields[cls](message)))
+        packed: bytes = self._pack((self.tags[cls], *self.getters[cls](message)))
         return packed
 
     def decode(self, data: bytes | memoryview) -> Any:
         """Deserialise a message."""
-        return self.rebuilt(msgpack.unpackb(data))
-
-    def rebuilt(self, fields: Sequence[Any]) -> Any:
-        """Build a message from an already unpacked array."""
-        tag = fields[0]
+        array = msgpack.unpackb(data)
+        tag = array[0]
         try:
-            cls = self._wire[tag]
+            cls, known = self.classes[tag]
         except KeyError:
             raise UnknownTagError(tag) from None
-        return cls(*fields[1 : self._width[tag]])
+        return cls(*array[1:][known])
 
 
 def _getter(cls: type) -> Callable[[Any], tuple[Any, ...]]:

@@ -1,26 +1,20 @@
-"""An actor's mailbox: the queue from which pykka takes the actor's next message.
+"""An actor's mailbox, and the loop in which the actor waits for it.
 
-The mailbox merges messages from other actors, which arrive on a ZeroMQ socket (streams.py), with
-messages that originate in this process. The actor's own thread polls the socket. So no second
-thread has to pass messages on, and the actor still handles one message at a time. Received messages
-are moved eagerly into a bounded queue, because libzmq cannot report how many it holds.
+Each turn of the loop has four steps:
 
-The mailbox generates two messages itself:
+1. Wait, with one epoll, for the mailbox's ZeroMQ socket (streams.py), for the other sockets that
+   the actor watches, and for the next timer.
+2. Deliver the waiting messages, at most BATCH_MAX, and run the callbacks of the ready sockets.
+3. Deliver the messages that originate in this process, and a Tick if it is due. A Tick is the
+   actor's timer, and is due at least every `tick_seconds`.
+4. Deliver a Flush. The actor then commits, fsyncs and sends the output of the whole turn, its
+   *batch*. Whatever arrives meanwhile forms the next batch, so group commit needs no timer.
 
-- A Flush is delivered when no message is waiting, or after BATCH_MAX messages. The messages between
-  two Flushes form a *batch*. On a Flush the actor commits, fsyncs and sends the output of the whole
-  batch, so group commit needs no timer.
-- A Tick is the actor's timer, and is delivered at least every `tick_seconds`. There is at most one
-  Tick per batch, so an actor with a slow Tick handler still handles its other messages.
+The actor's own thread runs the loop, so no second thread has to pass messages on.
 
-An actor can ask the mailbox to watch other sockets too. The mailbox waits for all sockets with one
-epoll. It avoids zmq_poll, which queries every socket on each call, because there are several polls
-per batch.
-
-The descriptor of a ZeroMQ socket (ZMQ_FD) is edge-triggered: it does not signal again for messages
-that were left unread. So the mailbox reads its own socket until it is empty before the actor
-blocks. In the middle of a batch, the mailbox instead looks at the message counts that senders keep
-in shared memory. Reading those counts is cheaper than asking the socket whether more has arrived.
+The descriptor of a ZeroMQ socket (ZMQ_FD) is edge-triggered: it signals again only after the socket
+has been found empty. A socket that a turn leaves unfinished is therefore put into the next turn.
+zmq_poll would hide this, but it queries every socket on each call.
 """
 
 from __future__ import annotations
@@ -30,17 +24,23 @@ import select
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from functools import partial
+from math import inf
+from typing import Any, Final
 
 import zmq
 from pykka._envelope import Envelope
 
 from trouped.base.records import message
-from trouped.transport.local.streams import Links, Received, has_more
-from trouped.transport.shm.table import Cell, SharedTable
+from trouped.transport.local.streams import Links
 
 BATCH_MAX: Final = 256
-QUEUE_MAX: Final = 4096
+_READABLE: Final = int(zmq.POLLIN)
+_INTERESTS: Final = {
+    int(zmq.POLLIN): select.EPOLLIN,
+    int(zmq.POLLOUT): select.EPOLLOUT,
+    int(zmq.POLLIN | zmq.POLLOUT): select.EPOLLIN | select.EPOLLOUT,
+}
 
 
 @message
@@ -58,98 +58,44 @@ class Tick:
     now: float
 
 
-_FLUSH: Final = Envelope(Flush())
-_INTERESTS: Final = {
-    int(zmq.POLLIN): select.EPOLLIN,
-    int(zmq.POLLOUT): select.EPOLLOUT,
-    int(zmq.POLLIN | zmq.POLLOUT): select.EPOLLIN | select.EPOLLOUT,
-}
-
-
-class _Watched(NamedTuple):
-    """A watched socket or descriptor, and the callback to run when it is ready."""
-
-    source: int | zmq.Socket[Any]
-    callback: Callable[[], None]
-    events: int
-
-
 class Mailbox:
-    """Supplies an actor's messages to pykka, by implementing pykka's ActorInbox interface.
+    """Waits for an actor's input and delivers it. It is also the actor's inbox for pykka.
 
-    Messages from other actors arrive on the ZeroMQ PULL socket of `links`. Messages from within
-    this process arrive through `put`.
-
-    Invariant: the mailbox blocks only after it has read every socket until empty since that socket
-    last signalled. ZeroMQ would not signal again for messages that were left unread.
+    Frames from other actors arrive on the ZeroMQ PULL socket of `links`, and are passed to
+    `deliver`. Messages from within this process arrive through `put`.
     """
 
-    def __init__(self, links: Links, shm: SharedTable, name: str, *, tick_seconds: float) -> None:
-        self.links = links
-        self._shm_slots = shm.slots
-        block = shm.block(name)
-        self._batches = block + int(Cell.BATCHES)
-        self._items = block + int(Cell.ITEMS)
-        self._tag = block + int(Cell.TAG)
-        self._loops = block + int(Cell.LOOPS)
-        self._tick_seconds = tick_seconds
-        self._next_tick = time.monotonic()
+    def __init__(
+        self, links: Links, deliver: Callable[[bytes], None], *, tick_seconds: float
+    ) -> None:
+        self._links = links
+        self._deliver = deliver
+        self._receive = partial(links.socket.recv, zmq.NOBLOCK)
+        self._events: Callable[[], Any] = partial(links.socket.get, zmq.EVENTS)
+        self._frames: deque[bytes] = deque()
         self._local: deque[Envelope[Any]] = deque()
-        self._queue: deque[Received] = deque()
-        self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._tick_seconds = tick_seconds
+        self._next_tick = 0.0
+        self._due = 0.0  # when step 3 must next run
+        self._unfinished: set[int] = set()  # descriptors of ZeroMQ sockets that may be ready
         self._epoll = select.epoll()
-        self._epoll.register(self._wake, select.EPOLLIN)
-        self._socket = int(links.socket.getsockopt(zmq.FD))
-        self._epoll.register(self._socket, select.EPOLLIN)
-        self._watched: dict[int, _Watched] = {}  # by descriptor
-        self._socket_empty = False  # the socket was empty when it was last checked
-        self._ready: set[int] = set()  # descriptors of watched sockets that may still be ready
-        self._since_flush = 0
-        self._flushed = True
-        self._ticked = False
+        self._socket = _descriptor(links.socket)
+        self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self.callbacks: dict[int, Callable[[], None]] = {}
+        """The function to call when each descriptor is ready."""
+        self.watch(self._socket, self._read)
+        self.watch(self._wake, self._woken)
+        self._continue_later(self._socket)
+        links.needs_tick = self._interrupt_at
 
-    def put(self, envelope: Envelope[Any], /) -> None:
-        """Queue a process-local message, such as a stop request. Any thread may call this."""
-        self._local.append(envelope)
-        os.eventfd_write(self._wake, 1)
-
-    def get(self) -> Envelope[Any]:
-        """Return the actor's next message, which may be a generated Flush or Tick.
-
-        If no message is waiting, the current batch is first ended with a Flush. Only the call after
-        that blocks.
-        """
-        while True:
-            if self._local:
-                return self._local.popleft()
-            now = time.monotonic()
-            if now >= self._next_tick and not self._ticked:
-                self._ticked = True
-                self._next_tick = now + self._tick_seconds
-                self.links.tick(now)
-                self._flushed = False
-                return Envelope(Tick(now))
-            if self._queue and self._since_flush < BATCH_MAX:
-                return self._take()
-            if not self._flushed:
-                if self._watched:
-                    self._poll(0.0)
-                elif self.links.has_pending():
-                    self._drain()
-                if self._queue and self._since_flush < BATCH_MAX:
-                    return self._take()
-                self._since_flush = 0
-                self._flushed = True
-                self._ticked = False
-                self._shm_slots[self._batches] += 1
-                return _FLUSH
-            self._since_flush = 0
-            if not self._socket_empty:
-                self._read_until_empty()
-            elif self._ready:
-                self._poll(0.0)
-            elif not self._queue:
-                self._wait(now)
+    def run(self, handle: Callable[[Envelope[Any]], bool], flush: Callable[[], None]) -> None:
+        """Run the loop until `handle`, which is given local messages and Ticks, returns False."""
+        poll, callback_of, monotonic = self._epoll.poll, self.callbacks.get, time.monotonic
+        while monotonic() < self._due or self._run_due(handle):
+            flush()
+            pause = self._due - monotonic()
+            for descriptor, _ in poll(pause if pause > 0.0 else 0.0):
+                callback_of(descriptor, _unwatched)()
 
     def watch(
         self,
@@ -162,114 +108,108 @@ class Mailbox:
         The actor then gets a Flush message, so that it can commit and send the callback's work.
         """
         if isinstance(source, int):
-            descriptor, wanted = source, _INTERESTS[int(events)]
-        else:
-            descriptor, wanted = int(source.getsockopt(zmq.FD)), select.EPOLLIN
-        self._watched[descriptor] = _Watched(source, callback, int(events))
-        self._epoll.register(descriptor, wanted)
-        if not isinstance(source, int):
-            self._ready.add(descriptor)
+            self._epoll.register(source, _INTERESTS[events])
+            self.callbacks[source] = callback
+            return
+        descriptor = _descriptor(source)
+
+        def signalled() -> None:
+            if _is_ready(source, events):
+                callback()
+                if descriptor in self.callbacks and _is_ready(source, events):
+                    self._continue_later(descriptor)
+
+        self.watch(descriptor, signalled)
+        self._continue_later(descriptor)
 
     def unwatch(self, source: int | zmq.Socket[Any]) -> None:
         """Stop watching `source`. Call this before closing it."""
-        for descriptor, watched in self._watched.items():
-            if watched.source is source or descriptor == source:
-                del self._watched[descriptor]
-                self._epoll.unregister(descriptor)
-                self._ready.discard(descriptor)
-                return
+        descriptor = source if isinstance(source, int) else _descriptor(source)
+        if self.callbacks.pop(descriptor, None) is not None:
+            self._epoll.unregister(descriptor)
+            self._unfinished.discard(descriptor)
 
     def wake_at(self, when: float) -> None:
         """Deliver the actor's next Tick (timer message) no later than `when` (CLOCK_MONOTONIC)."""
         if when < self._next_tick:
             self._next_tick = when
+            self._interrupt_at(when)
+
+    def peek(self) -> list[bytes]:
+        """Return the frames that have been read but not delivered. Any thread may call this."""
+        return list(self._frames)
+
+    # --- pykka's ActorInbox -----------------------------------------------------------------------
+
+    def put(self, envelope: Envelope[Any], /) -> None:
+        """Queue a process-local message, such as a stop request. Any thread may call this."""
+        self._local.append(envelope)
+        os.eventfd_write(self._wake, 1)
 
     def empty(self) -> bool:
-        """Return whether no process-local message is queued.
-
-        After the actor has stopped, pykka uses this method to find the remaining messages and
-        reject them.
-        """
+        """Return whether no process-local message is queued."""
         return not self._local
 
-    def peek(self) -> list[Received]:
-        """Return the queued messages that have not been handled yet. Any thread may call this."""
-        return list(self._queue)
+    def get(self) -> Envelope[Any]:
+        """Take a process-local message. pykka rejects those that are left when the actor stops."""
+        return self._local.popleft()
 
-    def _take(self) -> Envelope[Any]:
-        received = self._queue.popleft()
-        self.links.handled(received[0])
-        self.links.taken = received
-        self._since_flush += 1
-        self._flushed = False
-        self._shm_slots[self._items] += received[2]
-        return Envelope(received[1])
+    # --- the steps of a turn ----------------------------------------------------------------------
 
-    def _poll(self, seconds: float) -> None:
-        """Wait up to `seconds`, queue the received frames, and run the callbacks that are ready."""
-        ready = self._ready
-        readable = False
-        for descriptor, _ in self._epoll.poll(seconds):
-            if descriptor == self._socket:
-                readable = True
-            elif descriptor == self._wake:
-                os.eventfd_read(self._wake)
-            else:
-                ready.add(descriptor)
-        if readable or (not self._socket_empty and self.links.has_pending()):
-            self._drain()
-        for descriptor in tuple(ready) if ready else ():
-            self._call_back(descriptor)
-
-    def _read_until_empty(self) -> None:
-        """Read the socket until it is empty or the queue is full."""
-        while len(self._queue) < QUEUE_MAX:
-            if not has_more(self.links.socket):
-                self._socket_empty = True
-                return
-            self._drain()
-
-    def _drain(self) -> None:
-        """Move frames from the ZeroMQ socket into the mailbox's queue.
-
-        After the first frame, reading continues only while the senders' message counters in shared
-        memory show that another frame is waiting, and while the queue has room.
-        """
-        links = self.links
-        receive, queue = links.socket.recv, self._queue
-        self._socket_empty = False
+    def _read(self) -> None:
+        """Deliver the frames that are waiting. All are read first, so that `peek` can show them."""
+        frames = self._frames
         try:
-            for _ in range(QUEUE_MAX - len(queue)):
-                accepted = links.accept(receive(zmq.NOBLOCK))
-                if accepted is not None:
-                    queue.append(accepted)
-                else:
-                    self._flushed = False  # a stream may have opened; a Flush sends its backlog
-                if not links.has_pending():
-                    return
+            frames.append(self._receive())
+            while self._events() & _READABLE:  # much cheaper than catching zmq.Again
+                if len(frames) == BATCH_MAX:
+                    self._continue_later(self._socket)
+                    break
+                frames.append(self._receive())
         except zmq.Again:
-            self._socket_empty = True
+            pass  # the descriptor also signals events other than a frame, such as a new connection
+        while frames:
+            self._deliver(frames.popleft())
 
-    def _call_back(self, descriptor: int) -> None:
-        watched = self._watched.get(descriptor)
-        if watched is None:  # another callback has just unwatched it
-            return
-        source = watched.source
-        if isinstance(source, int):
-            self._ready.discard(descriptor)
-        elif not source.getsockopt(zmq.EVENTS) & watched.events:  # type: ignore[operator]
-            self._ready.discard(descriptor)
-            return
-        watched.callback()
-        self._flushed = False
+    def _continue_later(self, descriptor: int) -> None:
+        """Run the callback of a ZeroMQ socket in the next turn, even if it does not signal."""
+        self._unfinished.add(descriptor)
+        os.eventfd_write(self._wake, 1)
 
-    def _wait(self, now: float) -> None:
-        self._shm_slots[self._tag] = 0
-        until = self._next_tick
-        hello = self.links.next_hello()
-        if hello is not None:
-            until = min(until, hello)
-        self._poll(max(0.0, until - now))
-        if hello is not None:
-            self.links.tick(time.monotonic())
-        self._shm_slots[self._loops] += 1
+    def _woken(self) -> None:
+        os.eventfd_read(self._wake)
+        if self._local:
+            self._due = 0.0
+        unfinished, self._unfinished = self._unfinished, set()
+        for descriptor in unfinished:
+            self.callbacks.get(descriptor, _unwatched)()
+
+    def _interrupt_at(self, when: float) -> None:
+        self._due = min(self._due, when)
+
+    def _run_due(self, handle: Callable[[Envelope[Any]], bool]) -> bool:
+        """Deliver local messages and the Tick, and repeat Hellos. Return whether to go on."""
+        while self._local:
+            if not handle(self._local.popleft()):
+                return False
+        now = time.monotonic()
+        self._links.tick(now)
+        if now >= self._next_tick:
+            self._next_tick = now + self._tick_seconds
+            if not handle(Envelope(Tick(now))):
+                return False
+        hello = self._links.next_hello()
+        self._due = min(self._next_tick, inf if hello is None else hello)
+        return True
+
+
+def _descriptor(socket: zmq.Socket[Any]) -> int:
+    return int(socket.getsockopt(zmq.FD))
+
+
+def _is_ready(socket: zmq.Socket[Any], events: int) -> bool:
+    return bool(int(socket.getsockopt(zmq.EVENTS)) & int(events))
+
+
+def _unwatched() -> None:
+    """Stands in for the callback of a descriptor that another callback has just unwatched."""

@@ -22,34 +22,38 @@ of an actor's process, and is numbered. The protocol is:
 Invariants: there is at most one incoming and one outgoing stream per neighbour. Sequence numbers
 start at 0 and increase by 1. A stream id is (receiver incarnation << 32) + epoch, where the epoch
 counts the streams that the receiver has opened. So an id is never reused.
+
+A *frame* is one ZeroMQ message. It holds the header that both actors copy into their flight
+recorders (transport/shm/recorder.py), the stream id, and the message's fields in MessagePack.
 """
 
 from __future__ import annotations
 
-import struct
 import time
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
+from struct import Struct
 from typing import Any, Final
 
 import zmq
+from msgpack import Packer, unpackb
 
 from trouped.base.records import message
 from trouped.transport.local.address import mailbox_address
 from trouped.transport.local.codec import Codec
 from trouped.transport.local.edge_faults import EdgeFaults
-from trouped.transport.shm.recorder import Kind, Recorder
-from trouped.transport.shm.table import Cell, Edge, SharedTable
+from trouped.transport.shm.recorder import HEADER, Kind, Recorder
+from trouped.transport.shm.table import EDGE_SLOTS, Cell, Edge, SharedTable
 
-Received = tuple[str, Any, int, int, int, int]
-"""A received message: (sender, message, item count, send time in ns, sequence, size in bytes)."""
 Correlations = Mapping[type, Callable[[Any], int]]
-_HEADER: Final = struct.Struct("<BIQQIQ")
-"""The frame header: sender, incarnation, stream, sequence, item count, send time in ns."""
+_HEADER: Final = Struct(HEADER.format + "Q")
+"""The flight recorder's header, and the stream id."""
+_ROUTING: Final = Struct("<BB9xI6xQQQ")
+"""The part of the header that a receiver needs: tag, sender, items, send time, sequence, stream."""
+assert _ROUTING.size == _HEADER.size
+_FIELDS: Final = slice(_HEADER.size, None)
 _DATAGRAM: Final = 0
-_OUT: Final = int(Kind.OUT)
-_DROPPED: Final = int(Kind.DROPPED)
-_READABLE: Final = int(zmq.POLLIN)
 # Plain integers for the hot path, where an enum lookup would cost more than the update itself.
 _SENT: Final = int(Edge.SENT)
 _SENT_BYTES: Final = int(Edge.SENT_BYTES)
@@ -92,27 +96,27 @@ class Welcome:
 
 
 class _Incoming:
-    __slots__ = (
-        *("answered", "expected", "incarnation", "next_hello", "pause", "hellos_sent", "stream"),
-        "taken_late",
-    )
+    """The stream from one neighbour. `counters[Edge.HANDLED]` is the next sequence number."""
 
-    def __init__(self) -> None:
+    def __init__(self, counters: memoryview) -> None:
+        self.counters = counters
         self.stream = 0
         self.incarnation = 0
-        self.expected = 0
         self.answered = False
         self.next_hello = 0.0
         self.pause = HELLO_SECONDS_MIN
         self.hellos_sent = 0
-        self.taken_late = 0
-        """The number of messages from ended streams that are queued but not yet handled."""
 
 
 class _Outgoing:
-    __slots__ = ("dropped", "incarnation", "sequence", "socket", "stream")
+    """The stream to one neighbour, whose position in shared memory is `position`."""
 
-    def __init__(self) -> None:
+    transmit: Callable[[bytes], object]
+    """Sends a frame on `socket`, or raises zmq.Again."""
+
+    def __init__(self, counters: memoryview, position: int) -> None:
+        self.counters = counters
+        self.position = position
         self.stream = 0
         self.incarnation = 0
         self.sequence = 0
@@ -123,7 +127,7 @@ class _Outgoing:
 def has_more(socket: zmq.Socket[bytes]) -> bool:
     """Return whether a frame is ready to read. This costs half as much as catching zmq.Again."""
     events: int = socket.getsockopt(zmq.EVENTS)  # type: ignore[assignment]
-    return bool(events & _READABLE)
+    return bool(events & int(zmq.POLLIN))
 
 
 class Links:
@@ -155,36 +159,38 @@ class Links:
         in the flight recorder, the actor's ring buffer of recent messages.
         """
         self.recorder = Recorder(shm, name, incarnation)
-        self.taken: Received | None = None
-        """The stream message last taken from the mailbox, until the actor starts handling it."""
         self.on_sent: Callable[[str, Any, int, int, int, int], None] | None = None
         """An optional tracing hook that is called for each message that this actor sends.
 
         The hook receives (receiver, message, item count, send time, sequence number, size).
         """
-        self.correlations: Correlations = correlations or {}
+        self.needs_tick: Callable[[float], None] = lambda when: None
+        """Called with a time at which `tick` must run, whenever `next_hello` may have changed."""
         self.faults: EdgeFaults | None = None
+        self._sent = self.recorder.messages(Kind.OUT)
+        self._dropped = self.recorder.messages(Kind.DROPPED)
         self._shm = shm
-        self._shm_slots = shm.slots
         self._name = name
         self._incarnation = incarnation
         self._run_dir = run_dir
-        self._codec = codec
+        self._pack = Packer().pack
+        self._classes = codec.classes
+        self._encodings = {
+            cls: (tag, codec.getters[cls], (correlations or {}).get(cls, lambda _: 0))
+            for cls, tag in codec.tags.items()
+        }
         self._have = have
         self._welcome = welcome
         self._clock = clock
         self._epoch = 0
         self._position = shm.position(name)
-        self._incoming = {neighbour: _Incoming() for neighbour in neighbours}
-        self._outgoing = {neighbour: _Outgoing() for neighbour in self._incoming}
-        self._positions = {peer: shm.position(peer) for peer in self._incoming}
-        self._edges_out = {peer: shm.edge(name, peer) for peer in self._incoming}
-        self._edges_in = {peer: shm.edge(peer, name) for peer in self._incoming}
-        self._senders = [
-            (edge + _SENT, self._incoming[peer]) for peer, edge in self._edges_in.items()
-        ]
+        self._incoming = {peer: _Incoming(_counters(shm, peer, name)) for peer in neighbours}
+        self._outgoing = {
+            peer: _Outgoing(_counters(shm, name, peer), shm.position(peer))
+            for peer in self._incoming
+        }
+        self._by_position = {shm.position(peer): state for peer, state in self._incoming.items()}
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
-        self._waiting = True
         self.socket = self._context.socket(zmq.PULL)
         self.socket.setsockopt(zmq.LINGER, 0)
         self.socket.setsockopt(zmq.RCVHWM, SEND_HWM)
@@ -201,12 +207,9 @@ class Links:
         `tick` is needed to repeat an unanswered Hello (a request to open a message stream), or to
         send a frame that an injected fault has delayed.
         """
-        if self.faults is not None and (due := self.faults.next_due) is not None:
-            return due
-        if not self._waiting:
-            return None
         times = [state.next_hello for state in self._incoming.values() if not state.answered]
-        self._waiting = bool(times)
+        if self.faults is not None and (due := self.faults.next_due) is not None:
+            times.append(due)
         return min(times, default=None)
 
     def tick(self, now: float) -> None:
@@ -233,126 +236,98 @@ class Links:
     def send(self, receiver: str, body: object, items: int = 1) -> bool:
         """Send a message without blocking; return False if it was dropped (which is counted)."""
         out = self._outgoing[receiver]
-        edge = self._edges_out[receiver]
-        if out.socket is None or not out.stream:
-            self._shm_slots[edge + Edge.DROPPED] += 1
+        counters = out.counters
+        if not out.stream:
+            counters[Edge.DROPPED] += 1
             return False
-        data = self._codec.encode(body)
-        now, sequence = time.monotonic_ns(), out.sequence
-        header = _HEADER.pack(self._position, self._incarnation, out.stream, sequence, items, now)
-        out.sequence = sequence + 1
-        slots = self._shm_slots
+        tag, fields, correlation = self._encodings[type(body)]
+        data = self._pack(fields(body))
+        size = len(data)
+        now = time.monotonic_ns()
+        sequence = out.sequence
+        out.sequence = sent = sequence + 1
+        header = _HEADER.pack(
+            tag,
+            self._position,
+            out.position,
+            correlation(body),
+            items,
+            size,
+            getattr(body, "operations", 0),
+            now,
+            sequence,
+            out.stream,
+        )
         try:
             if self.faults is None:
-                out.socket.send(header + data, zmq.NOBLOCK)
+                out.transmit(header + data)
             else:
-                self._send_faulty(self.faults, receiver, body, out, header + data)
+                self._send_faulty(self.faults, receiver, tag, header + data)
         except zmq.Again:
             out.dropped += 1
-            slots[edge + Edge.DROPPED] += 1
-            self._record(_DROPPED, receiver, body, items, now, sequence, len(data))
+            counters[Edge.DROPPED] += 1
+            next(self._dropped)(header, now, 0)
             return False
-        if self.recorder.enabled:
-            self._record(_OUT, receiver, body, items, now, sequence, len(data))
-        slots[edge + _SENT] = out.sequence
-        slots[edge + _SENT_BYTES] += len(data)
-        slots[edge + _SENT_ITEMS] += items
+        next(self._sent)(header, now, 0)
+        counters[_SENT] = sent
+        counters[_SENT_BYTES] += size
+        counters[_SENT_ITEMS] += items
+        if self.on_sent is not None:
+            self.on_sent(receiver, body, items, now, sequence, size)
         return True
 
-    def _send_faulty(
-        self, faults: EdgeFaults, receiver: str, body: Any, out: _Outgoing, frame: bytes
-    ) -> None:
+    def _send_faulty(self, faults: EdgeFaults, receiver: str, tag: int, frame: bytes) -> None:
+        out = self._outgoing[receiver]
         socket = out.socket
         assert socket is not None
         faults.send(
             receiver,
-            self._codec.tag(body),
+            tag,
             out.stream,
             frame,
             lambda held: None if socket.closed else socket.send(held, zmq.NOBLOCK),
         )
+        if (due := faults.next_due) is not None:
+            self.needs_tick(due)
 
-    def note_sent(self, receiver: str, body: Any, items: int) -> None:
-        """Record a message as sent to actor `receiver`, without sending it.
-
-        The record goes into the flight recorder, this actor's ring buffer of recent messages. This
-        is for messages that went straight to another member over a direct TCP connection, instead
-        of through `receiver`.
-        """
-        if self.recorder.enabled:
-            size = sum(map(len, body.payloads))
-            self._record(_OUT, receiver, body, items, time.monotonic_ns(), 0, size)
-
-    def _record(
-        self, kind: int, receiver: str, body: Any, items: int, now: int, sequence: int, size: int
-    ) -> None:
-        correlate = self.correlations.get(type(body))
-        correlation = operations = 0
-        if correlate is not None:
-            correlation, operations = correlate(body), getattr(body, "operations", 0)
-        self.recorder.note(
-            kind,
-            self._codec.tags[type(body)],
-            self._positions[receiver],
-            sequence,
-            items,
-            size,
-            correlation,
-            now,
-            0,
-            0,
-            operations,
-        )
-        if self.on_sent is not None and kind == _OUT:
-            self.on_sent(receiver, body, items, now, sequence, size)
-
-    def accept(self, frame: bytes) -> Received | None:
-        """Check a received frame's stream id and sequence number, and return its message.
+    def accept(self, frame: bytes) -> tuple[Any, int, int] | None:
+        """Count a received frame as handled, and return its message, tag and send time in ns.
 
         Returns None for a Hello (a request to open a stream), which is handled here, and for a
         frame that does not belong to the sender's current stream. A frame that is out of sequence
         also yields None, and makes this actor request a new stream.
         """
-        position, incarnation, stream, sequence, items, sent_ns = _HEADER.unpack_from(frame)
-        sender = self._shm.names[position]
-        payload = memoryview(frame)[_HEADER.size :]
+        tag, sender, items, sent_ns, sequence, stream = _ROUTING.unpack_from(frame)
+        cls, known = self._classes[tag]
+        body = cls(*unpackb(memoryview(frame)[_FIELDS])[known])
         if stream == _DATAGRAM:
-            self._on_hello(self._codec.decode(payload))
+            self._on_hello(body)
             return None
-        state = self._incoming[sender]
-        edge = self._edges_in[sender]
+        state = self._by_position[sender]
         if stream != state.stream:
             return None
-        if sequence != state.expected:
-            self._shm_slots[edge + Edge.GAPS] += 1
-            self._open_incoming(sender)
+        counters = state.counters
+        if sequence != counters[_HANDLED]:
+            counters[Edge.GAPS] += 1
+            self._open_incoming(self._shm.names[sender])
             return None
-        state.expected += 1
-        body = self._codec.decode(payload)
-        if sequence == 0:
+        if not sequence:  # the Welcome
             state.answered = True
-            state.incarnation = incarnation
-        self._shm_slots[edge + _HANDLED_ITEMS] += items
-        return sender, body, items, sent_ns, sequence, len(payload)
+            state.incarnation = body.incarnation
+        counters[_HANDLED] = sequence + 1
+        counters[_HANDLED_ITEMS] += items
+        return body, tag, sent_ns
 
-    def handled(self, sender: str) -> None:
-        """Count one message from `sender` as handled, which lowers the mailbox depth."""
-        state = self._incoming[sender]
-        if state.taken_late:  # from an ended stream, which has already counted it
-            state.taken_late -= 1
-        else:
-            self._shm_slots[self._edges_in[sender] + _HANDLED] += 1
+    def inspect(self, frame: bytes) -> tuple[str, Any, int, int, int, int]:
+        """Return a frame's sender, message, item count, send time, sequence number and size.
 
-    def has_pending(self) -> bool:
-        """Return whether shared memory shows a sent message that has not been received yet.
-
-        This is only a hint, but it costs a twentieth as much as querying the socket.
+        This changes nothing, so any thread may call it.
         """
-        slots = self._shm_slots
-        for edge, state in self._senders:  # noqa: SIM110  # a generator costs three times as much
-            if slots[edge] > state.expected:
-                return True
-        return False
+        tag, sender, items, sent_ns, sequence, _ = _ROUTING.unpack_from(frame)
+        cls, known = self._classes[tag]
+        data = memoryview(frame)[_FIELDS]
+        body = cls(*unpackb(data)[known])
+        return self._shm.names[sender], body, items, sent_ns, sequence, len(data)
 
     def reopen(self, sender: str) -> None:
         """Ask another actor to restart its message stream from what this actor has received."""
@@ -367,25 +342,20 @@ class Links:
 
     def _open_incoming(self, peer: str) -> None:
         state = self._incoming[peer]
-        slots, edge = self._shm_slots, self._edges_in[peer]
-        handled = slots[edge + Edge.HANDLED]
-        if state.stream:
-            state.taken_late += state.expected - handled
-            handled = state.expected
         self._epoch += 1
         state.stream = (self._incarnation << 32) + self._epoch
-        state.expected = 0
         state.answered = False
         state.pause = HELLO_SECONDS_MIN
         state.hellos_sent = 0
-        self._waiting = True
-        slots[edge + Edge.HANDLED_ENDED] += handled
-        slots[edge + Edge.HANDLED_STREAM] = state.stream
-        slots[edge + Edge.HANDLED] = 0
+        counters = state.counters
+        counters[Edge.HANDLED_ENDED] += counters[Edge.HANDLED]
+        counters[Edge.HANDLED_STREAM] = state.stream
+        counters[Edge.HANDLED] = 0
         self._send_hello(peer, state, self._clock())
 
     def _send_hello(self, peer: str, state: _Incoming, now: float) -> None:
         state.next_hello = now + state.pause
+        self.needs_tick(state.next_hello)
         state.pause = min(HELLO_SECONDS_MAX, 2 * state.pause)
         state.hellos_sent += 1
         incarnation = self._shm.get(peer, Cell.INCARNATION)
@@ -396,12 +366,12 @@ class Links:
         if out.socket is None or out.incarnation != incarnation:
             self._connect(peer, incarnation)
         hello = Hello(self._name, self._incarnation, state.stream, self._have(peer))
-        header = _HEADER.pack(self._position, self._incarnation, _DATAGRAM, 0, 0, 0)
-        assert out.socket is not None
+        tag, fields, _ = self._encodings[Hello]
+        header = _ROUTING.pack(tag, self._position, 0, time.monotonic_ns(), 0, _DATAGRAM)
         try:
-            out.socket.send(header + self._codec.encode(hello), zmq.NOBLOCK)
+            out.transmit(header + self._pack(fields(hello)))
         except zmq.Again:
-            self._shm_slots[self._edges_out[peer] + Edge.DROPPED] += 1
+            out.counters[Edge.DROPPED] += 1
 
     def _connect(self, peer: str, incarnation: int) -> None:
         out = self._outgoing[peer]
@@ -413,6 +383,8 @@ class Links:
         out.socket.setsockopt(zmq.RECONNECT_IVL, 1)
         out.socket.setsockopt(zmq.RECONNECT_IVL_MAX, 10)
         out.socket.connect(mailbox_address(self._run_dir, peer, incarnation))
+        # The backend's method, because pyzmq's Python wrapper adds only options that are not used.
+        out.transmit = partial(zmq.backend.Socket.send, out.socket, flags=int(zmq.NOBLOCK))
         out.incarnation = incarnation
         out.stream = 0
 
@@ -425,16 +397,21 @@ class Links:
             return  # from a dead incarnation
         if out.socket is None or out.incarnation != hello.incarnation:
             self._connect(peer, hello.incarnation)
-        slots, edge = self._shm_slots, self._edges_out[peer]
+        counters = out.counters
         # If this process has sent nothing yet, the previous stream was an earlier incarnation's.
-        sent = out.sequence - out.dropped if out.sequence else slots[edge + Edge.SENT]
+        sent = out.sequence - out.dropped if out.sequence else counters[Edge.SENT]
         out.stream = hello.stream
         out.sequence = out.dropped = 0
-        slots[edge + Edge.SENT_ENDED] += sent
-        slots[edge + Edge.SENT] = 0
-        slots[edge + Edge.SENT_STREAM] = hello.stream
+        counters[Edge.SENT_ENDED] += sent
+        counters[Edge.SENT] = 0
+        counters[Edge.SENT_STREAM] = hello.stream
         info = self._welcome(peer, hello.have)
         self.send(peer, Welcome(self._name, self._incarnation, info), 0)
         state = self._incoming[peer]
         if state.answered and state.incarnation != hello.incarnation:
             self._open_incoming(peer)
+
+
+def _counters(shm: SharedTable, sender: str, receiver: str) -> memoryview:
+    first = shm.edge(sender, receiver)
+    return shm.slots[first : first + EDGE_SLOTS]

@@ -3,10 +3,14 @@
 Records are binary, have a fixed size and contain no payload. Only the actor's own thread writes
 them. Any process may read them while the actor is busy, stuck or dead, even after SIGKILL.
 
-A received message is recorded when its handler starts, with `work_ns` 0, and `work_ns` is filled in
-when the handler returns. An unfinished record therefore shows what a dead actor was handling. The
-actor's own Flush (end of batch) and Tick (timer) messages are recorded only after they have been
-handled, and only if they were slow or ended a batch that had messages.
+A record is a message's header, copied as it travels between the actors, and the times at which the
+work on the message began and ended. Writing one takes a single call into C. Durations and all else
+that can be derived are computed when the records are read.
+
+A received message is recorded when its handler starts, and again, in the same place, when the
+handler returns. An unfinished record therefore shows what a dead actor was handling. The actor's
+own Flush (end of batch) and Tick (timer) messages are recorded only after they have been handled,
+and only if they were slow or ended a batch that had messages.
 
 A reader may see a record while it is being written. The reader skips any record whose `number` is
 not among the latest 256 (RECORDS). A torn record is still possible, but harmless.
@@ -14,18 +18,29 @@ not among the latest 256 (RECORDS). A torn record is still possible, but harmles
 
 from __future__ import annotations
 
-import struct
+from collections.abc import Callable, Iterator
 from enum import IntEnum
+from functools import partial
+from itertools import count, cycle, repeat
+from struct import Struct
 from typing import Final
 
 from trouped.base.records import frozen
-from trouped.transport.shm.table import RECORD_BYTES, RECORDS, SharedTable
+from trouped.transport.shm.table import RECORD_BYTES, RECORDER_SLOTS, RECORDS, SharedTable
 
-_RECORD: Final = struct.Struct("<QQQQQQIIHBBHH")
-_WORK_SLOT: Final = 3
-_U32: Final = (1 << 32) - 1
+HEADER: Final = Struct("<BBBQIIHQQ")
+"""A message's tag, sender, receiver, correlation, items, size, operations, send time, sequence."""
+_RECORD: Final = Struct("<QHB BBBQIIHQQ QQ")
+"""A record's number, incarnation and kind; a header; and the times of the beginning and the end."""
+_OF_MESSAGE: Final = Struct(f"<QHB {HEADER.size}s QQ")
+"""A record whose header is already packed."""
+_OF_EVENT: Final = Struct("<QHB BBBQIIH16x QQ")
+"""A record without a send time and a sequence number."""
+assert _RECORD.size == _OF_MESSAGE.size == _OF_EVENT.size == RECORD_BYTES
 _U16: Final = (1 << 16) - 1
-assert _RECORD.size == RECORD_BYTES
+
+Writers = Iterator[Callable[..., None]]
+"""Each `next` reserves a record and returns a function that writes it, or writes it again."""
 
 
 class Kind(IntEnum):
@@ -46,8 +61,8 @@ class Record:
     Times are CLOCK_MONOTONIC in nanoseconds. `peer` identifies the actor at the other end by its
     position in shared memory, and `size` is the payload size in bytes. `correlation` links related
     messages (see actors.runtime.instrumentation). `wait_ns` is 0 except for received messages.
-    `operations` is a bit mask of the operations (kv.operations) in a sent message or a finished
-    batch (Flush), or is 0 if unknown. `incarnation` holds the lowest 16 bits of the number that
+    `operations` is a bit mask of the operations (kv.operations) in a message or a finished batch
+    (Flush), or is 0 if unknown. `incarnation` holds the lowest 16 bits of the number that
     distinguishes the actor's restarts.
     """
 
@@ -67,59 +82,33 @@ class Record:
 
 
 class Recorder:
-    """Writes one actor's flight recorder. Callers skip recording while `enabled` is false."""
-
-    __slots__ = ("_base", "_count", "_count_slot", "_incarnation", "_map", "_shm_slots", "enabled")
+    """Writes one actor's flight recorder, continuing after the records of earlier incarnations."""
 
     def __init__(self, shm: SharedTable, name: str, incarnation: int) -> None:
-        self._map = shm.buffer
-        self._shm_slots = shm.slots
-        self._count_slot = shm.recorder(name)
-        self._base = 8 * (self._count_slot + 1)
-        self._count = self._shm_slots[self._count_slot]
+        self._buffer = shm.buffer
         self._incarnation = incarnation & _U16
-        self.enabled = True
-
-    def note(
-        self,
-        kind: int,
-        tag: int,
-        peer: int,
-        sequence: int,
-        items: int,
-        size: int,
-        correlation: int,
-        time_ns: int,
-        wait_ns: int = 0,
-        work_ns: int = 0,
-        operations: int = 0,
-    ) -> int:
-        """Write one record, and return the shared-memory index of its `work_ns` field.
-
-        The caller stores the handling time at that index once the message has been handled.
-        """
-        count = self._count
-        self._count = count + 1
-        offset = self._base + (count & (RECORDS - 1)) * RECORD_BYTES
-        _RECORD.pack_into(
-            self._map,
-            offset,
-            count + 1,
-            time_ns,
-            wait_ns,
-            work_ns,
-            sequence,
-            correlation,
-            items & _U32,
-            size & _U32,
-            tag,
-            peer,
-            kind,
-            self._incarnation,
-            operations,
+        newest, first = newest_number(shm, name), 8 * shm.recorder(name)
+        self._numbers = count(newest + 1)
+        self._offsets = cycle(
+            [first + (newest + n) % RECORDS * RECORD_BYTES for n in range(RECORDS)]
         )
-        self._shm_slots[self._count_slot] = count + 1
-        return (offset >> 3) + _WORK_SLOT
+
+    def messages(self, kind: Kind) -> Writers:
+        """Return writers that take (header or frame, began, ended). An end of 0 means none."""
+        return self._writers(_OF_MESSAGE, kind)
+
+    def events(self, kind: Kind, *constants: int) -> Writers:
+        """Return writers for what has no header, because it did not come through a mailbox.
+
+        An event's values are (tag, sender, receiver, correlation, items, size, operations, began,
+        ended). `constants` are the first few of them, and each writer takes the others.
+        """
+        return self._writers(_OF_EVENT, kind, *constants)
+
+    def _writers(self, layout: Struct, kind: Kind, *constants: int) -> Writers:
+        place = repeat(self._buffer), self._offsets, self._numbers
+        values = map(repeat, (self._incarnation, int(kind), *constants))
+        return map(partial, repeat(layout.pack_into), *place, *values)
 
 
 def records(shm: SharedTable, name: str, since_ns: int = 0) -> list[Record]:
@@ -127,33 +116,46 @@ def records(shm: SharedTable, name: str, since_ns: int = 0) -> list[Record]:
 
     Records of work that had ended before `since_ns` are omitted.
     """
-    first = shm.recorder(name)
-    raw = bytes(shm.buffer[8 * first : 8 * (first + 1) + RECORDS * RECORD_BYTES])
-    count = int.from_bytes(raw[:8], "little")
-    oldest = max(1, count - RECORDS + 1)
-    kept = [
-        one
-        for one in _RECORD.iter_unpack(raw[8:])
-        if one[1] + one[_WORK_SLOT] >= since_ns and oldest <= one[0] <= count + 1
-    ]
-    return [Record(*fields) for fields in sorted(kept)]
-
-
-def newest_number(shm: SharedTable, name: str) -> int:
-    """Return the number of an actor's newest record, or 0 if it has none."""
-    return shm.slots[shm.recorder(name)]
-
-
-def oldest_ns(shm: SharedTable, name: str) -> int:
-    """Return the time of an actor's oldest record, or 0 if none has been overwritten yet."""
-    first = shm.recorder(name)
-    count = shm.slots[first]
-    offset = 8 * (first + 1) + count % RECORDS * RECORD_BYTES
-    return int(_RECORD.unpack_from(shm.buffer, offset)[1]) if count > RECORDS else 0
+    stored = _stored(shm, name, newest_number(shm, name) - RECORDS)
+    return [Record(*_fields(one)) for one in stored if one[-2] >= since_ns or one[-1] >= since_ns]
 
 
 def fields_since(shm: SharedTable, name: str, number: int) -> list[tuple[int, ...]]:
     """Return the fields of the records after `number`, oldest first; at most RECORDS."""
+    return [*map(_fields, _stored(shm, name, number))]
+
+
+def newest_number(shm: SharedTable, name: str) -> int:
+    """Return the number of an actor's newest record, or 0 if it has none."""
     first = shm.recorder(name)
-    raw = bytes(shm.buffer[8 * (first + 1) : 8 * (first + 1) + RECORDS * RECORD_BYTES])
-    return sorted(fields for fields in _RECORD.iter_unpack(raw) if fields[0] > number)
+    return max(shm.slots[first : first + RECORDER_SLOTS : RECORD_BYTES // 8])
+
+
+def oldest_ns(shm: SharedTable, name: str) -> int:
+    """Return the time of an actor's oldest record, or 0 if none has been overwritten yet."""
+    newest = newest_number(shm, name)
+    offset = 8 * shm.recorder(name) + newest % RECORDS * RECORD_BYTES
+    return int(_RECORD.unpack_from(shm.buffer, offset)[-2]) if newest > RECORDS else 0
+
+
+def _stored(shm: SharedTable, name: str, after: int) -> list[tuple[int, ...]]:
+    """Return the raw records whose numbers are above `after`, oldest first.
+
+    A record whose beginning is 0 is unused, or is being written.
+    """
+    first = 8 * shm.recorder(name)
+    raw = bytes(shm.buffer[first : first + RECORDS * RECORD_BYTES])
+    return sorted(
+        [one for one in _RECORD.iter_unpack(raw) if one[0] > after and one[2] and one[-2]]
+    )
+
+
+def _fields(stored: tuple[int, ...]) -> tuple[int, ...]:
+    """Derive the fields of a Record from a raw record."""
+    number, incarnation, kind, tag, sender, receiver, correlation, items, size = stored[:9]
+    operations, sent, sequence, began, ended = stored[9:]
+    wait = max(0, began - sent) if sent else 0
+    work = max(1, ended - began) if ended else 0
+    peer = sender if kind == Kind.IN else receiver
+    message = sequence, correlation, items, size, tag, peer
+    return number, began, wait, work, *message, kind, incarnation, operations

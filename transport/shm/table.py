@@ -34,7 +34,7 @@ METRIC_SLOTS: Final = 1920
 LATENCY_SLOTS: Final = 256
 RECORDS: Final = 256
 RECORD_BYTES: Final = 64
-RECORDER_SLOTS: Final = 8 + RECORDS * RECORD_BYTES // 8
+RECORDER_SLOTS: Final = RECORDS * RECORD_BYTES // 8
 
 
 class State(IntEnum):
@@ -63,12 +63,11 @@ class Cell(IntConstants):
     STATE = 3  # supervisor, and the child once: STARTING -> RUNNING
     STARTED_NS = 4  # supervisor: CLOCK_BOOTTIME
     LAST_EXIT = 5  # supervisor: wait status of the previous incarnation
-    LOOPS = 8  # actor: event loop iterations
+    LOOPS = 8  # actor: signs of progress other than handled messages
     TAG = 9  # actor: wire tag of the message being handled, 0 when idle
     SINCE_NS = 10  # actor: when TAG was set, CLOCK_MONOTONIC
-    HANDLED = 11  # actor: messages handled
+    LOCAL = 11  # actor: Ticks and other local messages handled
     BATCHES = 12  # actor: flushes
-    ITEMS = 13  # actor: requests inside the messages handled
     CONNECTIONS = 14  # gateway: open client connections
     OPERATIONS = 15  # applier: kv.operations applied by the current Flush
     ACCEPTED = 16  # gateway: the newest incarnation that began to accept clients

@@ -55,7 +55,7 @@ def test_a_hog_ends_when_its_time_is_over() -> None:
 class Victim:
     """A fake actor to inject faults into."""
 
-    troubled = False
+    observer: Any = None
     links: Any = None
 
     def inject(self, message: Any) -> None:

@@ -24,7 +24,7 @@ from trouped.supervisor.logs.crash_report import CrashReporter
 from trouped.supervisor.logs.tracebacks import TraceFile, redacted, take_trace, trace_path
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.strategy import Escalate, Restart
-from trouped.transport.shm.recorder import Kind, Recorder
+from trouped.transport.shm.recorder import HEADER, Kind, Recorder
 from trouped.transport.shm.table import Cell
 
 
@@ -136,7 +136,8 @@ def ended(**changes: Any) -> ExitRecord:
 
 def test_a_report_holds_recorder_mailbox_and_current_message(tmp_path: Path) -> None:
     fake = FakeMember(tmp_path)
-    Recorder(fake.shm, "applier", 3).note(Kind.IN, 6, 2, 7, 1, 40, 70, time.monotonic_ns())
+    record = next(Recorder(fake.shm, "applier", 3).messages(Kind.IN))
+    record(HEADER.pack(6, 2, 1, 70, 1, 40, 0, 0, 7), time.monotonic_ns(), 0)
     fake.shm.slots[fake.shm.edge("raft-node", "applier") + 1] = 4
     fake.shm.set("applier", Cell.TAG, 6)
     fake.shm.set("applier", Cell.SINCE_NS, time.monotonic_ns())

@@ -294,10 +294,10 @@ def test_invalid_fault_is_rejected(view: MemberView, verb: str, target: str, wor
 class FakeActor:
     """A fake actor that faults can be injected into."""
 
-    troubled = False
-
     def __init__(self) -> None:
         self.links: Any = self
+        self.observer: Any = self
+        self.fault: Any = None
         self.faults: Any = None
         self.injected: list[Any] = []
         self.sent: list[str] = []
@@ -352,7 +352,7 @@ def test_p99_that_would_trigger_the_watchdog_is_rejected(p99: float) -> None:
     fake_actor = FakeActor()
 
     assert "error" in ActorFaults(fake_actor, enabled=True).order({"verb": "slow", "p99_ms": p99})
-    assert not fake_actor.troubled
+    assert fake_actor.fault is None
 
 
 def test_a_crash_is_an_exception_on_the_actors_own_thread() -> None:
@@ -373,7 +373,7 @@ def test_hang_with_a_type_waits_for_that_message_and_ends_on_resume() -> None:
         "for": 60.0,
         "type": "Apply",
     }
-    assert fake_actor.troubled
+    assert fake_actor.fault == faults.before
     faults.before(APPLY + 1)
 
     hung = threading.Thread(target=faults.before, args=(APPLY,), daemon=True)
@@ -386,7 +386,7 @@ def test_hang_with_a_type_waits_for_that_message_and_ends_on_resume() -> None:
     assert looping
     assert not hung.is_alive()
     faults.before(APPLY)
-    assert not fake_actor.troubled
+    assert fake_actor.fault is None
 
 
 def test_flooding_actor_signals_progress() -> None:

@@ -8,7 +8,7 @@ from tests.support.observe.fake_member import FakeMember
 from trouped.actors.messages import Applied, Apply, PeerReceived, Propose, ReadIndex, ReadStates
 from trouped.actors.wire import WIRE
 from trouped.observe.explain import explain
-from trouped.transport.shm.recorder import Kind, Recorder
+from trouped.transport.shm.recorder import HEADER, Kind, Recorder
 from trouped.transport.shm.table import Edge
 
 MS = 1_000_000
@@ -60,7 +60,8 @@ class RecordWriter:
 
     def local(self, name: str, tag: int, at: float, work: float, operations: int = 0) -> None:
         at_ns, work_ns = self.began + round(at * MS), round(work * MS)
-        self.rings[name].note(Kind.LOCAL, tag, 1, 0, 0, 0, 0, at_ns, 0, work_ns, operations)
+        ended = at_ns + work_ns if work_ns else 0
+        next(self.rings[name].events(Kind.LOCAL))(tag, 1, 1, 0, 0, 0, operations, at_ns, ended)
 
     def _note(
         self,
@@ -76,19 +77,14 @@ class RecordWriter:
         work: float,
         operations: int = 0,
     ) -> None:
-        self.rings[name].note(
-            direction,
-            TAGS[kind],
-            self.fake.shm.position(peer),
-            sequence,
-            items,
-            50,
-            number,
-            self.began + round(at * MS),
-            round(wait * MS),
-            round(work * MS),
-            operations,
+        ends = (peer, name) if direction == Kind.IN else (name, peer)
+        route = TAGS[kind], *map(self.fake.shm.position, ends)
+        began = self.began + round(at * MS)
+        header = HEADER.pack(
+            *route, number, items, 50, operations, began - round(wait * MS), sequence
         )
+        ended = began + round(work * MS) if work else 0
+        next(self.rings[name].messages(direction))(header, began, ended)
 
     def explained(self) -> dict[str, object]:
         found = explain(self.fake.view())["slowest"]

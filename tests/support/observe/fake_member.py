@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -80,34 +81,28 @@ class FakeActor:
             clock=lambda: 0.0,
             correlations=CORRELATIONS,
         )
-        self.observer = Observer(self.links, fake.shm, name)
+        self.handler: Callable[[Any], None] = lambda message: None
+        """Called with each message, as the actor's handler."""
+        self._handled: list[Any] = []
+        handlers = dict.fromkeys(codec.classes, self._handle)
+        self.observer = Observer(self.links, fake.shm, name, handlers)
         self.links.start()
 
-    def begin(self, wait_ms: int = 2000) -> tuple[Any, int, int, int]:
-        """Start handling the next message; return it and the arguments for `end`."""
-        while True:
-            assert self.links.socket.poll(wait_ms), f"nothing comes for {self.name}"
-            accepted = self.links.accept(self.links.socket.recv())
-            if accepted is not None:
-                break
-        self.links.handled(accepted[0])
-        self.links.taken = accepted
-        tag = codec.tag(accepted[1])
-        began = accepted[3] + 1000
-        return accepted[1], self.observer.begins(accepted[1], tag, began), tag, began
+    def _handle(self, message: Any) -> None:
+        self._handled.append(message)
+        self.handler(message)
 
-    def handle(self) -> Any:
-        """Receive the next message and finish handling it."""
-        message, slot, tag, began = self.begin()
-        self.observer.ends(slot, tag, began)
-        return message
+    def handle(self, wait_ms: int = 2000) -> Any:
+        """Receive and handle the next message, and return it."""
+        while not self._handled:
+            assert self.links.socket.poll(wait_ms), f"nothing comes for {self.name}"
+            self.observer.handle_frame(self.links.socket.recv())
+        return self._handled.pop()
 
     def settle(self) -> None:
         """Process Hellos and Welcomes until no more arrive."""
         while self.links.socket.poll(50):
-            accepted = self.links.accept(self.links.socket.recv())
-            if accepted is not None:
-                self.links.handled(accepted[0])
+            self.links.accept(self.links.socket.recv())
 
 
 def introduce(*players: FakeActor) -> None:

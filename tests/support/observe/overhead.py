@@ -1,8 +1,7 @@
-"""Measures the CPU overhead of the flight recorder, the histograms and taps.
+"""Measures the CPU overhead of a tap.
 
-Run `python -m tests.support.observe.overhead [--alternations 60] [--tap]`. It puts one member under
-load and switches the recorder and histograms on and off each second. With --tap, a tap on the raft
-node is also open, and is read, throughout each "on" second.
+Run `python -m tests.support.observe.overhead [--alternations 60]`. It puts one member under load,
+and in every other second it opens and reads a tap on the raft node.
 
 It prints the median CPU time per put of all processes, on and off, and the ratio of adjacent
 seconds with a bootstrap interval. Other load on the machine affects adjacent seconds alike.
@@ -26,7 +25,6 @@ from typing import Any
 
 from trouped.actors.metrics.layout import ApplierMetric
 from trouped.observe.member_view import MemberView
-from trouped.observe.peek import ask_actor
 from trouped.observe.tap import POLL_SECONDS, TapReader
 from trouped.pytest_trouped.member import Member
 from trouped.transport.local.run_directory import find_run_directory
@@ -51,11 +49,6 @@ def cpu_ns(pids: list[int], proc: Path = PROC) -> dict[str, int]:
 def spent_ns(before: dict[str, int], after: dict[str, int]) -> int:
     """Return the CPU time used between two samples, ignoring threads that have exited."""
     return sum(used - before.get(thread, 0) for thread, used in after.items())
-
-
-def switch(view: MemberView, *, on: bool) -> None:
-    for name in view.actors():
-        assert ask_actor(view, name, "observe", 5.0, on=on) == {}, name
 
 
 def measure(view: MemberView, pids: list[int], seconds: float, rest: Rest) -> float:
@@ -95,32 +88,27 @@ def measure_tapped(view: MemberView, pids: list[int], seconds: float) -> tuple[f
         return cost, shown, reader.dropped
 
 
-def alternate(view: MemberView, pids: list[int], alternations: int, *, tap: bool) -> dict[str, Any]:
+def alternate(view: MemberView, pids: list[int], alternations: int) -> dict[str, Any]:
     """Return medians of CPU per put, on and off, and the cost as a fraction."""
     on: list[float] = []
     off: list[float] = []
     shown: list[int] = []
     dropped = 0
     for number in range(2 * alternations):
-        observing = number % 2 == 0
-        switch(view, on=observing)
         time.sleep(0.1)
-        if tap and observing:
+        if number % 2 == 0:
             cost, messages, lost = measure_tapped(view, pids, 0.9)
             on.append(cost)
             shown.append(messages)
             dropped += lost
         else:
-            (on if observing else off).append(measure(view, pids, 0.9, time.sleep))
-    switch(view, on=True)
+            off.append(measure(view, pids, 0.9, time.sleep))
     ratios = [a / b - 1 for a, b in zip(on, off, strict=True)]
     chance = random.Random(1)
     means = sorted(statistics.median(chance.choices(ratios, k=len(ratios))) for _ in range(2000))
     return {
         "alternations": alternations,
-        "tap": {"shown_per_second": statistics.median(shown) / 0.9, "dropped": dropped}
-        if tap
-        else None,
+        "tap": {"shown_per_second": statistics.median(shown) / 0.9, "dropped": dropped},
         "on_us_per_put": round(statistics.median(on), 2),
         "off_us_per_put": round(statistics.median(off), 2),
         "cost": round(statistics.median(ratios), 4),
@@ -130,9 +118,8 @@ def alternate(view: MemberView, pids: list[int], alternations: int, *, tap: bool
 
 def main() -> int:
     """Measure and print."""
-    parser = argparse.ArgumentParser(description="what observing costs")
+    parser = argparse.ArgumentParser(description="what a tap costs")
     parser.add_argument("--alternations", type=int, default=60)
-    parser.add_argument("--tap", action="store_true")
     options = parser.parse_args()
     seconds = 2.5 * options.alternations + 30
     with tempfile.TemporaryDirectory() as folder, Member(Path(folder)) as member:
@@ -146,7 +133,7 @@ def main() -> int:
         try:
             view = MemberView(find_run_directory(str(member.data_dir), os.environ, ""))
             measure(view, member.pids(), 2.0, time.sleep)  # until the load has begun
-            found = alternate(view, member.pids(), options.alternations, tap=options.tap)
+            found = alternate(view, member.pids(), options.alternations)
         finally:
             load.terminate()
             load.wait()

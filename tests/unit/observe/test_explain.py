@@ -259,7 +259,8 @@ def found(trace: RecordWriter, at: float, number: int) -> None:
     """Record that the gateway read a result from the database."""
     own = trace.fake.shm.position("gateway-0")
     at_ns = trace.began + round(at * MS)
-    trace.rings["gateway-0"].note(Kind.LOCAL, TAGS[Applied], own, 0, 1, 0, number, at_ns, work_ns=1)
+    record = next(trace.rings["gateway-0"].events(Kind.LOCAL))
+    record(TAGS[Applied], own, own, number, 1, 0, 0, at_ns, at_ns)
 
 
 def test_an_answer_that_was_found_in_the_database_ends_a_request(trace: RecordWriter) -> None:

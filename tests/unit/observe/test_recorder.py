@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Iterator
+from operator import itemgetter
 from pathlib import Path
 
 import pytest
@@ -13,7 +15,7 @@ from trouped.actors.messages import AppliedTo, Propose
 from trouped.actors.runtime.instrumentation import FLUSH_TAG, NOTED_NS, TICK_TAG
 from trouped.observe.recorder import recorder
 from trouped.transport.shm.latency import BUCKETS, Durations, Latency, quantile, read
-from trouped.transport.shm.recorder import Kind, Recorder, records
+from trouped.transport.shm.recorder import HEADER, Kind, Recorder, records
 from trouped.transport.shm.table import RECORDS, SharedTable
 
 
@@ -31,6 +33,10 @@ def pair(fake: FakeMember) -> tuple[FakeActor, FakeActor]:
     raft_node = fake.player("raft-node", "gateway-0")
     introduce(gateway, raft_node)
     return gateway, raft_node
+
+
+def note(ring: Recorder, sequence: int = 0) -> None:
+    next(ring.messages(Kind.IN))(HEADER.pack(6, 2, 1, 0, 1, 1, 0, 0, sequence), 10, 20)
 
 
 def test_a_message_is_recorded_at_both_ends(
@@ -52,9 +58,9 @@ def test_a_message_is_recorded_at_both_ends(
     )
     assert sent.items == 3
     assert sent.size > len(b"secret")
-    assert received.wait_ns == 1000
+    assert received.wait_ns > 0
     assert received.work_ns > 0
-    assert received.time_ns == sent.time_ns + 1000
+    assert received.time_ns == sent.time_ns + received.wait_ns
 
 
 def test_a_handler_that_never_ends_leaves_an_unfinished_record(
@@ -63,7 +69,9 @@ def test_a_handler_that_never_ends_leaves_an_unfinished_record(
     gateway, raft_node = pair
     gateway.links.send("raft-node", Propose(7, 1, 1, b""))
 
-    raft_node.begin()
+    raft_node.handler = lambda message: sys.exit()
+    with pytest.raises(SystemExit):
+        raft_node.handle()
 
     last = recorder(fake.view(), "raft-node")[-1]
     assert (last["type"], last["unfinished"], last["work_ns"]) == ("Propose", True, None)
@@ -82,16 +90,16 @@ def test_oldest_records_are_overwritten(fake: FakeMember) -> None:
     ring = Recorder(fake.shm, "applier", 1)
 
     for sequence in range(RECORDS + 10):
-        ring.note(Kind.IN, 6, 2, sequence, 1, 1, 0, sequence)
+        note(ring, sequence)
 
     found = records(fake.shm, "applier")
     assert [record.sequence for record in found] == list(range(10, RECORDS + 10))
 
 
 def test_new_incarnation_continues_the_previous_recording(fake: FakeMember) -> None:
-    Recorder(fake.shm, "applier", 1).note(Kind.IN, 6, 2, 5, 1, 1, 0, 10)
+    note(Recorder(fake.shm, "applier", 1))
 
-    Recorder(SharedTable(fake.run_dir / "board"), "applier", 2).note(Kind.IN, 6, 2, 0, 1, 1, 0, 20)
+    note(Recorder(SharedTable(fake.run_dir / "board"), "applier", 2))
 
     found = records(fake.shm, "applier")
     assert [(record.number, record.incarnation) for record in found] == [(1, 1), (2, 2)]
@@ -104,7 +112,7 @@ def test_recorders_and_histograms_of_actors_do_not_overlap(fake: FakeMember) -> 
             fake.shm.slots[word] = 1
         ring = Recorder(fake.shm, name, 1)
         for _ in range(RECORDS):
-            ring.note(Kind.OUT, 1, 1, 1, 1, 1, 1, 1)
+            note(ring)
 
     for name in fake.shm.names:
         assert read(fake.shm, name, Latency.FLUSH).counts == (1,) * BUCKETS
@@ -123,8 +131,9 @@ def test_waiting_and_working_are_counted_per_message(
     sample = fake.view().sample("raft-node")
 
     assert sample.wait.count == sample.work.count == 10
-    assert sample.wait.sum_ns == 10 * 1000
-    assert sample.wait.counts[(1000).bit_length()] == 10
+    waits = [record.wait_ns for record in records(fake.shm, "raft-node")[-10:]]
+    assert sample.wait.sum_ns == sum(waits)
+    assert sample.wait.counts == tuple(map([*map(int.bit_length, waits)].count, range(BUCKETS)))
     assert sample.busy_ns == sample.work.sum_ns > 0
 
 
@@ -133,37 +142,52 @@ def test_a_flush_is_recorded_when_it_ends_a_batch_or_takes_long(
 ) -> None:
     gateway, raft_node = pair
     now = time.monotonic_ns()
-    raft_node.observer.ends(0, FLUSH_TAG, time.monotonic_ns())
+    raft_node.observer.flushed(time.monotonic_ns())
     before = len(records(fake.shm, "raft-node"))
     gateway.links.send("raft-node", Propose(7, 1, 1, b""))
     raft_node.handle()
 
-    raft_node.observer.ends(0, FLUSH_TAG, now)
-    raft_node.observer.ends(0, TICK_TAG, now - NOTED_NS)
+    raft_node.observer.flushed(now)
+    raft_node.observer.handle_local(time.sleep, NOTED_NS / 1e9, TICK_TAG)
 
     kinds = [(record.kind, record.tag) for record in records(fake.shm, "raft-node")[before:]]
     assert kinds == [(Kind.IN, 3), (Kind.LOCAL, FLUSH_TAG), (Kind.LOCAL, TICK_TAG)]
     assert read(fake.shm, "raft-node", Latency.FLUSH).count == 1
 
 
-def test_nothing_is_written_while_it_is_switched_off(
+def test_a_handler_that_fills_the_ring_does_not_corrupt_newer_records(
     fake: FakeMember, pair: tuple[FakeActor, FakeActor]
 ) -> None:
     gateway, raft_node = pair
-    before = len(records(fake.shm, "raft-node"))
-    raft_node.observer.switch(on=False)
 
+    def flood(_: object) -> None:
+        for index in range(RECORDS + 10):
+            raft_node.links.send("gateway-0", AppliedTo(index))
+
+    raft_node.handler = flood
     gateway.links.send("raft-node", Propose(7, 1, 1, b""))
     raft_node.handle()
-    raft_node.observer.ends(0, FLUSH_TAG, 0)
 
-    assert len(records(fake.shm, "raft-node")) == before
-    assert fake.view().sample("raft-node").wait.count == 0
+    assert {(one.kind, one.work_ns) for one in records(fake.shm, "raft-node")} == {(Kind.OUT, 0)}
 
-    raft_node.observer.switch(on=True)
-    gateway.links.send("raft-node", Propose(7, 2, 1, b""))
-    raft_node.handle()
-    assert records(fake.shm, "raft-node")[-1].correlation == 2
+
+def test_direct_peer_frames_are_recorded_and_tapped(
+    fake: FakeMember, pair: tuple[FakeActor, FakeActor]
+) -> None:
+    observer = pair[1].observer
+    handled: list[object] = []
+    tap = observer.taps.start({})
+
+    observer.peer_received(lambda *frame: handled.append(frame), 0xA, 1, [b"x", b"y"], 30)
+    observer.peer_sent(0xB, 1, [b"abc"])
+
+    assert handled == [(0xA, [b"x", b"y"])]
+    expected = [("in", "PeerReceived", 2, 30), ("out", "PeerMessages", 1, 3)]
+    shown = itemgetter("direction", "type", "items", "bytes")
+    rows = recorder(fake.view(), "raft-node")[-2:]
+    assert [*map(shown, rows)] == [*map(shown, observer.taps.read(tap)["messages"])] == expected
+    assert [(row["correlation"], row["unfinished"]) for row in rows] == [(0xA, False), (0xB, False)]
+    assert fake.view().sample("raft-node").work.count == 1
 
 
 def test_message_that_overflows_an_edge_is_recorded_as_dropped(

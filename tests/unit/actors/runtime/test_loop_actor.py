@@ -19,9 +19,7 @@ class Turns(LoopActor):
         self.loop = uvloop.new_event_loop()
         self._flush_scheduled = False
         self._flush_timer = None
-        self._shm_slots: Any = [0] * 100
-        self._block = 0
-        self.observer: Any = SimpleNamespace(ends=lambda *_: None)
+        self.observer: Any = SimpleNamespace(flushed=lambda *_: None)
         self.ended: list[float] = []
         self._end = end
 

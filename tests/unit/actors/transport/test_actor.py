@@ -65,7 +65,7 @@ class Neighbour:
         while self.links.socket.poll(1):
             received = self.links.accept(self.links.socket.recv())
             if received is not None:
-                self.got.append(received[1])
+                self.got.append(received[0])
 
     def of(self, kind: type) -> list[Any]:
         return [message for message in self.got if type(message) is kind]

@@ -22,7 +22,7 @@ from trouped.kv.session import Sessions
 from trouped.kv.store import Kept, Session
 from trouped.transport.local.edge_faults import EdgeFaults, Rule
 from trouped.transport.local.streams import Links
-from trouped.transport.shm.table import SharedTable
+from trouped.transport.shm.table import Edge, SharedTable
 
 SENT = 60
 MEMBERS = (0x8E9E05C52164694D, 0x91BC3C398FB3C146)
@@ -33,7 +33,7 @@ class GapSkippingLinks(Links):
 
     def accept(self, frame: bytes) -> Any:
         for state in self._incoming.values():
-            state.expected = int.from_bytes(frame[13:21], "little")
+            state.counters[Edge.HANDLED] = self.inspect(frame)[4]
         return super().accept(frame)
 
 
@@ -72,8 +72,8 @@ class LossyEdge:
             links.tick(1e9)
             while links.socket.poll(1):
                 received = links.accept(links.socket.recv())
-                if received is not None and isinstance(received[1], Apply):
-                    self.index = received[1].first_index
+                if received is not None and isinstance(received[0], Apply):
+                    self.index = received[0].first_index
                     self.taken.append(self.index)
 
     def run(self, chance: Any) -> list[int]:

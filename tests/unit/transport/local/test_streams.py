@@ -61,9 +61,13 @@ def receive(links: Links, wait_ms: int = 500) -> list[Any]:
         accepted = links.accept(links.socket.recv())
         wait_ms = 20
         if accepted is not None:
-            links.handled(accepted[0])
-            got.append(accepted[1])
+            got.append(accepted[0])
     return got
+
+
+def frames(links: Links, count: int) -> list[bytes]:
+    """Read frames without accepting them."""
+    return [links.socket.recv() for _ in range(count) if links.socket.poll(TIMEOUT_MS)]
 
 
 def open_streams(pair: ActorPair, one: Links, other: Links) -> None:
@@ -140,8 +144,8 @@ def test_backlog_of_a_dead_receiver_counts_as_lost_not_as_depth(pair: ActorPair)
     open_streams(pair, applier, dead)
     for rows in range(7):
         applier.send("compactor", Prune(rows, 0))
-    dead.handled("applier")
-    dead.handled("applier")
+    for frame in frames(dead, 2):
+        dead.accept(frame)
     dead.close()
     before = pair.shm.depth("compactor")
 
@@ -165,20 +169,16 @@ def test_messages_of_an_ended_stream_do_not_count_towards_the_next(pair: ActorPa
     open_streams(pair, applier, compactor)
     for rows in range(3):
         applier.send("compactor", Prune(rows, 0))
-    accepted = 0
-    while accepted < 3 and compactor.socket.poll(500):
-        accepted += compactor.accept(compactor.socket.recv()) is not None
+    late = frames(compactor, 3)
     compactor.reopen("applier")
     open_streams(pair, applier, compactor)
 
     for rows in range(4):
         applier.send("compactor", Prune(rows, 0))
-    for _ in range(accepted):
-        compactor.handled("applier")
 
-    assert accepted == 3
+    assert [compactor.accept(frame) for frame in late] == [None] * 3
     assert pair.shm.depth("compactor") == 4
-    assert pair.shm.lost("applier", "compactor") == 0
+    assert pair.shm.lost("applier", "compactor") == 3
 
 
 def test_undelivered_messages_of_a_dead_sender_count_as_lost(pair: ActorPair) -> None:
