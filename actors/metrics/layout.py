@@ -253,13 +253,12 @@ class Histogram:
 
     def __init__(self, shm: SharedTable, name: str, first: int) -> None:
         """`first` is the histogram's first slot, such as RaftMetric.FSYNC."""
-        self._shm_slots = shm.slots
-        self._first = shm.block(name) + Cell.METRICS + first
+        self._slots = shm.slots[shm.block(name) + Cell.METRICS + first :]
 
     def observe(self, nanoseconds: int) -> None:
         """Count one duration."""
-        self._shm_slots[self._first + bisect_left(_BUCKET_NS, nanoseconds)] += 1
-        self._shm_slots[self._first + 15] += nanoseconds
+        self._slots[bisect_left(_BUCKET_NS, nanoseconds)] += 1
+        self._slots[15] += nanoseconds
 
     def observe_all(self, durations_ns: Sequence[int]) -> None:
         """Count many durations."""
@@ -269,8 +268,7 @@ class Histogram:
 
     def read(self) -> tuple[list[int], float]:
         """Return the count of each bucket (not cumulative) and the sum in seconds."""
-        buckets = [self._shm_slots[self._first + i] for i in range(15)]
-        return buckets, self._shm_slots[self._first + 15] / 1e9
+        return self._slots[:15].tolist(), self._slots[15] / 1e9
 
 
 class Timing:

@@ -14,8 +14,9 @@ creates the matching `Writer` subclass. tests/unit/actors/shared/test_rules.py e
 
 from __future__ import annotations
 
+from ctypes import Structure, c_uint64
 from enum import Enum
-from typing import TYPE_CHECKING, ClassVar, overload
+from typing import TYPE_CHECKING, ClassVar, Self, overload
 
 from trouped.transport.shm.table import Cell, SharedTable
 
@@ -27,6 +28,12 @@ class Ordering(Enum):
     MESSAGE = "stored before a message is sent, loaded after that message or its effect arrives"
     DATABASE = "a hint that the reader validates against the database"
     RESTART = "loaded only by the writer's successor, which starts after the writer has exited"
+
+
+class _Cells(Structure):
+    """The slots of an actor's block. ctypes loads and stores them without running Python code."""
+
+    _fields_ = tuple((f"cell{cell}", c_uint64) for cell in range(Cell.METRICS))
 
 
 class Slot(property):
@@ -43,19 +50,13 @@ class Slot(property):
         The other arguments are documentation. `why_shared` says why the value is not sent in a
         message instead.
         """
-        self.cell = cell = int(cell)
+        self.cell = int(cell)
         self.readers = readers
         self.ordering = ordering
         self.if_stale = if_stale
         self.why_shared = why_shared
-
-        def load(state: SharedState) -> int:
-            return state.cells[cell]
-
-        def store(state: SharedState, value: int) -> None:
-            state.cells[cell] = value
-
-        super().__init__(load, store)
+        field = getattr(_Cells, f"cell{self.cell}")
+        super().__init__(field.__get__, field.__set__)
 
     def __set_name__(self, state: type[SharedState], name: str) -> None:
         self.owner = state.owner
@@ -70,17 +71,28 @@ class Slot(property):
         def __set__(self, state: Writer, value: int, /) -> None: ...
 
 
-class SharedState:
+class SharedState(_Cells):
     """A read-only view of the 64-bit values that one actor publishes in shared memory."""
 
     owner: ClassVar[str]
     """The name of the actor that writes these values, or its kind if there are several."""
+
+    def __new__(cls, shm: SharedTable, name: str = "") -> Self:
+        """Lay the view over the actor's block."""
+        return cls.from_buffer(shm.buffer, 8 * shm.block(name or cls.owner))
 
     def __init__(self, shm: SharedTable, name: str = "") -> None:
         """`name` selects the actor if there are several of its kind."""
         first = shm.block(name or self.owner)
         cells = shm.slots[first : first + Cell.METRICS]
         self.cells = cells if isinstance(self, Writer) else cells.toreadonly()
+
+    if not TYPE_CHECKING:  # type checkers would then accept any attribute
+
+        def __setattr__(self, name: str, value: object) -> None:
+            if isinstance(getattr(type(self), name, None), Slot):
+                raise TypeError(f"{type(self).__name__} is read-only; cannot set {name}")
+            super().__setattr__(name, value)
 
     @classmethod
     def slots(cls) -> dict[str, Slot]:
@@ -91,6 +103,8 @@ class SharedState:
 
 class Writer(SharedState):
     """Mixin that makes a view of shared memory writable. Only the owning actor may use it."""
+
+    __setattr__ = object.__setattr__
 
 
 def cell_of(value: Slot | int) -> int:
