@@ -189,12 +189,11 @@ class Gateway(LoopActor):
         if serving is None:
             return
         self._refresh(serving)
-        local, hub = serving.backend.local, serving.watches.hub
+        local = serving.backend.local
         if self._status.is_learner:  # it must serve as soon as it is promoted
             self._status.refresh(local.reader)
         serving.session.applied(message)
-        if message.revision > hub.revision:
-            hub.notice()
+        serving.watches.hub.announce(message.revision, message.rows, message.auth)
         if serving.subscription.v2 is not None:
             serving.subscription.v2.poll()
         if local.reads.parked:

@@ -263,8 +263,8 @@ class Histogram:
     def observe_all(self, durations_ns: Sequence[int]) -> None:
         """Count many durations."""
         for bucket, count in Counter(map(partial(bisect_left, _BUCKET_NS), durations_ns)).items():
-            self._shm_slots[self._first + bucket] += count
-        self._shm_slots[self._first + 15] += sum(durations_ns)
+            self._slots[bucket] += count
+        self._slots[15] += sum(durations_ns)
 
     def read(self) -> tuple[list[int], float]:
         """Return the count of each bucket (not cumulative) and the sum in seconds."""

@@ -33,7 +33,7 @@ from trouped.observe.explain import Explainer, is_complete
 from trouped.observe.member_view import MemberView
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
-from trouped.transport.shm.recorder import Kind, Record, fields_since, oldest_ns
+from trouped.transport.shm.recorder import Kind, Record, fields_since, newest_number, oldest_ns
 from trouped.transport.shm.table import RECORDS, SharedTable
 
 KEPT_MAX: Final = 50
@@ -68,7 +68,7 @@ class SlowRequests:
         self._name = name = context.name
         threshold = context.config.warning_unary_request_duration_seconds
         self._threshold_ns = round(threshold * 1e9)
-        self._seen = shm.slots[shm.recorder(name)]
+        self._seen = newest_number(shm, name)
         self._open: dict[tuple[int, int], Record] = {}
         self._next_sample = first_sample
         self._credit = CREDIT_SECONDS_MAX
@@ -86,7 +86,7 @@ class SlowRequests:
 
     def poll(self, now: float) -> list[dict[str, Any]]:
         """Examine the requests answered since the last tick, and return the new slow ones."""
-        newest = self._shm.slots[self._shm.recorder(self._name)]
+        newest = newest_number(self._shm, self._name)
         if newest == self._seen:
             return []
         found: list[tuple[Record, int]] = []
