@@ -12,7 +12,6 @@ from trouped.raft.messages import (
     MsgAppResp,
     MsgBeat,
     MsgCheckQuorum,
-    MsgForgetLeader,
     MsgHeartbeatResp,
     MsgProp,
     MsgReadIndex,
@@ -26,7 +25,6 @@ from trouped.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from trouped.raft.replication import (
     bcast_append,
     bcast_heartbeat,
-    maybe_commit,
     maybe_send_append,
     owe_append,
     send_append,
@@ -49,10 +47,6 @@ def on_check_quorum(r: Raft, _: MsgCheckQuorum) -> None:
     for id_, progress in r.tracker.progress.items():
         if id_ != r.id:
             progress.recent_active = False
-
-
-def on_forget_leader(r: Raft, _: MsgForgetLeader) -> None:
-    """Ignore the message, which applies only to followers."""
 
 
 def on_prop(r: Raft, message: MsgProp) -> None:
@@ -120,14 +114,31 @@ def _trace_refusal(r: Raft, change: Change, refusal: str) -> None:
 # Replication
 
 
-def on_app_resp(r: Raft, message: MsgAppResp) -> None:
-    """Handle a follower's acknowledgement or rejection of entries.
+def on_own_append(r: Raft) -> bool:
+    """Count the leader's own entries, which are now durable. Return whether that commits any."""
+    progress = r.tracker.progress.get(r.id)
+    if progress is None:  # it has been removed, and is about to step down
+        return False
+    progress.match = r.log.written_index
+    progress.next = progress.match + 1
+    return _commit(r)
 
-    The leader also receives this message from itself, once its own write of the entries is durable.
-    """
+
+def _commit(r: Raft) -> bool:
+    """Commit what a quorum has stored, and tell the followers. Return whether there was any."""
+    if not r.log.maybe_commit(r.tracker.committed(), r.term):
+        return False
+    if r.pending_read_index_messages:
+        _release_pending_reads(r)
+    bcast_append(r)
+    return True
+
+
+def on_app_resp(r: Raft, message: MsgAppResp) -> None:
+    """Handle a follower's acknowledgement or rejection of entries."""
     from_, index, log = message.from_, message.index, r.log
     progress = r.tracker.progress.get(from_)
-    if progress is None:
+    if progress is None or from_ == r.id:
         _trace_unknown_peer(r, message)
         return
     progress.recent_active = True
@@ -146,14 +157,8 @@ def on_app_resp(r: Raft, message: MsgAppResp) -> None:
         progress.inflights.free_le(index)
     else:
         _resume_replication(r, progress, message)
-    if index > log.committed and maybe_commit(r):
-        if r.pending_read_index_messages:
-            _release_pending_reads(r)
-        bcast_append(r)
-    elif from_ != r.id and progress.can_bump_commit(log.committed):
+    if not (index > log.committed and _commit(r)) and progress.can_bump_commit(log.committed):
         owe_append(r, from_, progress)
-    if from_ == r.id:
-        return
     # The inflight window may now have space for several messages.
     if was_blocked or not r.lazy_replication:
         while maybe_send_append(r, from_, send_if_empty=False):

@@ -25,15 +25,15 @@ class RaftLog:
 
     - applied <= committed <= last_index, and first_index - 1 <= written_index <= last_index.
     - Committed entries are never replaced, and only applied entries are compacted.
-    - `_entries[i].index == _offset + i`. The first item is the last compacted entry, of which only
-      the term and the index are kept.
+    - `_entries[i].index == compacted_index + i`. The first item is the last compacted entry, of
+      which only the term and the index are kept.
     """
 
     __slots__ = (
         "_entries",
-        "_offset",
         "applied",
         "committed",
+        "compacted_index",
         "conf_indexes",
         "is_snapshot_pending",
         "last_index",
@@ -56,17 +56,18 @@ class RaftLog:
         """The total size of the entries' data."""
         self.conf_indexes: deque[int] = deque()
         """The indexes of the configuration changes that have not been applied."""
-        self._offset = self.committed = self.last_index = 0
+        self.compacted_index = self.committed = self.last_index = 0
         self._start_after(snapshot.metadata)
         self.applied = self.committed
-        if entries := [entry for entry in entries if entry.index > self._offset]:
+        if entries := [entry for entry in entries if entry.index > self.compacted_index]:
             self.append(entries)
         self.written_index = self.last_index
         """The last entry that has been handed to the driver for writing."""
 
     def _start_after(self, metadata: SnapshotMetadata) -> None:
         self._entries = [Entry(metadata.term, metadata.index)]
-        self._offset = self.committed = self.last_index = self.written_index = metadata.index
+        self.compacted_index = self.committed = metadata.index
+        self.last_index = self.written_index = metadata.index
         self.size_bytes = 0
         self.conf_indexes.clear()
 
@@ -81,7 +82,7 @@ class RaftLog:
 
     def check(self) -> None:
         """Raise InvariantError if an invariant is broken. Checks only the first and last entry."""
-        entries, offset, last = self._entries, self._offset, self.last_index
+        entries, offset, last = self._entries, self.compacted_index, self.last_index
         if not (self.applied <= self.committed <= last and offset <= self.written_index <= last):
             raise InvariantError(f"marks out of order: {self}, lastIndex={last}")
         if entries[0].index != offset or not offset + len(entries) - 1 == entries[-1].index == last:
@@ -92,7 +93,7 @@ class RaftLog:
     @property
     def first_index(self) -> int:
         """The index of the first entry that has not been compacted."""
-        return self._offset + 1
+        return self.compacted_index + 1
 
     @property
     def last_term(self) -> int:
@@ -101,8 +102,8 @@ class RaftLog:
 
     def term(self, index: int) -> int | None:
         """Return the term at `index`, or None if that is compacted or beyond the end."""
-        if self._offset <= index <= self.last_index:
-            return self._entries[index - self._offset].term
+        if self.compacted_index <= index <= self.last_index:
+            return self._entries[index - self.compacted_index].term
         return None
 
     def entries(self, first: int, last: int, max_size: int = NO_LIMIT) -> tuple[Entry, ...]:
@@ -110,7 +111,7 @@ class RaftLog:
 
         The first entry is returned even if it is larger than that.
         """
-        offset = self._offset
+        offset = self.compacted_index
         if not offset < first <= last + 1 or last > self.last_index:
             raise InvariantError(f"[{first},{last}] is not within ({offset},{self.last_index}]")
         entries = tuple(self._entries[first - offset : last + 1 - offset])
@@ -150,7 +151,8 @@ class RaftLog:
             entries = self._from_conflict(entries)
         if entries:
             self.append(entries)
-        self.commit_to(min(commit, last))
+        if commit > self.committed:
+            self.commit_to(min(commit, last))
         return last
 
     def _from_conflict(self, entries: Sequence[Entry]) -> Sequence[Entry]:
@@ -192,14 +194,14 @@ class RaftLog:
         else:
             self.trace(INFO, f"truncate the unstable entries before index {first}")
         self.size_bytes -= payload_size(self.entries(first, self.last_index))
-        del self._entries[first - self._offset :]
+        del self._entries[first - self.compacted_index :]
         self.last_index = first - 1
         while self.conf_indexes and self.conf_indexes[-1] >= first:
             self.conf_indexes.pop()
 
     def take_unwritten(self) -> tuple[Entry, ...]:
         """Return the entries that the driver has yet to write, and count them as written."""
-        position = self.written_index + 1 - self._offset
+        position = self.written_index + 1 - self.compacted_index
         self.written_index = self.last_index
         return tuple(self._entries[position:])
 
@@ -254,11 +256,11 @@ class RaftLog:
 
     def compact(self, index: int) -> None:
         """Drop the entries up to and including `index`, if there are any."""
-        if index > self._offset:
+        if index > self.compacted_index:
             kept = Entry(self._applied_term(index), index)
             self.size_bytes -= payload_size(self.entries(self.first_index, index))
-            self._entries[: index - self._offset + 1] = [kept]
-            self._offset = index
+            self._entries[: index - self.compacted_index + 1] = [kept]
+            self.compacted_index = index
 
     def _applied_term(self, index: int) -> int:
         term = self.term(index)

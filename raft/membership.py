@@ -70,7 +70,7 @@ def switch_to_config(r: Raft, configured: Configured) -> ConfState:
         return conf_state
     if not conf_state.voters:
         return conf_state
-    if replication.maybe_commit(r):
+    if r.log.maybe_commit(r.tracker.committed(), r.term):
         # A smaller quorum can commit more than the larger one did.
         replication.bcast_append(r)
     else:

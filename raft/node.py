@@ -21,7 +21,6 @@ from trouped.raft.messages import (
     CAMPAIGN_TRANSFER,
     NONE,
     AfterAppend,
-    MsgAppResp,
     MsgPreVote,
     MsgPreVoteResp,
     MsgReadIndex,
@@ -56,7 +55,7 @@ class Raft:
     - A leader appends no configuration change until everything up to `pending_conf_index` is
       applied. That index is within the log, and at least that of the last configuration change.
     - `responses` holds the messages for peers that must wait for the disk, and `msgs` the rest.
-      `own_responses` holds this node's vote and acknowledgements, which wait in the same way.
+      `own_vote` is this node's vote for itself, which waits in the same way.
 
     check() verifies these, and the invariants of the components, on every tick and whenever the
     term, vote or role has changed.
@@ -78,7 +77,7 @@ class Raft:
         "log",
         "max_msg_size",
         "msgs",
-        "own_responses",
+        "own_vote",
         "pending_conf_index",
         "pending_read_index_messages",
         "pre_vote",
@@ -121,7 +120,7 @@ class Raft:
         self.pending_read_index_messages: list[MsgReadIndex] = []
         self.msgs: list[PeerMessage] = []
         self.responses: list[AfterAppend] = []
-        self.own_responses: list[AfterAppend] = []
+        self.own_vote: MsgVoteResp | MsgPreVoteResp | None = None
         self.term = self.vote = 0
         self.lead = self.lead_transferee = NONE
         self.state: StateType = FOLLOWER
@@ -213,6 +212,7 @@ class Raft:
         self.election_elapsed = self.heartbeat_elapsed = 0
         self.randomized_election_timeout = self.election_timeout + self.rng(self.election_timeout)
         self.lead_transferee = NONE
+        self.own_vote = None
         tracker = self.tracker
         tracker.reset_votes()
         self.deferred.clear()
@@ -325,7 +325,7 @@ class Raft:
         response = MsgPreVoteResp if pre else MsgVoteResp
         for id_ in sorted(self.tracker.config.all_voters()):
             if id_ == self.id:
-                self.own_responses.append(response(id_, id_, term))
+                self.own_vote = response(id_, id_, term)
                 continue
             self.trace(
                 INFO,
@@ -344,8 +344,6 @@ class Raft:
             index += 1
             placed.append(Entry(term, index, entry.data, entry.type))
         self.log.append(placed)
-        # The leader counts towards the quorum for these entries once its own write is durable.
-        self.own_responses.append(MsgAppResp(self.id, self.id, term, index))
 
     def committed_entry_in_current_term(self) -> bool:
         """Return whether an entry of the current term has been committed."""

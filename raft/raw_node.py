@@ -19,12 +19,11 @@ from trouped.raft import membership
 from trouped.raft.conf_change_codec import Change, encode
 from trouped.raft.config import Config, StoredState
 from trouped.raft.errors import InvariantError, StepLocalMessageError, StepPeerNotFoundError
-from trouped.raft.leader import needs_round
+from trouped.raft.leader import needs_round, on_own_append
 from trouped.raft.messages import (
     LOCAL_MESSAGES,
     NONE,
     RESPONSES,
-    AfterAppend,
     Message,
     MsgForgetLeader,
     MsgHup,
@@ -53,15 +52,14 @@ class RawNode:
     `Ready` objects, which list what to write and send, one at a time.
     """
 
-    __slots__ = ("_on_advance", "_prev_commit", "_prev_role", "raft")
+    __slots__ = ("_in_progress", "_prev_commit", "_prev_role", "raft")
 
     def __init__(self, config: Config, stored: StoredState) -> None:
         """Start from the `stored` state. Raises ConfigError, ConfChangeError."""
         self.raft = r = Raft(config, stored)
         membership.restore(r, stored.conf_state)
         r.start(stored.hard_state, stored.applied)
-        # This node's responses to itself, while their Ready is being processed.
-        self._on_advance: list[AfterAppend] | None = None
+        self._in_progress: Ready | None = None
         # The state as of the last Ready, so that the next one reports only changes.
         self._prev_commit = r.log.committed
         self._prev_role = r.term, r.vote, r.lead, r.state
@@ -184,7 +182,7 @@ class RawNode:
             log.committed != self._prev_commit
             or r.msgs
             or r.responses
-            or r.own_responses
+            or r.own_vote
             or r.read_states
             or log.written_index < log.last_index
             or (r.term, r.vote, r.lead, r.state) != self._prev_role
@@ -194,10 +192,15 @@ class RawNode:
         """Return the pending writes and messages, which no later Ready repeats."""
         r = self.raft
         log = r.log
-        if self._on_advance is not None:
+        if self._in_progress is not None:
             raise InvariantError("two accepted Ready structs without call to Advance")
-        ready, self._on_advance = Ready(r.msgs, r.responses, r.read_states), r.own_responses
-        r.msgs, r.responses, r.read_states, r.own_responses = [], [], [], []
+        ready = self._in_progress = Ready()
+        if r.msgs:
+            ready.messages, r.msgs = r.msgs, []
+        if r.responses:
+            ready.responses, r.responses = r.responses, []
+        if r.read_states:
+            ready.read_states, r.read_states = r.read_states, []
         if log.written_index < log.last_index:
             ready.entries, ready.must_sync = log.take_unwritten(), True
         if log.committed != self._prev_commit:
@@ -224,15 +227,15 @@ class RawNode:
 
     def advance(self, ready: Ready) -> bool:
         """Report that `ready` is synced and sent. Return whether that has caused more work."""
-        own, self._on_advance = self._on_advance, None
+        r, self._in_progress = self.raft, None
         if ready.snapshot is not None:
-            self.raft.log.is_snapshot_pending = False
+            r.log.is_snapshot_pending = False
             self.applied_to(ready.snapshot.metadata.index)
-        if not own:
-            return False
-        for response in own:
-            step(self.raft, response)
-        return self.has_ready()
+        if r.own_vote is not None:
+            vote, r.own_vote = r.own_vote, None
+            step(r, vote)
+            return self.has_ready()
+        return bool(ready.entries) and r.state is LEADER and on_own_append(r)
 
     @property
     def is_leader(self) -> bool:

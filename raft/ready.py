@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from trouped.base.records import slotted
+from collections.abc import Sequence
+
 from trouped.raft.messages import AfterAppend, PeerMessage
 from trouped.raft.roles import ReadState, SoftState
 from trouped.raft.state import Entry, HardState, Snapshot
 
 
-@slotted
 class Ready:
     """A batch of work that a Raft node hands to its driver, the code that does the I/O.
 
@@ -21,12 +21,14 @@ class Ready:
 
     The driver reads committed entries from `Raft.log` at its own pace, and applies only those that
     it has synced. It reports its progress with `RawNode.applied_to`.
+
+    Most of a Ready is usually empty, so the node sets only the fields that are not.
     """
 
-    messages: list[PeerMessage]
-    responses: list[AfterAppend]
+    messages: Sequence[PeerMessage] = ()
+    responses: Sequence[AfterAppend] = ()
     """The votes and acknowledgements for peers, which promise that the writes are durable."""
-    read_states: list[ReadState]
+    read_states: Sequence[ReadState] = ()
     entries: tuple[Entry, ...] = ()
     must_sync: bool = False
     hard_state: HardState | None = None

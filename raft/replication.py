@@ -14,11 +14,6 @@ if TYPE_CHECKING:
     from trouped.raft.node import Raft
 
 
-def maybe_commit(r: Raft) -> bool:
-    """Commit the entries that a quorum has stored; return True if the commit index advanced."""
-    return r.log.maybe_commit(r.tracker.committed(), r.term)
-
-
 def send_append(r: Raft, to: int) -> None:
     """Send a MsgApp, even an empty one that only carries the commit index."""
     maybe_send_append(r, to, send_if_empty=True)

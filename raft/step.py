@@ -60,9 +60,11 @@ def step(r: Raft, message: Message) -> None:
             return
         if not _on_higher_term(r, message):
             return
-    handler = _HANDLERS[r.state].get(type(message))
-    if handler is not None:
-        handler(r, message)
+    _HANDLERS[r.state].get(type(message), _ignore)(r, message)
+
+
+def _ignore(r: Raft, message: Message) -> None:
+    """Handle a message that means nothing in the node's role."""
 
 
 def tick(r: Raft) -> None:
@@ -237,7 +239,6 @@ _LEADER: Final[Handlers] = {
     MsgCheckQuorum: leader.on_check_quorum,
     MsgProp: leader.on_prop,
     MsgReadIndex: leader.on_read_index,
-    MsgForgetLeader: leader.on_forget_leader,
     MsgAppResp: leader.on_app_resp,
     MsgHeartbeatResp: leader.on_heartbeat_resp,
     MsgSnapStatus: leader.on_snap_status,

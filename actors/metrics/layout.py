@@ -25,7 +25,6 @@ from trouped.transport.shm.table import Cell, SharedTable
 class RaftMetric(IntConstants):
     """The offsets of the raft node's gauges, counters and histograms in shared memory."""
 
-    LAST_INDEX = 3
     LEADER_CHANGES = 5
     PROPOSALS_FAILED = 6
     WAL_ENTRIES = 7

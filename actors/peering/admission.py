@@ -68,7 +68,7 @@ class Admission:
         """
         self._member_id = member_id
         self._status = status
-        self._awaits_status = asks
+        self.is_pending = asks
         self._leave_at: float | None = None
 
     def granted(self) -> bool:
@@ -76,7 +76,7 @@ class Admission:
 
         Raises LostDataError if the member has started empty but its peers have seen it run.
         """
-        if self._awaits_status:
+        if self.is_pending:
             status = self._status()
             if status == MembershipStatus.BOOTSTRAPPED:
                 raise LostDataError(
@@ -84,8 +84,8 @@ class Admission:
                     "directory is not the one it had. With --unsafe-rejoin it takes part all the "
                     "same, and what was acknowledged with its help may be lost"
                 )
-            self._awaits_status = status == MembershipStatus.UNKNOWN
-        return not self._awaits_status
+            self.is_pending = status == MembershipStatus.UNKNOWN
+        return not self.is_pending
 
     def removed(self, now: float) -> None:
         """Schedule the exit, because the database shows that this member has been removed."""

@@ -20,12 +20,10 @@ messages: it submits the queued requests, sends what is due, and carries out the
 from __future__ import annotations
 
 import random
-import time
 from functools import partial
-from math import inf
+from time import monotonic
 from typing import Any, Final
 
-import pykka
 from pykka._envelope import Envelope
 
 from trouped.actors.messages import (
@@ -59,7 +57,7 @@ from trouped.actors.raft_node.log import BACKLOG_BYTES_MAX, DurableLog
 from trouped.actors.raft_node.peer_receiver import PeerReceiver
 from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.ready import ReadyProcessor
-from trouped.actors.raft_node.recovery import Recovered, check_not_rolled_back, recover
+from trouped.actors.raft_node.recovery import Recovered, recover
 from trouped.actors.raft_node.reject_log import RejectLog
 from trouped.actors.raft_node.roles import describe
 from trouped.actors.raft_node.snapshot_sends import SnapshotSends
@@ -72,16 +70,7 @@ from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState
 from trouped.raft.election_timer import ElectionTimer
-from trouped.raft.errors import InvariantError, StepPeerNotFoundError
-from trouped.raft.messages import (
-    MsgApp,
-    MsgAppResp,
-    MsgHeartbeatResp,
-    MsgProp,
-    MsgReadIndex,
-    PeerMessage,
-)
-from trouped.raft.roles import LEADER
+from trouped.raft.messages import MsgProp
 from trouped.raft.state import Entry, EntryType
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Flush, Tick
@@ -100,7 +89,7 @@ class RaftNode(Actor):
         config = context.config
         self._tick_length = config.heartbeat_interval_ms / 1000
         self._election_timeout = config.election_timeout_ms / 1000
-        self._next_tick = time.monotonic() + self._tick_length
+        self._next_tick = monotonic() + self._tick_length
         self._shared = RaftStateWriter(self.shm)
         self._applier = ApplierState(self.shm)
         self._transport = TransportState(self.shm)
@@ -108,7 +97,6 @@ class RaftNode(Actor):
         self._clients = ClientActivity(self.shm)
         self._reject_log = RejectLog(self.log, self.count)
         self._random = random.SystemRandom()
-        self._refuses_entries = False
         self._sole_voter = SoleVoter(self._shared)
 
     # --- startup ---------------------------------------------------------------------------------
@@ -149,36 +137,46 @@ class RaftNode(Actor):
         )
         self._election_timer = ElectionTimer(
             self._node,
-            lambda: self._peers.answered_after(time.monotonic() - self._election_timeout),
+            lambda: self._peers.answered_after(monotonic() - self._election_timeout),
             lambda: self._disk.time_sync() / self._tick_length,
         )
         self._stalls = Stalls(self, self._node, self._tick_length)
         self._elections.alone(recovered.stored.conf_state.voters)
-        while self._ready.process(time.monotonic()):
+        while self._ready.process(monotonic()):
             pass
 
     def _build_write_path(self, recovered: Recovered) -> None:
-        node, raft = self._node, self._raft
+        node, raft, wake_at = self._node, self._raft, self.actor_inbox.wake_at
         self._disk = DurableLog(self, recovered.wal, raft.log, recovered.stored.conf_state)
-        self._receiver = PeerReceiver(self, self._id, self._reject_log, self._step_peer_messages)
-        self._sender = PeerSender(self, node, (self._cluster_id, self._id), self._receiver)
         self._apply_queue = ApplyQueue(
             raft,
             self._clients,
             partial(self.send, "applier"),
             partial(self.links.is_open, "applier"),
+            wake_at,
         )
         self._snapshot_sends = SnapshotSends(node, self._send_snapshot, self.log)
         self._leadership = Leadership(self, node, self._tick_length, self._election_timeout)
-        self._replicator = Replicator(node)
-        self._reads = PendingReads(node)
+        self._replicator = Replicator(node, wake_at)
+        self._reads = PendingReads(node, wake_at)
         self._proposals = Proposals(
             node,
             self._replicator,
+            wake_at=wake_at,
             may_append=ConfChangeFilter(node, self.context, self._peers),
             remind=self._apply_queue.remind,
             dropped=partial(self.count, RaftMetric.PROPOSALS_FAILED),
         )
+        self._receiver = PeerReceiver(
+            self,
+            node,
+            admission=self._admission,
+            proposals=self._proposals,
+            reads=self._reads,
+            replicator=self._replicator,
+            reject_log=self._reject_log,
+        )
+        self._sender = PeerSender(self, node, (self._cluster_id, self._id), self._receiver)
         self._applied = AppliedProgress(
             self._applier,
             node=node,
@@ -216,7 +214,7 @@ class RaftNode(Actor):
                 self.log.info("campaigning at once: led this term a moment ago", term=term)
         elif receiver == "lessor":
             # A new lessor cannot serve requests until it has a leader lease.
-            self._leadership.renew_lease(time.monotonic())
+            self._leadership.renew_lease(monotonic())
         return [self._id, self._cluster_id]
 
     @handles(Welcome)
@@ -236,7 +234,7 @@ class RaftNode(Actor):
         """
         self._proposals.add(message.batch, urgent=not message.session)
         self._clients.proposed(message.session)
-        self.count(RaftMetric.REQUESTS, message.count)
+        self.metrics[RaftMetric.REQUESTS] += message.count
 
     @handles(ReadIndex)
     def read_index(self, message: ReadIndex) -> None:
@@ -274,30 +272,10 @@ class RaftNode(Actor):
         """Decode the messages that the transport has received from peers."""
         self._receiver.relayed(message)
 
-    def _step_peer_messages(self, messages: list[PeerMessage]) -> None:
-        if not self._admission.granted():
-            return
-        for message in messages:
-            if type(message) is MsgProp:
-                self._proposals.add_other(message)
-            elif type(message) is MsgReadIndex:
-                self._replicator.has_readers(message.from_, time.monotonic())
-                self._reads.add_forwarded(message)
-            elif not (self._refuses_entries and type(message) is MsgApp):
-                try:
-                    self._node.step(message)
-                except StepPeerNotFoundError:  # it was removed, or its addition is not applied yet
-                    self._reject_log.note(message.from_, "not in the configuration")
-                except InvariantError:
-                    check_not_rolled_back(self.context, message, self._raft.log.last_index)
-                    raise
-                if type(message) is MsgAppResp or type(message) is MsgHeartbeatResp:
-                    self._replicator.responded(message, time.monotonic())
-
     @handles(PeerPlaces)
     def peer_places(self, message: PeerPlaces) -> None:
         """Update the addresses at which peers can be dialled directly."""
-        self._sender.set_places(message, time.monotonic())
+        self._sender.set_places(message, monotonic())
 
     @handles(PeerLinks)
     def peer_links(self, message: PeerLinks) -> None:
@@ -314,7 +292,7 @@ class RaftNode(Actor):
     @handles(SnapshotStatus)
     def snapshot_status(self, message: SnapshotStatus) -> None:
         """Handle the end of a snapshot transfer: replication resumes, or Raft probes the peer."""
-        self._snapshot_sends.finished(message, time.monotonic())
+        self._snapshot_sends.finished(message, monotonic())
 
     @handles(SnapshotReceived)
     def snapshot_received(self, message: SnapshotReceived) -> None:
@@ -322,7 +300,8 @@ class RaftNode(Actor):
 
         The core ignores the snapshot if it is outdated.
         """
-        self._step_peer_messages([decode_peer(message.payload)])
+        if self._admission.granted():
+            self._node.step(decode_peer(message.payload))
 
     # --- timers and shutdown ---------------------------------------------------------------------
 
@@ -338,7 +317,7 @@ class RaftNode(Actor):
             self._tick_raft(now)
         again = self._elections.may_stop(now)
         if again == 0.0:
-            self.actor_inbox.put(Envelope(pykka.messages._ActorStop()))
+            super()._ask_stop()
         self.actor_inbox.wake_at(
             min(when for when in (self._next_tick, again, campaign_at) if when)
         )
@@ -347,7 +326,7 @@ class RaftNode(Actor):
         self._admission.check_removed(now)
         self._applied.poll()
         self._proposals.copies.forget_applied()
-        self._replicator.rank(now)
+        self._replicator.tick(now)
         log, disk = self._raft.log, self._disk
         self._stalls.tick(log.committed, self._applier.applied_index)
         is_behind = self._stalls.is_applier_behind
@@ -356,7 +335,7 @@ class RaftNode(Actor):
             (now - disk.synced_at_ns / 1e9) / self._tick_length,
             is_applier_behind=is_behind,
         )
-        self._refuses_entries = is_behind and log.size_bytes > BACKLOG_BYTES_MAX
+        self._receiver.refuses_entries = is_behind and log.size_bytes > BACKLOG_BYTES_MAX
         self._elections.raft_ticked(self._transport.active_peers)
         self._leadership.tick(now)
         if not self._node.is_leader and self._clients.signal_due(now):
@@ -376,30 +355,28 @@ class RaftNode(Actor):
         to = self._elections.leave(self._peers)
         if to:
             self.log.info("leadership transfer starting", **{"transferee-member-id": f"{to:x}"})
-        self.actor_inbox.wake_at(time.monotonic())
+        self.actor_inbox.wake_at(monotonic())
 
     # --- the end of a batch of messages ----------------------------------------------------------
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:
         """Submit the queued requests, carry out the core's output, and feed the applier."""
-        raft, log = self._raft, self._raft.log
+        raft, now = self._raft, monotonic()
         if raft.tracker.singleton and not self._sole_voter.active:
             self._lead_alone()
-        more = True
-        while more:  # the output may elect this member, or end a round for which requests wait
-            now = time.monotonic()
-            again = self._proposals.submit(now) if self._proposals.has_work else inf
+        while True:
+            if self._proposals.has_work:
+                self._proposals.submit(now)
             if self._reads.has_work:
-                again = min(again, self._reads.submit(now))
-            if raft.state is LEADER and (raft.deferred or raft.read_only.pending):
-                hurry = self._disk.sync_ns > LAZY_NS
-                again = min(again, self._replicator.send_due(now, hurry=hurry))
-            more = self._ready.process(now)
-        if self._apply_queue.sent_index < log.committed:
-            again = min(again, self._apply_queue.send_due(log.committed, now))
-        if again < inf:
-            self.actor_inbox.wake_at(again)
+                self._reads.submit(now)
+            if raft.deferred or raft.read_only.pending:
+                self._replicator.send_due(now, hurry=self._disk.sync_ns > LAZY_NS)
+            if not self._ready.process(now):
+                break
+            now = monotonic()  # this member was elected, or a round ended for which requests wait
+        if self._apply_queue.sent_index < raft.log.committed:
+            self._apply_queue.send_due(raft.log.committed, now)
 
     def _lead_alone(self) -> None:
         """Campaign if this member is the only voter, and enable the single-member fast path."""

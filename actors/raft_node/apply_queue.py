@@ -13,7 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections import deque
+from bisect import bisect_right
 from collections.abc import Callable
 from math import inf
 from typing import Final
@@ -38,30 +38,38 @@ class ApplyQueue:
         clients: ClientActivity,
         send: Callable[[object, int], bool],
         is_open: Callable[[], bool],
+        wake_at: Callable[[float], None],
     ) -> None:
-        """`send(message, items)` sends to the applier; `is_open()` checks the stream to it."""
+        """`send(message, items)` sends to the applier; `is_open()` checks the stream to it.
+
+        `wake_at(time)` asks for another call of `send_due` by then.
+        """
         self._raft = raft
         self._log = raft.log
         self._clients = clients
         self._send = send
         self._is_open = is_open
+        self._wake_at = wake_at
         self._first_awaited = inf  # clients wait for this unsent entry, and for later ones
         self._last_awaited = 0
         self.sent_index = 0
         self.outstanding_bytes = 0
-        self._outstanding: deque[tuple[int, int]] = deque()
+        self._last_indexes: list[int] = []  # of each Apply that is outstanding
+        self._sizes: list[int] = []
         self._lazy_until = 0.0
 
     def start(self, have: int) -> None:
         """Start a new stream to an applier that has applied everything up to `have`."""
-        self._outstanding.clear()
+        self._last_indexes.clear()
+        self._sizes.clear()
         self.outstanding_bytes = 0
         self.sent_index = have
 
     def applied(self, index: int) -> None:
         """Record the applied index, which lets more entries be sent."""
-        while self._outstanding and self._outstanding[0][0] <= index:
-            self.outstanding_bytes -= self._outstanding.popleft()[1]
+        done = bisect_right(self._last_indexes, index)
+        self.outstanding_bytes -= sum(self._sizes[:done])
+        del self._last_indexes[:done], self._sizes[:done]
 
     def awaited(self, index: int) -> None:
         """Record that a client of this member waits for the entries up to `index`."""
@@ -80,11 +88,8 @@ class ApplyQueue:
         if self.sent_index < log.committed and not (log.conf_indexes or ready.soft_state):
             self.send_due(min(log.committed, entries[0].index - 1), now)
 
-    def send_due(self, last: int, now: float) -> float:
-        """Send the entries up to `last`, which are committed and durable, as flow control allows.
-
-        Returns the time at which to call this method again, or inf.
-        """
+    def send_due(self, last: int, now: float) -> None:
+        """Send entries up to `last`, which are committed and durable, as flow control allows."""
         log = self._log
         if (
             self._raft.state is not LEADER
@@ -92,24 +97,26 @@ class ApplyQueue:
             and now < self._lazy_until
             and not (log.conf_indexes or self._clients.has_subscribers())
         ):
-            return self._lazy_until
+            self._wake_at(self._lazy_until)
+            return
         if not self._is_open():
-            return inf
+            return
         self._lazy_until = now + LAZY_SECONDS
-        if self.sent_index + 1 < log.first_index:
+        if self.sent_index < log.compacted_index:
             self._install()
-        while self.sent_index < last and self.outstanding_bytes < APPLY_BYTES_MAX:
-            first = self.sent_index + 1
+        sent_index = self.sent_index
+        while sent_index < last and self.outstanding_bytes < APPLY_BYTES_MAX:
+            first = sent_index + 1
             terms, kinds, datas = columns(log.entries(first, last, APPLY_BYTES_MAX))
-            self.sent_index += len(datas)
-            sent = self._send(Apply(self.sent_index, first, terms, kinds, datas), len(datas))
+            count, size = len(datas), sum(map(len, datas))
+            self.sent_index = sent_index = sent_index + count
+            sent = self._send(Apply(sent_index, first, terms, kinds, datas), count)
             assert sent, "the edge to the applier is full, though its bytes are bounded"
-            size = sum(map(len, datas))
-            self._outstanding.append((self.sent_index, size))
+            self._last_indexes.append(sent_index)
+            self._sizes.append(size)
             self.outstanding_bytes += size
-        if self._first_awaited <= self.sent_index:
-            self._first_awaited = inf if self._last_awaited <= self.sent_index else self.sent_index
-        return inf
+        if self._first_awaited <= sent_index:
+            self._first_awaited = inf if self._last_awaited <= sent_index else sent_index
 
     def _install(self) -> None:
         """Make the applier install the latest snapshot, because its next entries are compacted."""
@@ -124,5 +131,5 @@ class ApplyQueue:
         suggests that the Apply message was lost. The applier notices a gap in its message stream
         only when a later message arrives, and an idle member might not send one.
         """
-        if self._outstanding:
+        if self._sizes:
             self._send(Apply(self.sent_index, self.sent_index + 1, [], [], []), 0)

@@ -8,11 +8,11 @@
 
 from __future__ import annotations
 
-import time
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from time import monotonic_ns, sleep
 from typing import Final
 
 from trouped.actors.metrics.layout import Histogram, RaftMetric
@@ -43,6 +43,7 @@ class DurableLog:
     def __init__(self, actor: Actor, wal: Wal, log: RaftLog, conf_state: ConfState) -> None:
         """`conf_state` is the configuration at the log's applied index."""
         self._actor = actor
+        self._metrics = actor.metrics
         self._config = actor.context.config
         self.wal = wal
         wal.outgrows = True
@@ -73,18 +74,17 @@ class DurableLog:
         except WalSpaceError as error:
             self._retry(lambda: self.wal.append(entries, hard_state), error)
         self._writes.observe(self.wal.write_ns)
-        self._actor.count(RaftMetric.WAL_ENTRIES, len(entries))
-        self._actor.metric(RaftMetric.LAST_INDEX, self._log.last_index)
+        self._metrics[RaftMetric.WAL_ENTRIES] += len(entries)
         self._shared.wal_bytes += payload_size(entries)
 
     def sync(self) -> None:
         """Make everything that was written durable."""
         failpoints.hit("walBeforeSync")
-        self._shared.sync_since_ns = started = time.monotonic_ns()
+        self._shared.sync_since_ns = started = monotonic_ns()
         self.wal.sync()
-        self.synced_at_ns = time.monotonic_ns()
         self._shared.sync_since_ns = 0
-        self.sync_ns = took = self.synced_at_ns - started
+        self.synced_at_ns = ended = monotonic_ns()
+        self.sync_ns = took = ended - started
         self._syncs.observe(took)
         if took >= NOTED_NS:
             self._actor.observer.note(SYNC_TAG, started, took)
@@ -119,7 +119,7 @@ class DurableLog:
             self._out_of_space(str(error))
             with suppress(WalSpaceError):  # releasing renames a segment, which may need free space
                 self.wal.release(self._snapshot_index, min(2, self._config.max_wals))
-            time.sleep(SPACE_RETRY_SECONDS)
+            sleep(SPACE_RETRY_SECONDS)
             try:
                 write()
             except WalSpaceError as again:

@@ -39,8 +39,6 @@ from trouped.transport.shm.table import Cell, SharedTable
 if TYPE_CHECKING:
     from trouped.transport.peers.security import Security
 
-Frames = dict[tuple[int, int], list[bytes]]
-"""The payloads for each (peer, lane), which are sent as one frame."""
 LANES: Final = (Lane.CONTROL, Lane.APPEND)
 PAUSE_SECONDS_MIN: Final = 0.1
 PAUSE_SECONDS_MAX: Final = 2.0
@@ -52,13 +50,6 @@ PER_MEMBER_MAX: Final = 8
 MALFORMED: Final = "malformed: not a frame of a raft node, or out of its order"
 _CLOSED: Final = int(zmq.POLLIN)
 _WRITABLE_OR_CLOSED: Final = int(zmq.POLLIN | zmq.POLLOUT)
-# Plain ints, which are faster than enum members on the per-message path.
-_SENT: Final = int(DirectMetric.SENT)
-_SENT_ITEMS: Final = int(DirectMetric.SENT_ITEMS)
-_SENT_BYTES: Final = int(DirectMetric.SENT_BYTES)
-_RECEIVED_BYTES: Final = int(DirectMetric.RECEIVED_BYTES)
-_HANDLED: Final = int(DirectMetric.HANDLED)
-_HANDLED_ITEMS: Final = int(DirectMetric.HANDLED_ITEMS)
 
 
 @slotted
@@ -88,7 +79,7 @@ class _Counters(dict[int, memoryview]):
         self._knows = knows
         self._shared = RaftStateWriter(shm)
         self.heard: dict[int, memoryview] = {}
-        """For each peer that has a row, the one slot that holds the time of its last frame."""
+        """For each peer that has a row, the one slot that holds when it was last heard."""
         for row in self._rows:  # clear the counts left by the previous incarnation
             row[DirectMetric.OUTBOUND] = row[DirectMetric.INBOUND] = 0
 
@@ -115,14 +106,13 @@ class Owner(Protocol):
     log: Logger
     faults_enabled: bool
     """Whether faults can be injected at all. If not, `may_be_direct` is always true."""
-    received: Callable[[int, int, list[bytes], int], None]
-    """Handles (sender, lane, payloads, bytes read)."""
 
     def may_be_direct(self) -> bool:
         """Return False while a fault is injected that only the transport can simulate."""
 
-    def sent(self, member: int, lane: int, payloads: list[bytes]) -> None:
-        """Record payloads that were sent on a direct connection."""
+    @property
+    def received(self) -> Callable[[int, int, list[bytes], int], None]:
+        """The handler of (sender, lane, payloads, bytes read)."""
 
     def broken(self, member: int) -> None:
         """Report that messages for a peer were lost."""
@@ -167,33 +157,23 @@ class PeerConnections:
         """Return whether a peer has direct connections for both appends and control messages."""
         return all(state.outbound is not None for state in self._lanes[member])
 
-    def send(self, frames: Frames) -> Frames:
-        """Send the frames whose peer has a direct connection, and return the others."""
-        if self._owner.faults_enabled and not self._owner.may_be_direct():
-            self.close_all()
-        rest = {}
-        for (member, lane), payloads in frames.items():
-            outbound = self._lanes[member][lane].outbound
-            if outbound is None:
-                rest[member, lane] = payloads
-                continue
-            counters = self._counters[member]
-            if outbound.unsent:
-                self._dropped(member, outbound.queue(time.monotonic(), payloads))
-            else:
-                try:
-                    counters[_SENT_BYTES] += outbound.send(payloads)
-                except OSError:
-                    self._lose(member, outbound)
-                    rest[member, lane] = payloads
-                    continue
-                if outbound.unsent:
-                    self._poll.unwatch(outbound.socket.fileno())
-                    self._watch(member, outbound, _WRITABLE_OR_CLOSED)
-            counters[_SENT] += 1
-            counters[_SENT_ITEMS] += len(payloads)
-            self._owner.sent(member, lane, payloads)
-        return rest
+    def send(self, member: int, lane: int, payloads: list[bytes]) -> bool:
+        """Send payloads as one frame. Return False if no direct connection can take them."""
+        outbound = self._lanes[member][lane].outbound
+        if outbound is None:
+            return False
+        if outbound.unsent:
+            self._dropped(member, outbound.queue(time.monotonic(), payloads))
+            return True
+        try:
+            outbound.send(payloads)
+        except OSError:
+            self._lose(member, outbound)
+            return False
+        if outbound.unsent:
+            self._poll.unwatch(outbound.socket.fileno())
+            self._watch(member, outbound, _WRITABLE_OR_CLOSED)
+        return True
 
     def _dropped(self, member: int, count: int) -> None:
         if count:
@@ -211,9 +191,7 @@ class PeerConnections:
             if outbound.is_closed():
                 raise ConnectionResetError
             if was_full:
-                size, dropped = outbound.resume(time.monotonic())
-                self._counters[member][_SENT_BYTES] += size
-                self._dropped(member, dropped)
+                self._dropped(member, outbound.resume(time.monotonic()))
         except OSError:
             self._lose(member, outbound)
             return
@@ -227,6 +205,7 @@ class PeerConnections:
         If the failed connection carried the heartbeats, the peer's connection for appends is closed
         too. That connection may be busy, and would then take longer to detect the failure itself.
         """
+        self._count_sent(member, outbound)
         self._close(outbound)
         states = self._lanes[member]
         state = states[outbound.lane]
@@ -248,7 +227,7 @@ class PeerConnections:
         self.tick(now)
 
     def tick(self, now: float) -> None:
-        """Dial missing connections and drop expired messages.
+        """Dial missing connections, drop expired messages, and publish the traffic.
 
         Called once per heartbeat interval.
         """
@@ -257,10 +236,13 @@ class PeerConnections:
             self.close_all()
             return
         self._close_matching(lambda member: not self._owner.knows(member))
+        for inbound in self._inbound:
+            self._count_received(inbound)
         for member, states in self._lanes.items():
             for state in states:
                 if state.outbound is None:
                     continue
+                self._count_sent(member, state.outbound)
                 if now >= state.next_try:
                     state.pause = PAUSE_SECONDS_MIN
                 if state.outbound.unsent:
@@ -321,14 +303,8 @@ class PeerConnections:
             return
         was_identified = inbound.sender
         payloads, size, is_open = inbound.read(self._is_for_us)
-        if sender := inbound.sender:
-            counters = self._counters[sender]
-            counters[_RECEIVED_BYTES] += size
-            counters[_HANDLED] += 1
-            counters[_HANDLED_ITEMS] += len(payloads)
-            self._counters.heard[sender][0] = time.monotonic_ns()
-            if not was_identified:
-                self._identified(sender)
+        if not was_identified and inbound.sender:
+            self._identified(inbound.sender)
         if not is_open:
             if inbound.is_malformed:
                 self._handshakes.refusals.note(
@@ -336,7 +312,7 @@ class PeerConnections:
                 )
             self._forget(inbound)
         if payloads:
-            self._owner.received(sender, inbound.lane, payloads, size)
+            self._owner.received(inbound.sender, inbound.lane, payloads, size)
 
     def _identified(self, sender: int) -> None:
         self._count_connections(sender)
@@ -346,11 +322,28 @@ class PeerConnections:
 
     def _forget(self, inbound: Inbound) -> None:
         self._inbound.remove(inbound)
+        self._count_received(inbound)
         self._close(inbound)
         if inbound.sender:
             self._count_connections(inbound.sender)
 
     # ---- both directions ----
+
+    def _count_sent(self, member: int, outbound: Outbound) -> None:
+        frames, payloads, size = outbound.take_traffic()
+        counters = self._counters[member]
+        counters[DirectMetric.SENT] += frames
+        counters[DirectMetric.SENT_ITEMS] += payloads
+        counters[DirectMetric.SENT_BYTES] += size
+
+    def _count_received(self, inbound: Inbound) -> None:
+        frames, payloads, size = inbound.take_traffic()
+        if size and inbound.sender:
+            counters = self._counters[inbound.sender]
+            counters[DirectMetric.HANDLED] += frames
+            counters[DirectMetric.HANDLED_ITEMS] += payloads
+            counters[DirectMetric.RECEIVED_BYTES] += size
+            self._counters.heard[inbound.sender][0] = time.monotonic_ns()
 
     def _count_connections(self, member: int) -> None:
         counters, states = self._counters[member], self._lanes.get(member, ())

@@ -1,45 +1,77 @@
-"""Turns the payloads that peers have sent into validated Raft messages."""
+"""Decodes the payloads that peers have sent, and passes each valid Raft message to its consumer."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
+from time import monotonic
 
 from trouped.actors.messages import PeerReceived
+from trouped.actors.peering.admission import Admission
 from trouped.actors.peering.codec import read_peer
+from trouped.actors.raft_node.batching.proposals import Proposals
+from trouped.actors.raft_node.batching.reads import PendingReads
+from trouped.actors.raft_node.batching.replication import Replicator
+from trouped.actors.raft_node.recovery import check_not_rolled_back
 from trouped.actors.raft_node.reject_log import RejectLog
 from trouped.actors.runtime.base import Actor
-from trouped.raft.messages import PeerMessage
+from trouped.raft.errors import InvariantError, StepPeerNotFoundError
+from trouped.raft.messages import MsgApp, MsgAppResp, MsgHeartbeatResp, MsgProp, MsgReadIndex
+from trouped.raft.raw_node import RawNode
 
 
 class PeerReceiver:
-    """Decodes payloads from direct connections and from the transport, and drops invalid ones."""
+    """Queues peers' proposals and reads for the next batch, and steps the core with the rest."""
 
     def __init__(
         self,
         actor: Actor,
-        own_id: int,
+        node: RawNode,
+        *,
+        admission: Admission,
+        proposals: Proposals,
+        reads: PendingReads,
+        replicator: Replicator,
         reject_log: RejectLog,
-        deliver: Callable[[list[PeerMessage]], None],
     ) -> None:
-        """`deliver(messages)` is called with the valid messages of each delivery, in order."""
-        self._own_id = own_id
+        self._context = actor.context
+        self._node = node
+        self._own_id = node.raft.id
+        self._admission = admission
+        self._proposals = proposals
+        self._reads = reads
+        self._replicator = replicator
         self._reject_log = reject_log
-        self._deliver = deliver
-        self.direct = partial(actor.observer.peer_received, self._decode)
+        self.refuses_entries = False
+        """Set while this member has no memory for more entries."""
+        self.direct = partial(actor.observer.peer_received, self._receive)
         """Handles and records (sender, lane, payloads, size) from a direct connection."""
 
     def relayed(self, message: PeerReceived) -> None:
         """Handle payloads that the transport has received."""
         for sender, payload in zip(message.senders, message.payloads, strict=True):
-            self._decode(sender, [payload])
+            self._receive(sender, [payload])
 
-    def _decode(self, sender: int, payloads: list[bytes]) -> None:
-        messages = []
+    def _receive(self, sender: int, payloads: list[bytes]) -> None:
+        if self._admission.is_pending and not self._admission.granted():
+            return
         for payload in payloads:
-            read = read_peer(sender, self._own_id, payload)
-            if read is None:
+            message = read_peer(sender, self._own_id, payload)
+            if message is None:
                 self._reject_log.note(sender, "not a Raft message, or wrong sender or receiver")
-            else:
-                messages.append(read)
-        self._deliver(messages)
+            elif type(message) is MsgProp:
+                self._proposals.add_other(message)
+            elif type(message) is MsgReadIndex:
+                self._replicator.has_readers(message.from_, monotonic())
+                self._reads.add_forwarded(message)
+            elif not (self.refuses_entries and type(message) is MsgApp):
+                try:
+                    self._node.step(message)
+                except StepPeerNotFoundError:  # it was removed, or its addition is not applied yet
+                    self._reject_log.note(sender, "not in the configuration")
+                except InvariantError:
+                    check_not_rolled_back(self._context, message, self._node.raft.log.last_index)
+                    raise
+                if type(message) is MsgAppResp:
+                    self._replicator.acknowledged(sender, monotonic())
+                elif type(message) is MsgHeartbeatResp:
+                    self._replicator.confirmed(sender, monotonic())

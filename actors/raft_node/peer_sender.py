@@ -45,30 +45,33 @@ class PeerSender:
         self.log = actor.log
         self.faults_enabled = actor.context.config.enable_faults
         self.received = receiver.direct
-        self.sent = actor.observer.peer_sent
+        self._record = actor.observer.peer_sent
 
     def send(self, messages: Sequence[PeerMessage]) -> None:
         """Send one or more messages. A peer whose messages are dropped is reported to Raft."""
         if self.faults_enabled:
-            leads = not _LEADER_MESSAGES.isdisjoint(map(type, messages))
-            failpoints.hit("raftBeforeLeaderSend" if leads else "raftBeforeFollowerSend")
+            self._apply_faults(messages)
         frames: dict[tuple[int, int], list[bytes]] = {}
         for message in messages:
             frames.setdefault((message.to, LANES[type(message)]), []).append(encode_peer(message))
-        if self._connections is not None:
-            frames = self._connections.send(frames)
-        if frames:
-            self._relay(frames)
-
-    def _relay(self, frames: dict[tuple[int, int], list[bytes]]) -> None:
-        batch = PeerMessages([], [], [])
         for (member, lane), payloads in frames.items():
-            batch.to.extend([member] * len(payloads))
-            batch.lanes.extend([lane] * len(payloads))
-            batch.payloads.extend(payloads)
-        if not self._send_to_transport(batch, len(batch.to)):
-            for member in dict.fromkeys(batch.to):
-                self.transport_failed(member)
+            if self._connections is not None and self._connections.send(member, lane, payloads):
+                self._record(member, lane, payloads)
+            else:
+                self._relay(member, lane, payloads)
+
+    def _apply_faults(self, messages: Sequence[PeerMessage]) -> None:
+        leads = not _LEADER_MESSAGES.isdisjoint(map(type, messages))
+        failpoints.hit("raftBeforeLeaderSend" if leads else "raftBeforeFollowerSend")
+        if self._connections is not None and not self.may_be_direct():
+            self._connections.close_all()
+
+    def _relay(self, member: int, lane: int, payloads: list[bytes]) -> None:
+        count = len(payloads)
+        if not self._send_to_transport(
+            PeerMessages([member] * count, [lane] * count, payloads), count
+        ):
+            self.transport_failed(member)
 
     def transport_failed(self, member: int) -> None:
         """Report a peer to Raft as unreachable, unless direct connections still reach it."""

@@ -10,6 +10,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from trouped.actors.messages import ReadStates
 from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.raft_node.apply_queue import ApplyQueue
@@ -103,7 +105,7 @@ class ReadyProcessor:
         self._actor.log.info("installed a snapshot of the leader", index=snapshot.metadata.index)
         self._sender.membership_changed(snapshot.metadata.index)
 
-    def _send(self, messages: list[PeerMessage]) -> None:
+    def _send(self, messages: Sequence[PeerMessage]) -> None:
         if MsgSnap in map(type, messages):
             for message in messages:
                 if type(message) is MsgSnap:
@@ -117,7 +119,7 @@ class ReadyProcessor:
             self._sole_voter.deactivate()
         self._leadership.publish_role(ready.entries)
 
-    def _answer_reads(self, states: list[ReadState]) -> None:
+    def _answer_reads(self, states: Sequence[ReadState]) -> None:
         for state in states:
             waiting = self._reads.answered(state.context)
             if not waiting:
@@ -125,4 +127,4 @@ class ReadyProcessor:
             self._apply_queue.awaited(state.index)
             for gateway, read_id in waiting.items():
                 self._actor.send(gateway, ReadStates(read_id, state.index))
-                self._actor.count(RaftMetric.READ_INDEXES)
+                self._actor.metrics[RaftMetric.READ_INDEXES] += 1

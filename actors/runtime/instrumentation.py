@@ -31,7 +31,7 @@ TICK_TAG: Final = 251
 LOCAL_TAG: Final = 252
 """The tag of any other message that never leaves its process."""
 SYNC_TAG: Final = 249
-"""The tag of a sync of the Raft log, which is not a message and may run on another thread."""
+"""The tag of a sync of the Raft log, which is not a message."""
 MESSAGE_NAMES: Final = {tag: cls.__name__ for tag, cls in WIRE.items()} | {
     FLUSH_TAG: "Flush",
     TICK_TAG: "Tick",

@@ -159,15 +159,6 @@ class Counters:
         path.unlink()
         return rows
 
-    def peer_messages(self) -> int:
-        """Return the number of Raft messages that the members have sent to each other so far."""
-        return sum(
-            edge.sent_items
-            for view in self._views
-            for edge in view.edges()
-            if edge.sender == "raft-node" and edge.receiver not in view.actors()
-        )
-
     def iterations(self) -> int:
         """Return the number of batches that the raft nodes have flushed so far."""
         return sum(view.sample("raft-node").batches for view in self._views)
@@ -185,13 +176,15 @@ def _send(request: Callable[[], None], requests: int) -> None:
 def _count(counters: Counters, request: Callable[[], None], requests: int) -> Work:
     counters.take()
     _send(request, REQUESTS)
-    messages, iterations = counters.peer_messages(), counters.iterations()
+    iterations = counters.iterations()
     counters.take()
     _send(request, requests)
+    calls, bytecodes = counters.take()
     return Work(
         requests,
-        *counters.take(),
-        peer_messages=(counters.peer_messages() - messages) / requests,
+        calls,
+        bytecodes,
+        peer_messages=calls["raft-node", "codec.py encode_peer"] / requests,
         iterations=(counters.iterations() - iterations) / requests,
     )
 

@@ -7,15 +7,12 @@
 record.py defines the format, segment.py manages the files and replay.py recovers after a restart.
 DESIGN.md gives the reasons.
 
-Threads: only one thread at a time may call append(), save_snapshot() and release(). sync() may run
-concurrently in another thread, and makes durable whatever was appended before it started.
-entries(), term() and prepare_slice() may be called from any thread.
+One thread uses a Wal. Only prepare_slice() may be called from another.
 """
 
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -106,8 +103,6 @@ class Wal:
         self._directory = segments[-1].path.parent
         self._descriptor = segments[-1].descriptor
         self._read_ahead = ReadAhead(self._begin_reading)
-        self._lock = threading.Lock()  # guards the index, the segment list and pending syncs
-        self._sync_lock = threading.Lock()  # the kernel reports an error to only one of two syncs
         self._error: WalDiskError | None = None
         self.resume_at = 0
         """The position (segment and offset) at which replay can start after a restart.
@@ -226,12 +221,12 @@ class Wal:
         The record is not durable until sync(). Raises WalDiskError. Raises WalSpaceError if the
         preallocated space does not suffice and the disk is full, in which case nothing has changed.
         """
-        state = self._state
+        state, index = self._state, self._state.index
         _, _, first, count, _ = body = encode_batch(entries, hard_state)
         if count:
             assert entries[-1].index == first + count - 1, "entries are not consecutive"
-            assert state.snapshot.index < first <= state.index.last + 1, (
-                f"entry {first} does not follow {state.index.last}, or is below the snapshot"
+            assert state.snapshot.index < first <= index.last + 1, (
+                f"entry {first} does not follow {index.last}, or is below the snapshot"
             )
         else:
             assert hard_state is not None, "nothing to append"
@@ -239,24 +234,20 @@ class Wal:
         if hard_state is not None:
             state.hard_state = hard_state
         if count:
-            with self._lock:
-                state.index.note(self._segments[-1].number, offset, first, count)
+            index.note(self._segments[-1].number, offset, first, count)
 
     def sync(self) -> None:
         """Make everything appended so far durable, with one fdatasync (two after a rollover).
 
         Raises WalSyncError, after which the Raft log refuses further use.
         """
-        with self._sync_lock:
-            if self._error is not None:
-                raise self._error
-            with self._lock:
-                sequence, descriptor, finished = self._sequence, self._descriptor, self._finished
-            if finished is not None:
-                self._sync_file(*finished)
-                self._finished = None
-            if self._synced < sequence:
-                self._sync_file(descriptor, sequence)
+        if self._error is not None:
+            raise self._error
+        if self._finished is not None:
+            self._sync_file(*self._finished)
+            self._finished = None
+        if self._synced < self._sequence:
+            self._sync_file(self._descriptor, self._sequence)
 
     def _sync_file(self, descriptor: int, sequence: int) -> None:
         """Sync the file of a segment, and mark all records below `sequence` as durable."""
@@ -286,12 +277,11 @@ class Wal:
         next_index = (metadata.index if restarts else state.index.last) + 1
         offset = self._write(encode_snapshot(metadata, next_index, restarts=restarts))
         self._covered_before, self._snapshot_sequence = covered, self._sequence
-        with self._lock:
-            state.snapshot = metadata
-            if restarts:
-                state.index.restart(metadata.index)
-            own = pack_position(self._segments[-1].number, offset)
-            self.resume_at = min(own, state.index.position(metadata.index + 1) or own)
+        state.snapshot = metadata
+        if restarts:
+            state.index.restart(metadata.index)
+        own = pack_position(self._segments[-1].number, offset)
+        self.resume_at = min(own, state.index.position(metadata.index + 1) or own)
         if now or restarts:
             self.sync()
 
@@ -306,34 +296,32 @@ class Wal:
 
         Raises CompactedError below first_index and UnavailableError above last_index.
         """
-        with self._lock:
-            index = self._state.index
-            if low < index.first:
-                raise CompactedError
-            if high > index.last + 1:
-                raise UnavailableError
-            result: list[Entry] = []
-            size = 0
-            while low < high:
-                batch, stop = self._batch(low)
-                found = batch.entries(low - batch.first, min(stop, high) - batch.first)
-                for entry in found:
-                    size += len(entry.data)
-                    if max_size is not None and size > max_size and result:
-                        return result
-                    result.append(entry)
-                low += len(found)
-            return result
+        index = self._state.index
+        if low < index.first:
+            raise CompactedError
+        if high > index.last + 1:
+            raise UnavailableError
+        result: list[Entry] = []
+        size = 0
+        while low < high:
+            batch, stop = self._batch(low)
+            found = batch.entries(low - batch.first, min(stop, high) - batch.first)
+            for entry in found:
+                size += len(entry.data)
+                if max_size is not None and size > max_size and result:
+                    return result
+                result.append(entry)
+            low += len(found)
+        return result
 
     def term(self, index: int) -> int:
         """Read the term of the entry at an index. Raises as entries() does."""
-        with self._lock:
-            if index < self._state.index.first:
-                raise CompactedError
-            if index > self._state.index.last:
-                raise UnavailableError
-            batch, _ = self._batch(index)
-            return batch.term(index - batch.first)
+        if index < self._state.index.first:
+            raise CompactedError
+        if index > self._state.index.last:
+            raise UnavailableError
+        batch, _ = self._batch(index)
+        return batch.term(index - batch.first)
 
     def prepare(self) -> None:
         """Preallocate the next segment completely. This blocks."""
@@ -380,9 +368,8 @@ class Wal:
                 if not self._named:
                     self._files.sync_directory(self._directory)
                     self._named = True
-                with self._lock:
-                    oldest = self._segments.pop(0)
-                    self._state.index.forget(self._segments[0].number)
+                oldest = self._segments.pop(0)
+                self._state.index.forget(self._segments[0].number)
                 removed.append(oldest.path.name)
                 self._remove(oldest)
             except OSError as error:
@@ -473,14 +460,13 @@ class Wal:
                 self._half_rolled = True
             raise failure from error
         self._half_rolled = False
-        with self._lock:
-            if self._synced < self._sequence:
-                self._finished = self._descriptor, self._sequence
-            self._begun = self._sequence
-            self._segments.append(Segment(number, final, descriptor, next_index))
-            self._descriptor, self._seed, self._previous = descriptor, seed, crc
-            self._offset = self._start = written
-            self._sequence += 1
+        if self._synced < self._sequence:
+            self._finished = self._descriptor, self._sequence
+        self._begun = self._sequence
+        self._segments.append(Segment(number, final, descriptor, next_index))
+        self._descriptor, self._seed, self._previous = descriptor, seed, crc
+        self._offset = self._start = written
+        self._sequence += 1
 
     def _remove(self, segment: Segment) -> None:
         free = self._directory / f"{segment.number:016x}.free"

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from math import inf
 from typing import Final
 
 from trouped.actors.raft_node.batching.dedup import ProposalDeduplicator
@@ -34,18 +33,21 @@ class Proposals:
         node: RawNode,
         replicator: Replicator,
         *,
+        wake_at: Callable[[float], None],
         may_append: Callable[[Entry], bool],
         remind: Callable[[], None],
         dropped: Callable[[int], None],
     ) -> None:
         """`may_append(entry)` returns whether the leader may append a membership change now.
 
+        `wake_at(time)` asks for another call of `submit` by then.
         `remind()` is called once after duplicates of unapplied entries were left out, and
         `dropped(count)` after proposals that Raft refused were given up.
         """
         self._node = node
         self._raft = node.raft
         self._replicator = replicator
+        self._wake_at = wake_at
         self._may_append = may_append
         self._remind = remind
         self._dropped = dropped
@@ -53,6 +55,7 @@ class Proposals:
         self._batches: deque[bytes] = deque()
         self._waiting_bytes = 0
         self._others: list[MsgProp] = []
+        self._has_dropped_copy = False
         self.copies = ProposalDeduplicator(node.raft)
         self.has_work = False
         """Whether `submit` has a proposal to submit, or the end of a round to note."""
@@ -71,19 +74,24 @@ class Proposals:
         self._others.append(proposal)
         self.has_work = True
 
-    def submit(self, now: float) -> float:
-        """Submit the proposals unless they should wait. Return the time to call again, or inf."""
-        raft, batches, window = self._raft, self._batches, self._window
+    def submit(self, now: float) -> None:
+        """Submit the proposals, unless they should wait for the round in flight."""
+        raft, batches = self._raft, self._batches
         if raft.state is LEADER and not raft.tracker.singleton:
             in_flight = raft.log.committed < raft.log.last_index
-            if pause := window.pause(len(batches) + len(self._others), now, in_flight=in_flight):
-                return now + pause
+            waiting = len(batches) + len(self._others)
+            if pause := self._window.pause(waiting, now, in_flight=in_flight):
+                self._wake_at(now + pause)
+                return
+            if not waiting:
+                self.has_work = in_flight
+                return
         else:
-            window.unanswered = 0
-        copies = self.copies.dropped
+            self._window.unanswered, self.has_work = 0, False
         while batches:
             if not self._propose(MsgProp(NONE, raft.id, 0, (Entry(0, 0, batches[0]),))):
                 self._limit_waiting()
+                self.has_work = True
                 break
             self._waiting_bytes -= len(batches.popleft())
         if self._others:
@@ -91,12 +99,11 @@ class Proposals:
             for proposal in others:
                 if not self._propose(proposal):
                     self._dropped(1)
-                elif raft.state is LEADER:
+                elif raft.state is LEADER and proposal.from_ != raft.id:
                     self._replicator.forwarded(proposal.from_)
-        if self.copies.dropped > copies:
+        if self._has_dropped_copy:
+            self._has_dropped_copy = False
             self._remind()
-        self.has_work = bool(window.unanswered or batches)
-        return inf
 
     def _propose(self, proposal: MsgProp) -> bool:
         """Pass a proposal to the core, and return False if the core refuses it.
@@ -108,6 +115,8 @@ class Proposals:
             for entry in proposal.entries:
                 if self._may_append(entry) if entry.type else self.copies.admit(entry.data):
                     entries.append(entry)
+                elif not entry.type:
+                    self._has_dropped_copy = True
             if not entries:
                 return True
             if len(entries) < len(proposal.entries):

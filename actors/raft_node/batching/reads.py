@@ -10,7 +10,8 @@ wrong round, even after a restart (etcd #20418).
 from __future__ import annotations
 
 import random
-from math import inf
+from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from trouped.actors.runtime.batching import HOLD_SECONDS
@@ -25,15 +26,17 @@ READS_ASKED_MAX: Final = 1000
 class PendingReads:
     """The reads of this member's gateways and of its peers. The caller supplies the time."""
 
-    def __init__(self, node: RawNode) -> None:
+    def __init__(self, node: RawNode, wake_at: Callable[[float], None]) -> None:
+        """`wake_at(time)` asks for another call of `submit` by then."""
+        self._wake_at = wake_at
         self._node = node
         self._raft = node.raft
         self._prefix = random.SystemRandom().randbytes(8)
         self._counter = 0
         self._new: dict[str, int] = {}  # the newest read id of each gateway that has no round yet
         self._asked: dict[bytes, dict[str, int]] = {}  # the same for each round, by its context
-        self._forwarded: list[MsgReadIndex] = []
-        self._without_round: list[MsgReadIndex] = []
+        self._forwarded: deque[MsgReadIndex] = deque()
+        self._without_round: deque[MsgReadIndex] = deque()
         self._held_until = 0.0
         self.has_work = False
         """Whether `submit` has a request to submit."""
@@ -51,28 +54,25 @@ class PendingReads:
             self._forwarded.append(request)
         self.has_work = True
 
-    def submit(self, now: float) -> float:
-        """Submit the requests that need not wait. Return the time to call again, or inf."""
-        raft, again = self._raft, inf
+    def submit(self, now: float) -> None:
+        """Submit the requests that need not wait for the round in flight."""
+        raft, self.has_work = self._raft, False
         if self._new or self._forwarded:
             in_flight = raft.read_only.pending if raft.state is LEADER else self._asked
             if in_flight and now < self._held_until:
-                again = self._held_until
+                self._wake_at(self._held_until)
+                self.has_work = True
             else:
                 self._held_until = now + HOLD_SECONDS
                 self._start_round()
         # These are answered after this member's own round has started, so that the peers' next
         # requests can confirm that round as well.
-        for request in self._without_round:
-            self._node.step(request)
-        self._without_round.clear()
-        self.has_work = again < inf
-        return again
+        while self._without_round:
+            self._node.step(self._without_round.popleft())
 
     def _start_round(self) -> None:
-        for request in self._forwarded:
-            self._node.step(request)
-        self._forwarded.clear()
+        while self._forwarded:
+            self._node.step(self._forwarded.popleft())
         if self._new:
             self._counter += 1
             context = self._prefix + self._counter.to_bytes(8, "big")

@@ -15,33 +15,25 @@ while the membership changes, or after a sync that has blocked the leader for lo
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections.abc import Callable
 from math import inf
 
 from trouped.actors.raft_node.batching.client_activity import SUBSCRIPTION_SECONDS
 from trouped.actors.raft_node.batching.quorum import FastQuorum
 from trouped.actors.runtime.batching import LAZY_SECONDS
-from trouped.base.records import slotted
-from trouped.raft.messages import MsgAppResp, MsgHeartbeatResp
 from trouped.raft.progress import Progress
 from trouped.raft.raw_node import RawNode
-
-
-@slotted
-class _Follower:
-    """What a follower's clients wait for."""
-
-    forwarded_index: int = 0
-    subscribed_until: float = 0.0
 
 
 class Replicator:
     """Sends the messages that the Raft core has deferred. The caller supplies the time."""
 
-    def __init__(self, node: RawNode) -> None:
+    def __init__(self, node: RawNode, wake_at: Callable[[float], None]) -> None:
+        """`wake_at(time)` asks for another call of `send_due` by then."""
         self._node = node
         self._raft = node.raft
-        self._followers: defaultdict[int, _Follower] = defaultdict(_Follower)
+        self._wake_at = wake_at
+        self._subscribed_until: dict[int, float] = {}
         self._start_over()
 
     def _start_over(self) -> None:
@@ -54,8 +46,13 @@ class Replicator:
         if config.voters_outgoing:
             needed = len(self._voters)
         self._appends, self._reads = (FastQuorum(self._voters, needed) for _ in range(2))
-        for member in self._followers.keys() - self._progress.keys():
-            del self._followers[member]
+        self._subscribed_until = {
+            member: until
+            for member, until in self._subscribed_until.items()
+            if member in self._progress
+        }
+        self._awaited: dict[int, float] = dict.fromkeys(self._subscribed_until, inf)
+        """The index whose commit a follower's clients wait for; inf if they wait for every one."""
         self._replicated_index = 0  # a quorum has been sent the entries up to here
         self._send_all_at = inf
         self._asked_position = 0  # a quorum has been asked to confirm the reads up to here
@@ -64,59 +61,54 @@ class Replicator:
 
     def forwarded(self, member: int) -> None:
         """Record that a follower's clients wait for the leader's last entry to commit."""
-        if member in self._raft.tracker.progress:
-            self._followers[member].forwarded_index = self._raft.log.last_index
+        raft = self._raft
+        if raft.tracker.progress is not self._progress:
+            self._start_over()
+        if member in self._progress and member not in self._subscribed_until:
+            self._awaited[member] = raft.log.last_index
 
     def has_readers(self, member: int, now: float) -> None:
         """Record that a follower has sent a ReadIndex request."""
         if member in self._raft.tracker.progress:
-            self._followers[member].subscribed_until = now + SUBSCRIPTION_SECONDS
+            self._subscribed_until[member] = now + SUBSCRIPTION_SECONDS
+            self._awaited[member] = inf
 
-    def responded(self, response: MsgAppResp | MsgHeartbeatResp, now: float) -> None:
-        """Record that the core has handled a follower's response."""
-        member = response.from_
-        if isinstance(response, MsgHeartbeatResp):
-            self._reads.responded(member, self._raft.read_only.acks.get(member, 0), now)
-        elif member in self._progress:
+    def acknowledged(self, member: int, now: float) -> None:
+        """Record that the core has handled a follower's response to entries."""
+        if member in self._progress:
             self._appends.responded(member, self._progress[member].match, now)
 
-    def rank(self, now: float) -> None:
-        """Choose the fastest followers from the response times so far."""
+    def confirmed(self, member: int, now: float) -> None:
+        """Record that the core has handled a follower's response to a heartbeat."""
+        self._reads.responded(member, self._raft.read_only.acks.get(member, 0), now)
+
+    def tick(self, now: float) -> None:
+        """Choose the fastest followers from the response times so far, and end subscriptions."""
         self._appends.rank(now)
         self._reads.rank(now)
+        for member, until in [*self._subscribed_until.items()]:
+            if until <= now:
+                del self._subscribed_until[member]
+                self._awaited[member] = self._raft.log.last_index
 
-    def send_due(self, now: float, *, hurry: bool) -> float:
-        """On a leader, queue the messages that are due, or all if `hurry` is set.
-
-        Returns the latest time for the next call, or inf.
-        """
+    def send_due(self, now: float, *, hurry: bool) -> None:
+        """On a leader, queue the messages that are due, or all if `hurry` is set."""
         raft = self._raft
         if raft.tracker.progress is not self._progress:
             self._start_over()
         if raft.log.conf_indexes:
             hurry = True
-        if raft.deferred:
-            self._send_appends(now, hurry=hurry)
         if raft.read_only.pending:
             self._confirm_reads(now, hurry=hurry)
-            return min(self._send_all_at, self._ask_all_at)
-        return self._send_all_at
-
-    def _send_appends(self, now: float, *, hurry: bool) -> None:
-        deferred, log = self._raft.deferred, self._raft.log
-        last = log.last_index
+            self._wake_at(self._ask_all_at)
+        deferred, last = raft.deferred, raft.log.last_index
+        if not deferred:
+            return
         if hurry or now >= self._send_all_at:
             self._appends.rank(now)
             due = sorted(deferred)
         else:
-            due = []
-            for member in deferred:
-                follower, progress = self._followers[member], self._progress[member]
-                awaited = last if now < follower.subscribed_until else follower.forwarded_index
-                if progress.sent_commit < awaited and (
-                    progress.next <= awaited or progress.sent_commit < log.committed
-                ):
-                    due.append(member)
+            due = self._waited_for() if self._awaited else []
             if last > self._replicated_index:
                 self._appends.complete(due, deferred)  # the others are being probed
         self._replicated_index = last
@@ -128,6 +120,21 @@ class Replicator:
             self._send_all_at = inf
         elif self._send_all_at == inf:
             self._send_all_at = now + LAZY_SECONDS
+        self._wake_at(self._send_all_at)
+
+    def _waited_for(self) -> list[int]:
+        """Return the followers that lack entries or a commit index for which their clients wait."""
+        raft, due = self._raft, []
+        for member, awaited in [*self._awaited.items()]:
+            progress = self._progress[member]
+            if progress.sent_commit >= awaited:
+                del self._awaited[member]
+            elif member in raft.deferred and (
+                progress.sent_commit < raft.log.committed
+                or progress.next <= min(awaited, raft.log.last_index)
+            ):
+                due.append(member)
+        return due
 
     def _confirm_reads(self, now: float, *, hurry: bool) -> None:
         reads = self._raft.read_only

@@ -29,7 +29,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from trouped.base.records import frozen
+from trouped.base.records import frozen, slotted
 from trouped.transport.peers.frame import (
     HEADER,
     MAGIC,
@@ -117,6 +117,23 @@ def hand_over(connection: socket.socket, run_dir: Path, *, is_secure: bool) -> b
     return False
 
 
+@slotted
+class Traffic:
+    """What a connection has carried, beyond what its frame counter tells."""
+
+    frames_taken: int = 0
+    extra_payloads: int = 0
+    """The payloads beyond one for each frame."""
+    size: int = 0
+
+    def take(self, frames: int) -> tuple[int, int, int]:
+        """Return the frames, payloads and bytes since the last call, given all frames so far."""
+        new = frames - self.frames_taken
+        taken = new, new + self.extra_payloads, self.size
+        self.frames_taken, self.extra_payloads, self.size = frames, 0, 0
+        return taken
+
+
 class Outbound:
     """The sending end of a direct TCP connection to a peer's raft node, for one traffic class.
 
@@ -124,7 +141,7 @@ class Outbound:
     """
 
     __slots__ = (
-        *("_channel", "_counter", "_fixed", "_outbox", "_route", "_would_block"),
+        *("_channel", "_counter", "_fixed", "_outbox", "_route", "_traffic", "_would_block"),
         *("lane", "socket", "unsent"),
     )
 
@@ -149,6 +166,7 @@ class Outbound:
         self._channel: Channel = CHANNELS[lane]
         self._outbox = Outbox(self._channel.outbox_bytes, max_wait_seconds)
         self._counter = 0
+        self._traffic = Traffic()
         self._would_block = _would_block(connection)
 
     def begin(self) -> None:
@@ -158,47 +176,51 @@ class Outbound:
             raise ConnectionRefusedError("the peer's raft node did not accept the connection")
         self.socket.setblocking(False)
 
-    def send(self, payloads: Sequence[bytes]) -> int:
-        """Send payloads as one frame, and return its size. Nothing may be `unsent`.
+    def send(self, payloads: Sequence[bytes]) -> None:
+        """Send payloads as one frame. Nothing may be `unsent`.
 
         Raises OSError if the connection is broken.
         """
         self._counter += 1
         if len(payloads) == 1:
             length = len(payloads[0])
-            size = _SINGLE_FRAME_BYTES + length
-            data = _SINGLE.pack(size, self._fixed, self._counter, length) + payloads[0]
+            data = _SINGLE.pack(_SINGLE_FRAME_BYTES + length, self._fixed, self._counter, length)
+            data += payloads[0]
         else:
             frame = encode_frame(self.lane, self._route, self._counter, payloads)
-            size = len(frame)
-            data = size.to_bytes(_LENGTH_BYTES, "little") + frame
+            data = len(frame).to_bytes(_LENGTH_BYTES, "little") + frame
+            self._traffic.extra_payloads += len(payloads) - 1
+        size = len(data)
+        self._traffic.size += size
         try:
             sent = self.socket.send(data)
         except self._would_block:
             sent = 0
-        if sent < _LENGTH_BYTES + size:
+        if sent < size:
             self._write(memoryview(data)[sent:])
-        return size
+
+    def take_traffic(self) -> tuple[int, int, int]:
+        """Return the frames, payloads and bytes that were sent since the last call."""
+        return self._traffic.take(self._counter)
 
     def queue(self, now: float, payloads: Sequence[bytes]) -> int:
         """Queue payloads behind what is `unsent`; return how many older ones were dropped."""
         return sum(len(self._outbox.put(now, self.lane, payload)) for payload in payloads)
 
-    def resume(self, now: float) -> tuple[int, int]:
+    def resume(self, now: float) -> int:
         """Send queued data now that the socket is writable again.
 
-        Returns (bytes of frames sent, number of payloads dropped). Raises OSError if the connection
-        is broken.
+        Returns the number of payloads dropped. Raises OSError if the connection is broken.
         """
         self._write(memoryview(self.unsent))
-        size, dropped = 0, len(self._outbox.expire(now))
+        dropped = self.expire(now)
         while not self.unsent:
             _, payloads = self._outbox.head(now, self._channel.frame_bytes)
             if not payloads:
                 break
             self._outbox.remove(payloads)
-            size += self.send(payloads)
-        return size, dropped
+            self.send(payloads)
+        return dropped
 
     def expire(self, now: float) -> int:
         """Drop the payloads that have waited too long, and return their number."""
@@ -224,7 +246,7 @@ class Inbound:
     """The receiving end of a direct connection from a peer's raft node, for one traffic class."""
 
     __slots__ = (
-        *("_buffer", "_counter", "_fixed", "_route", "_would_block"),
+        *("_buffer", "_counter", "_fixed", "_route", "_traffic", "_would_block"),
         *("is_malformed", "lane", "sender", "socket"),
     )
 
@@ -239,6 +261,7 @@ class Inbound:
         self._route: tuple[int, int, int, int] | None = None
         self._fixed: bytes | None = None
         self._counter = 1  # of the next frame
+        self._traffic = Traffic()
         self._buffer = bytearray()
         self._would_block = _would_block(connection)
 
@@ -254,6 +277,7 @@ class Inbound:
         except OSError as error:
             return [], 0, isinstance(error, self._would_block)
         size = len(data)
+        self._traffic.size += size
         if size >= _SINGLE_BYTES and not self._buffer:
             predicted = (size - _LENGTH_BYTES, self._fixed, self._counter, size - _SINGLE_BYTES)
             if _SINGLE.unpack_from(data) == predicted:
@@ -268,6 +292,10 @@ class Inbound:
             return payloads, size, True
         more, more_size, is_open = self.read(admits, reads_max - 1)
         return payloads + more, size + more_size, is_open
+
+    def take_traffic(self) -> tuple[int, int, int]:
+        """Return the frames, payloads and bytes that were received since the last call."""
+        return self._traffic.take(self._counter - 1)
 
     def _parse(self, payloads: list[bytes], admits: Callable[[int, int, int], bool]) -> bool:
         """Move the payloads of all complete frames to `payloads`; return False on a bad frame."""
@@ -293,7 +321,6 @@ class Inbound:
         )
         if magic != MAGIC or version != PROTOCOL_VERSION or counter != self._counter:
             return self._refuse()
-        self._counter += 1
         route = (cluster, sender, receiver, session)
         if self._route is None and lane in (Lane.CONTROL, Lane.APPEND):
             if not admits(cluster, sender, receiver):
@@ -305,7 +332,9 @@ class Inbound:
         found = decode_payloads(frame, count)
         if found is None or route != self._route or lane != self.lane:
             return self._refuse()
+        self._counter += 1
         payloads += found
+        self._traffic.extra_payloads += len(found) - 1
         return True
 
     def _refuse(self) -> bool:
