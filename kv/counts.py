@@ -10,13 +10,13 @@ from trouped.base.records import slotted
 
 @slotted
 class Counts:
-    """Counts the operations applied since the last reset, including rolled-back ones.
+    """Counts the operations applied, including rolled-back ones.
 
     - `puts` counts keys written, also in txns, and `put_bytes` the size of their keys and values.
     - `deletes` counts deletions of a key or a range, and one for each key of a revoked lease.
     - `txns` counts requests that perform more than one operation. Reading a key's previous value
       counts as an operation.
-    - `refused` holds the opcode (kv.batch.Op) of each refused request.
+    - `refused` holds the opcode (kv.batch.Op) of each refused request, until the caller resets it.
     """
 
     puts: int = 0

@@ -19,11 +19,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import compress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 import msgpack
 
-from trouped.base.records import message
 from trouped.etcdpb.rpc_pb2 import (
     AlarmRequest,
     AlarmType,
@@ -86,18 +85,12 @@ all of an entry's v2 results as JSON in one event-loop iteration, and this much 
 second.
 """
 
+Outcome: TypeAlias = tuple[int, int, Sequence[Result | None]]
+"""What applying a Raft entry yields: (session id, id of the first request, each request's result).
 
-@message
-class Applied:
-    """The outcome of applying one Raft entry, which holds a batch of requests.
-
-    `results` has one element per request. None marks a duplicate that was dropped because it had
-    already been answered (its id is below the session's low-water mark).
-    """
-
-    session: int
-    first_id: int
-    results: Sequence[Result | None]
+A result of None marks a duplicate that was dropped because it had already been answered (its id is
+below the session's low-water mark).
+"""
 
 
 class Machine:
@@ -109,7 +102,6 @@ class Machine:
         "_big",
         "_leases",
         "_migration",
-        "_progress",
         "_refuses",
         "_report_progress",
         "_sessions",
@@ -119,35 +111,39 @@ class Machine:
         "_writer",
         "counts",
         "large_bytes",
+        "progress",
     )
 
     def __init__(
         self,
         store: Store,
-        begins: Callable[[bytes], None] | None = None,
-        report_progress: Callable[[], None] | None = None,
+        begins: Callable[[bytes], None] = lambda ops: None,
+        report_progress: Callable[[], None] = lambda: None,
+        counts: Counts | None = None,
     ) -> None:
-        """Load the state from `store`. Both callbacks are optional.
+        """Load the state from `store`.
 
         `begins(ops)` is called with the opcodes of each batch before the batch is applied.
-        `report_progress()` signals that the process is not stuck. It is called before each request
-        other than a plain put, and before each key range that a request reads.
+        `report_progress()` signals that the process is not stuck. It is called between the requests
+        of a batch, except before a plain put, and before each key range that a request reads.
         """
         self._begins = begins
         self._report_progress = report_progress
-        self.counts = Counts()
+        self.counts = counts or Counts()
         self.large_bytes = 0
         """The total size of the last entry's responses that were too large to store for retries."""
         self._store = store
-        self._big: dict[int, int] = {}
+        self._big: dict[int, int] = {}  # see `_kept`
         self.reload()
 
     def reload(self) -> None:
         """Reload the state from the store, discarding uncommitted changes after a rollback."""
         self._state = self._store.load()
-        self._progress = self._state.progress
+        self.progress = self._state.progress
+        """The applied index, the revision and the like. Callers must not change it."""
+        self._big = {}
         self._writer = HistoryWriter(
-            self._store, self._progress.hash, self.counts, self._report_progress
+            self._store, self.progress.hash, self.counts, self._report_progress
         )
         self._leases = Leases(self._store, self._writer)
         self._sessions = Sessions(self._store, self._state.sessions)
@@ -167,12 +163,12 @@ class Machine:
     @property
     def applied_index(self) -> int:
         """Index of the last entry applied."""
-        return self._progress.applied_index
+        return self.progress.applied_index
 
     @property
     def applied_term(self) -> int:
         """Term of the last entry applied."""
-        return self._progress.applied_term
+        return self.progress.applied_term
 
     @property
     def auth(self) -> int:
@@ -182,17 +178,17 @@ class Machine:
     @property
     def revision(self) -> int:
         """Current revision; 1 in an empty store."""
-        return self._progress.revision
+        return self.progress.revision
 
     @property
     def compact_revision(self) -> int:
         """The revision below which history is compacted; -1 before the first compaction."""
-        return self._progress.compact_revision
+        return self.progress.compact_revision
 
     @property
     def hash(self) -> int:
         """CRC-32 over every row ever written to the history, up to the last `flush`."""
-        return self._progress.hash
+        return self.progress.hash
 
     @property
     def conf_state(self) -> ConfState:
@@ -235,35 +231,34 @@ class Machine:
 
     # --- entries ----------------------------------------------------------------------------------
 
-    def apply(self, index: int, term: int, data: bytes) -> Applied:
+    def apply(self, index: int, term: int, data: bytes) -> Outcome:
         """Apply one entry; empty data is a leader's no-op. Raises BatchDecodeError."""
-        progress = self._progress
+        progress = self.progress
         assert index == progress.applied_index + 1, f"{index} after {progress.applied_index}"
         assert term >= progress.applied_term, f"term {term} after {progress.applied_term}"
         progress.applied_index = index
         progress.applied_term = term
         self.large_bytes = 0
         if not data:
-            return Applied(0, 0, [])
+            return 0, 0, []
         session_id, mark, first_id, ops, requests, callers = batch_fields(data)
-        if self._begins is not None:
-            self._begins(ops)
-        session = self._sessions.get(session_id)
+        self._begins(ops)
+        session = self._sessions.open_sessions.get(session_id)
         if session is None or not ops or ops[0] == _OPEN_SESSION:
-            return Applied(session_id, first_id, self._other_results(decode_batch(data)))
+            return session_id, first_id, self._other_results(decode_batch(data))
         if mark > session.mark:
             session.mark = mark
         if first_id <= session.highest or first_id < session.mark:
-            return Applied(session_id, first_id, self._retry_results(session, decode_batch(data)))
+            return session_id, first_id, self._retry_results(session, decode_batch(data))
         results = self._execute(ops, requests, callers)
         self._sessions.keep(session, first_id, self._kept(results) if self._big else results)
-        return Applied(session_id, first_id, results)
+        return session_id, first_id, results
 
     def apply_conf_change(
         self, index: int, term: int, conf_state: ConfState, change: MemberChange | None
     ) -> None:
         """Apply a Raft configuration change and update the list of members."""
-        progress = self._progress
+        progress = self.progress
         assert index == progress.applied_index + 1, f"{index} after {progress.applied_index}"
         progress.applied_index = index
         progress.applied_term = term
@@ -289,11 +284,11 @@ class Machine:
         Returns the history rows that were still buffered, which are usually all of the transaction.
         """
         rows = self._writer.sync()
-        self._progress.hash = self._writer.hash
+        self.progress.hash = self._writer.hash
         self._sessions.flush()
         if self._v2 is not None:
             self._v2.flush()
-        self._store.save_progress(self._progress)
+        self._store.save_progress(self.progress)
         return rows
 
     # --- sessions ---------------------------------------------------------------------------------
@@ -301,8 +296,10 @@ class Machine:
     def _other_results(self, batch: Batch) -> list[Result]:
         """Apply a batch that opens a session, only advances its mark, or has no open session."""
         if not batch.session:
-            return self._execute(batch.ops, batch.requests, batch.callers)
-        session = self._sessions.get(batch.session)
+            results = self._execute(batch.ops, batch.requests, batch.callers)
+            self._big.clear()
+            return results
+        session = self._sessions.open_sessions.get(batch.session)
         if session is not None and not batch.ops and batch.mark > session.mark:
             session.mark = batch.mark
             self._sessions.save(session)
@@ -332,20 +329,21 @@ class Machine:
             return None
         if is_recalled(kept):
             self._writer.sync()
-        compact = self._progress.compact_revision
+        compact = self.progress.compact_revision
         return recall(self._store, batch.ops[position], batch.requests[position], kept, compact)
 
     def _kept(self, results: list[Result]) -> list[Kept]:
         """Convert results to the form in which they are stored for retries.
 
         A large result is replaced by (its revision, the revision at which its request started),
-        from which result_replay.py can recompute it.
+        from which result_replay.py can recompute it. `_execute` notes such results in `_big`.
         """
         kept: list[Kept] = list(results)
         for position, began in self._big.items():
             result = results[position]
             assert not isinstance(result, int)
             kept[position] = (result[0], began)
+        self._big.clear()
         return kept
 
     def _open_session(self, batch: Batch, position: int) -> Result:
@@ -353,7 +351,7 @@ class Machine:
             return CLOSED
         member_id, slot = msgpack.unpackb(batch.requests[position])[:2]
         opened = self._sessions.open(batch.session, member_id, slot)
-        return self._progress.revision if opened else CLOSED
+        return self.progress.revision if opened else CLOSED
 
     # --- requests ---------------------------------------------------------------------------------
 
@@ -366,11 +364,10 @@ class Machine:
         for speed: a plain Put (which never reaches `apply.apply_put`), and a v2 request that only
         replaces a small value. Neither is while an alarm or a migration could refuse it.
         """
-        progress = self._progress
+        progress = self.progress
         if progress.revision + len(ops) > REVISION_MAX:
             raise RevisionOverflowError(f"revision {progress.revision} is the last one")
         results: list[Result] = []
-        self._big = {}
         guards = self._writable_ranges(callers, len(ops)) if self._auth.state.enabled else None
         set_value = self._prefetch(ops, requests) if len(ops) > 1 else None
         for op, data in zip(ops, requests, strict=True):
@@ -387,6 +384,8 @@ class Machine:
             elif set_value is not None and op == Op.V2 and (body := set_value(data)) is not None:
                 results.append((progress.revision, body))
                 continue
+            if results:
+                self._report_progress()
             revision = progress.revision
             result = self._execute_one(op, data, callers[len(results)] if callers else UNASKED)
             if not isinstance(result, int) and len(result[1]) > BODY_BYTES_MAX:
@@ -428,8 +427,6 @@ class Machine:
         return [known[caller] for caller in callers]
 
     def _execute_one(self, op: int, data: bytes, caller: Caller) -> Result:
-        if self._report_progress is not None:
-            self._report_progress()
         try:
             if self._refuses:
                 self._refuse(op, data)
@@ -438,10 +435,10 @@ class Machine:
             if op in LEASE_OPS:
                 if self._auth.state.enabled:
                     self._check_lease_op(op, data, caller)
-                return self._leases.execute(op, data, self._progress)
+                return self._leases.execute(op, data, self.progress)
             if op == Op.AUTH:
                 self._writer.sync()  # see _lease_key
-                return self._auth.execute(data, caller, self._progress)
+                return self._auth.execute(data, caller, self.progress)
             if op == Op.V2:
                 return self._execute_v2(data)
             return self._execute_cluster_op(op, data)
@@ -487,7 +484,7 @@ class Machine:
         return found
 
     def _execute_key_op(self, op: int, data: bytes, caller: Caller) -> Result:
-        writer, progress = self._writer, self._progress
+        writer, progress = self._writer, self.progress
         auth = self._auth.state
         writer.start(progress.revision, caller[0])
         # Small responses are always allowed, since they cannot make an entry's results too large.
@@ -527,19 +524,19 @@ class Machine:
             raise EtcdError(NO_SPACE)
 
     def _execute_cluster_op(self, op: int, data: bytes) -> Result:
-        state, revision = self._state, self._progress.revision
+        state, revision = self._state, self.progress.revision
         if op == Op.ALARM:
             result = apply_alarm(state.alarms, revision, AlarmRequest.FromString(data))
             self._store.save_alarms(sorted(state.alarms))
             self._note_refusals()
             return result
         if op == Op.COMPACT:  # the gateway has checked permissions; the compactor has no user
-            return apply_compact(self._progress, CompactionRequest.FromString(data))
+            return apply_compact(self.progress, CompactionRequest.FromString(data))
         if op == Op.FOLLOW:
             self._writer.sync()
             self._migration.execute(data)
             self._note_refusals()
-            return self._progress.revision
+            return self.progress.revision
         if op == Op.CLUSTER_VERSION:
             state.cluster_version = data.decode()
             self._store.save_cluster_version(state.cluster_version)
@@ -563,7 +560,7 @@ class Machine:
         limit = RESPONSE_BYTES_MAX if self.large_bytes < V2_LARGE_BYTES else BODY_BYTES_MAX
         if len(body) > limit:
             raise EtcdError(RESPONSE_TOO_LARGE)  # each small request can return a large value
-        return (self._progress.revision, body) if body else self._progress.revision
+        return (self.progress.revision, body) if body else self.progress.revision
 
     def _open_v2(self, rows: Rows | None) -> None:
         if rows is not None:
@@ -582,7 +579,7 @@ class Machine:
         if release and release[0] != self._state.release:
             self._state.release = release[0]
             self._store.save_release(release[0])
-        return self._progress.revision
+        return self.progress.revision
 
 
 def _changes_data(op: int, data: bytes) -> bool:

@@ -43,17 +43,14 @@ CLOSED: Final = -SESSION_CLOSED.number
 class Sessions:
     """Tracks the gateways' sessions in memory, and buffers changes to them until `flush`."""
 
-    __slots__ = ("_changed", "_sessions", "_store")
+    __slots__ = ("_changed", "_sessions", "_store", "open_sessions")
 
     def __init__(self, store: Store, sessions: dict[int, Session]) -> None:
         self._store = store
         self._sessions = sessions
         self._changed: dict[int, KeptResults] = defaultdict(list)
-
-    def get(self, session_id: int) -> Session | None:
-        """Return the session with this id if it is open; else None."""
-        session = self._sessions.get(session_id)
-        return None if session is None or session.closed else session
+        self.open_sessions = {key: one for key, one in sessions.items() if not one.closed}
+        """The open sessions by id."""
 
     def open(self, session_id: int, member_id: int, slot: int) -> bool:
         """Open a session, and close all earlier sessions of the same gateway.
@@ -74,6 +71,7 @@ class Sessions:
         for session in earlier:
             self._close(session)
         session = self._sessions[session_id] = Session(session_id, member_id, slot)
+        self.open_sessions[session_id] = session
         self._store.save_session(session)
         return True
 
@@ -90,6 +88,7 @@ class Sessions:
     def _close(self, session: Session) -> None:
         if not session.closed:
             session.closed = True
+            del self.open_sessions[session.id]
             self._changed[session.id] = []
 
     def _forget(self, session_id: int) -> None:

@@ -43,7 +43,7 @@ from trouped.kv.apply import (
 from trouped.kv.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND, EtcdError
 from trouped.kv.range import is_small, range_bounds, range_response
 from trouped.kv.response_size import SizeBudget
-from trouped.kv.store import KV, Reads, Result
+from trouped.kv.store import KV, SUB_BITS, Reads, Result
 from trouped.kv.writer import HistoryWriter
 
 Step: TypeAlias = tuple[str, Any, ResponseOp]
@@ -133,8 +133,12 @@ def _holds_now(reads: Reads, compare: Compare) -> bool:
         end = range_bounds(compare.range_end)
         kvs = reads.scan(compare.key, end, values=compare.target == _VALUE)
         return all(map(partial(holds, compare), kvs)) if kvs else holds_for_none(compare)
-    kv = reads.get(compare.key) if compare.target == _VALUE else without_value(reads, compare.key)
-    return holds(compare, kv) if kv else holds_for_none(compare)
+    if compare.target == _VALUE:
+        kv = reads.get(compare.key)
+        return kv is not None and holds(compare, kv)
+    row, create_revision, version, lease = reads.newest(compare.key)
+    kv = (b"", b"", create_revision, row >> SUB_BITS, version, lease) if version else _MISSING
+    return holds(compare, kv)
 
 
 def holds_for_none(compare: Compare) -> bool:

@@ -25,13 +25,13 @@ from trouped.actors.applier.disk_space import DiskSpace, Waiting
 from trouped.actors.applier.maintenance import Maintenance
 from trouped.actors.applier.publisher import Publisher
 from trouped.actors.messages import Apply, Checkpointed, InstallSnapshot, Prune, Vacuum
-from trouped.actors.metrics.apply import ApplyTimes
+from trouped.actors.metrics.apply import ApplyTimes, shared_counts
 from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.kv.cluster import decode_member_change
-from trouped.kv.machine import Machine
+from trouped.kv.machine import Machine, Outcome
 from trouped.kv.operations import operations_of
 from trouped.raft.conf_change import decode, next_conf_state
 from trouped.raft.state import EntryType
@@ -71,6 +71,7 @@ class Applier(Actor):
         super().__init__(context)
         self._waiting: list[Waiting] = []  # the entries after the applied index
         self._ops: list[bytes] = []  # the opcodes of each entry in the open transaction
+        self._counts = shared_counts(self.metrics)
         self._applied_index = 0  # as of the last COMMIT
         self._store_class = JournaledStore if context.config.backup_url else SqliteStore
         self._shared = ApplierStateWriter(self.shm)
@@ -109,7 +110,7 @@ class Applier(Actor):
         if receiver.startswith("gateway-"):
             self._publisher.add_gateway(receiver, have)
         elif receiver == "compactor":
-            self._maintenance.compactor_is_new = True
+            self._maintenance.compactor_connected()
         return [self._applied_index]
 
     def stats(self) -> dict[str, Any]:
@@ -145,12 +146,12 @@ class Applier(Actor):
     @handles(Prune)
     def prune(self, message: Prune) -> None:
         """Queue one step of deleting compacted history, to run after the waiting entries."""
-        self._maintenance.pending_prune = message
+        self._maintenance.request_prune(message)
 
     @handles(Vacuum)
     def vacuum(self, message: Vacuum) -> None:
         """Queue one step of defragmentation, to run after the waiting entries."""
-        self._maintenance.pending_vacuum = message
+        self._maintenance.request_vacuum(message)
 
     @handles(Checkpointed)
     def checkpointed(self, message: Checkpointed) -> None:
@@ -165,7 +166,8 @@ class Applier(Actor):
             if self._disk.is_tight and not (entries := self._disk.admit(self._store, entries)):
                 break
             self._apply_transaction(entries)
-        self._maintenance.serve_compactor()
+        if self._maintenance.has_work:
+            self._maintenance.work()
 
     @handles(Tick)
     def tick(self, message: Tick) -> None:
@@ -198,41 +200,44 @@ class Applier(Actor):
         except DISK_ERRORS as error:
             self._retry_if_disk_full(error)
             return
-        took_ns = time.monotonic_ns() - began_ns
-        index = machine.applied_index
-        del self._waiting[: index - self._applied_index]
-        self._applied_index = index
+        ended_ns = time.monotonic_ns()
+        progress = machine.progress
+        del self._waiting[: progress.applied_index - self._applied_index]
+        self._applied_index = progress.applied_index
         ops, self._ops = b"".join(self._ops), []
         self._publisher.committed(machine, ops, answers, rows)
-        self._times.took(ops, machine.counts.refused, executed_ns - began_ns, took_ns)
-        machine.counts.refused = b""
+        took_ns = ended_ns - began_ns
+        self._times.transactions.append(
+            (ops, self._counts.refused, executed_ns - began_ns, took_ns)
+        )
+        self._counts.refused = b""
         if took_ns > self._slow_ns:
             self._warn_slow(len(ops), took_ns)
         if self._disk.is_tight:
             self._disk.committed(store)
-        self._maintenance.after_transaction(time.monotonic())
+        self._maintenance.after_transaction(progress.compact_revision, ended_ns / 1e9)
 
-    def _execute(self, entries: list[Waiting], end_ns: float) -> dict[str, list[Any]]:
+    def _execute(self, entries: list[Waiting], end_ns: float) -> dict[str, list[Outcome]]:
         """Execute entries in order, stopping early at the time `end_ns` or at LARGE_BYTES_MAX.
 
         Returns the `batches` of the Applied message for each gateway that awaits results.
         """
         machine, publisher = self._machine, self._publisher
-        answers: dict[str, list[Any]] = {}
+        answers: dict[str, list[Outcome]] = {}
         large_bytes = 0
         for index, (term, kind, data) in enumerate(entries, self._applied_index + 1):
             publisher.unreported_bytes += len(data)
             if kind == _NORMAL:
                 failpoints.hit("beforeApplyOneEntryNormal")
-                applied = machine.apply(index, term, data)
+                outcome = machine.apply(index, term, data)
                 large_bytes += machine.large_bytes
-                if applied.session in publisher.sessions:
-                    own = answers.setdefault(publisher.sessions[applied.session], [])
-                    own.append([applied.session, applied.first_id, applied.results])
+                if outcome[0] in publisher.sessions:
+                    answers.setdefault(publisher.sessions[outcome[0]], []).append(outcome)
             else:
                 failpoints.hit("beforeApplyOneConfChange")
                 self._execute_conf_change(index, term, kind, data)
             if large_bytes > LARGE_BYTES_MAX or time.monotonic_ns() >= end_ns:
+                self.note_progress()  # the next transaction follows in the same Flush
                 break
         return answers
 
@@ -251,6 +256,7 @@ class Applier(Actor):
         if not self._store.lacks_space(error):
             raise error
         self._ops.clear()
+        self._counts.refused = b""
         self._store.rollback()
         self._machine.reload()
         self._disk.schedule_retry(self._store, error)
@@ -336,7 +342,9 @@ class Applier(Actor):
 
     def _load_machine(self) -> None:
         """Build the state machine on top of the store that has just been opened."""
-        self._machine = Machine(self._store, self._begin_operations, self.note_progress)
+        self._machine = Machine(
+            self._store, self._begin_operations, self.note_progress, self._counts
+        )
         self._applied_index = self._machine.applied_index
         self._maintenance.attach(self._store, self._machine)
 

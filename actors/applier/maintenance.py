@@ -34,6 +34,7 @@ from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.sqlite_wal_reset import BYTES_LEFT_MAX, LOG_BYTES_MAX, WalReset
 from trouped.kv.machine import Machine
 from trouped.kv.operations import Operation
+from trouped.policy.volume import PARTS
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.failures import DISK_ERRORS
 from trouped.storage.maintenance.compaction import PruneProgress, prune_slice
@@ -43,8 +44,11 @@ from trouped.storage.maintenance.vacuum import vacuum_slice
 REPORT_SECONDS: Final = 0.05
 REPEAT_SECONDS: Final = 1.0
 """The interval at which an unchanged report is repeated, in case the snapshotter has restarted."""
-UPKEEP_FRAMES: Final = 64
-"""Between ticks, the upkeep runs whenever the SQLite WAL has grown by this many pages."""
+UPKEEP_BYTES: Final = 512 << 10
+"""Between ticks, the upkeep runs whenever the SQLite WAL has grown by this much.
+
+That is half of what the store reads ahead. On a small volume, the upkeep runs more often.
+"""
 
 
 class Maintenance:
@@ -73,10 +77,11 @@ class Maintenance:
         self._shared = shared
         self._disk = disk
         self._record_operations = record_operations
-        self.pending_prune: Prune | None = None
-        self.pending_vacuum: Vacuum | None = None
-        self.compactor_is_new = False
-        """Whether a compactor has connected and has not been sent the pruning state yet."""
+        self._pending_prune: Prune | None = None
+        self._pending_vacuum: Vacuum | None = None
+        self._compactor_is_new = False  # it has not been sent the pruning state yet
+        self.has_work = False
+        """Whether the next Flush must call `work`."""
         self._checkpointed_bytes = 0  # of the SQLite WAL, as of the last checkpoint
         self._next_report = self._next_repeat = self._prune_retry_at = 0.0
         self._reported = (0, 0)
@@ -88,27 +93,42 @@ class Maintenance:
         """Work on this database from now on. Called whenever a database file is opened."""
         self._store, self._machine = store, machine
         self._checkpointed_bytes = 0
+        self._frames_without_upkeep = range(0)
         self._scheduled_revision = machine.compact_revision
         self.rewriting.attach(store)
 
-    def after_transaction(self, now: float) -> None:
+    def request_prune(self, request: Prune) -> None:
+        """Queue one step of deleting compacted history."""
+        self._pending_prune, self.has_work = request, True
+
+    def request_vacuum(self, request: Vacuum) -> None:
+        """Queue one step of defragmentation."""
+        self._pending_vacuum, self.has_work = request, True
+
+    def compactor_connected(self) -> None:
+        """Have a new compactor told where to resume, once its stream is open."""
+        self._compactor_is_new = self.has_work = True
+
+    def after_transaction(self, compact_revision: int, now: float) -> None:
         """Do what the last transaction has made necessary, which is usually nothing."""
-        if self._machine.compact_revision != self._scheduled_revision:
+        if compact_revision != self._scheduled_revision:
             self.schedule_pruning()
         if now >= self._next_report:
             self.report_wal_size(now)
         if self._store.wal_frames() not in self._frames_without_upkeep:
             self.between_transactions()
 
-    def serve_compactor(self) -> None:
-        """Run the compactor's pending requests, and tell a new compactor where to resume."""
-        if self.pending_prune is not None:
+    def work(self) -> None:
+        """Run the compactor's pending requests, and continue a rewrite."""
+        if self._pending_prune is not None:
             self.prune()
-        if self.pending_vacuum is not None:
+        if self._pending_vacuum is not None or self.rewriting.running:
             self.between_transactions()
-        if self.compactor_is_new and self._actor.links.is_open("compactor"):
-            self.compactor_is_new = False
+        if self._compactor_is_new and self._actor.links.is_open("compactor"):
+            self._compactor_is_new = False
             self.schedule_pruning()
+        is_pending = self._pending_prune is not None or self._pending_vacuum is not None
+        self.has_work = is_pending or self.rewriting.running or self._compactor_is_new
 
     def between_transactions(self) -> None:
         """Run the database upkeep that is possible only while no transaction is open.
@@ -125,10 +145,12 @@ class Maintenance:
         elif self._checks_growth:
             self._checks_growth = False
             self.rewriting.start_if_grown()
-        if self.pending_vacuum is not None and not self.rewriting.running:
-            self._vacuum(self.pending_vacuum)
+            self.has_work |= self.rewriting.running
+        if self._pending_vacuum is not None and not self.rewriting.running:
+            self._vacuum(self._pending_vacuum)
         frames = self._store.wal_frames()
-        self._frames_without_upkeep = range(frames, frames + UPKEEP_FRAMES)
+        step_bytes = min(UPKEEP_BYTES, self._disk.wal_limit_bytes // PARTS)
+        self._frames_without_upkeep = range(frames, frames + step_bytes // self._store.page_bytes)
 
     def _fit_wal(self) -> None:
         disk = self._disk
@@ -142,7 +164,7 @@ class Maintenance:
         if self._machine.revision != self._checked_revision:
             self._checked_revision, self._checks_growth = self._machine.revision, True
         self.between_transactions()
-        if self.pending_prune is not None:  # it may have waited for a rewrite
+        if self._pending_prune is not None:  # it may have waited for a rewrite
             self.prune()
 
     # --- pruning ----------------------------------------------------------------------------------
@@ -159,7 +181,7 @@ class Maintenance:
         """
         if self.rewriting.running:
             return
-        request, self.pending_prune = self.pending_prune, None
+        request, self._pending_prune = self._pending_prune, None
         assert request is not None
         actor = self._actor
         self._record_operations(int(Operation.COMPACT))
@@ -204,7 +226,7 @@ class Maintenance:
         """Answer a request for one step of defragmentation, or start a rewrite in its place."""
         if not request.shorten and self.rewriting.start_if_useful(defragments=True):
             return
-        self.pending_vacuum = None
+        self._pending_vacuum = None
         outcome = self._truncate_file() if request.shorten else self._move_pages()
         self._actor.send("compactor", Vacuumed(int(outcome)))
 

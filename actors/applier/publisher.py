@@ -18,17 +18,14 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.kv.batch import Op
-from trouped.kv.counts import Counts
 from trouped.kv.lease_ops import LeaseFact
 from trouped.kv.machine import Machine
-from trouped.kv.store import SUB_BITS, HistoryRow
+from trouped.kv.store import HistoryRow
 
 UNREPORTED_BYTES_MAX: Final = 1 << 20
 """After applying this many bytes without an AppliedTo, send the raft node one at once."""
 _KEY_OPS: Final = bytes((Op.PUT, Op.DELETE_RANGE, Op.TXN))
 _RESULTS: Final = itemgetter(2)  # of one of an Applied message's batches
-_PUTS: Final = int(ApplierMetric.PUTS)
-_PUT_BYTES: Final = int(ApplierMetric.PUT_BYTES)
 
 
 class Publisher:
@@ -60,20 +57,18 @@ class Publisher:
         `ops` has the opcodes of its requests, `answers` the results for each gateway, and `rows`
         its last history rows.
         """
-        index, revision = machine.applied_index, machine.revision
-        facts = None
+        index, revision = machine.progress.applied_index, machine.progress.revision
+        previous, facts = self._revision, None
         if ops.strip(_KEY_OPS):  # other requests may change any state, and watchers must read it
             self.publish_state(machine)
             rows, facts = [], machine.take_lease_facts()
         else:
-            if rows and rows[0][0] != self._revision + 1 << SUB_BITS:
-                rows = []  # the transaction has more
             self._shared.revision = self._revision = revision
             self._shared.applied_index = index
         for gateway, feed in self._gateways.items():
             if gateway in answers or feed.gateway.subscribed:
-                own = answers.get(gateway, [])
-                applied = Applied(index, revision, own, 0, feed.admit(rows, revision), self._auth)
+                own, events = answers.get(gateway, []), feed.admit(rows, previous, revision)
+                applied = Applied(index, revision, own, 0, events, self._auth)
                 self._actor.send(gateway, applied, sum(map(len, map(_RESULTS, own))))
         if facts:
             self._send_lease_facts(index, facts)
@@ -81,7 +76,6 @@ class Publisher:
         if self.unreported_bytes >= UNREPORTED_BYTES_MAX:
             self._send_applied_to(index)
         self._shared.requests += len(ops)
-        self._publish_counts(machine.counts)
 
     def report_next_commit(self) -> None:
         """Have the raft node told of the next commit at once, as a configuration change needs."""
@@ -112,17 +106,6 @@ class Publisher:
             self._shared.v2_expiry = v2_expiry
             self._shared.v2_index = v2_index
         self._shared.applied_index = machine.applied_index
-
-    def _publish_counts(self, counts: Counts) -> None:
-        """Add the state machine's counts of operations to the metrics, and reset them."""
-        count = self._actor.count
-        count(_PUTS, counts.puts)
-        count(_PUT_BYTES, counts.put_bytes)
-        counts.puts = counts.put_bytes = 0
-        if counts.deletes or counts.txns:
-            count(ApplierMetric.DELETES, counts.deletes)
-            count(ApplierMetric.TXNS, counts.txns)
-            counts.deletes = counts.txns = 0
 
     def _send_lease_facts(self, index: int, facts: list[LeaseFact]) -> None:
         """Send the lessor the changes to leases that entries up to `index` have made.

@@ -10,7 +10,7 @@ from operator import itemgetter
 from typing import Final
 
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.kv.store import HistoryRow
+from trouped.kv.store import SUB_BITS, HistoryRow
 
 ROWS_MAX: Final = 512
 """A gateway delivers a larger commit in slices, which it reads from the database."""
@@ -29,10 +29,13 @@ class WatchFeed:
         self._sent_revision = 0
         self._unread_bytes = 0
 
-    def admit(self, rows: list[HistoryRow], revision: int) -> list[HistoryRow]:
-        """Return the rows to send for the commit that ends at `revision`: all of them, or none."""
+    def admit(self, rows: list[HistoryRow], previous: int, revision: int) -> list[HistoryRow]:
+        """Return the rows to send for a commit: all of them, or none.
+
+        The commit leads from the revision `previous` to `revision`, and `rows` are its last rows.
+        """
         unread = self.gateway.unread_revision
-        if not unread or len(rows) > ROWS_MAX:
+        if not unread or not 0 < len(rows) <= ROWS_MAX or rows[0][0] != (previous + 1) << SUB_BITS:
             return []
         size = sum(map(len, map(_KEY, rows))) + sum(map(len, map(_VALUE, rows)))
         size += ROW_BYTES * len(rows)

@@ -1,4 +1,4 @@
-"""etcd_server_apply_duration_seconds: the applier's time per request, by operation.
+"""The applier's metrics of requests: its counts of operations, and its time per request.
 
 One transaction applies many requests, and timing each would be too costly. So the transaction is
 timed, and each request is counted with an equal share. The histograms are updated on a timer.
@@ -7,15 +7,16 @@ timed, and each request is counted with an equal share. The histograms are updat
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import defaultdict
+from ctypes import Structure, c_uint64
 from functools import partial
 from itertools import groupby, repeat
-from operator import truediv
-from typing import TYPE_CHECKING, Final
+from operator import itemgetter, truediv
+from typing import TYPE_CHECKING, Final, cast
 
 from trouped.actors.metrics.histograms import doubling, timings
 from trouped.actors.metrics.layout import ApplierMetric, Histogram, Timings
 from trouped.kv.batch import Op
+from trouped.kv.counts import Counts
 from trouped.net.grpc.rpcs import BY_OP
 from trouped.transport.shm.table import SharedTable
 
@@ -32,6 +33,29 @@ NAMES: Final = {op: rpc.type_label for op, rpc in BY_OP.items()} | {
 }
 """etcd's label for each operation that it shares with trouped."""
 EXPIRY: Final = bytes.maketrans(bytes((Op.LEASE_EXPIRE,)), bytes((Op.LEASE_REVOKE,)))
+_COUNTED: Final = {
+    ApplierMetric.PUTS: "puts",
+    ApplierMetric.PUT_BYTES: "put_bytes",
+    ApplierMetric.DELETES: "deletes",
+    ApplierMetric.TXNS: "txns",
+}
+_REQUESTS: Final = itemgetter(0, 1)
+_EXECUTED_NS: Final = itemgetter(2)
+_COMMITTED_NS: Final = itemgetter(3)
+
+
+class _SharedCounts(Structure):
+    """Has the attributes of Counts, with the numbers in the applier's slots of shared memory."""
+
+    _fields_ = tuple(
+        (_COUNTED.get(slot, f"other{slot}"), c_uint64) for slot in range(max(_COUNTED) + 1)
+    )
+    refused = b""
+
+
+def shared_counts(metrics: memoryview) -> Counts:
+    """Return counters with which the state machine counts directly into the applier's metrics."""
+    return cast(Counts, _SharedCounts.from_buffer(metrics))
 
 
 def apply_timings(shm: SharedTable) -> Timings:
@@ -45,25 +69,20 @@ class ApplyTimes:
     def __init__(self, shm: SharedTable) -> None:
         self._timings = apply_timings(shm)
         self._commits = Histogram(shm, "applier", ApplierMetric.COMMIT)
-        self._executed_ns: dict[tuple[bytes, bytes], list[int]] = defaultdict(list)
-        self._committed_ns: list[int] = []
+        self.transactions: list[tuple[bytes, bytes, int, int]] = []
+        """The transactions since the last `count`.
 
-    def took(self, ops: bytes, refused: bytes, executed_ns: int, committed_ns: int) -> None:
-        """Record a transaction's time until it was executed, and until it was committed.
-
-        `ops` holds the opcodes of its requests, and `refused` of those that failed.
+        Each is (the opcodes of its requests, those of the failed ones, the nanoseconds until it was
+        executed, the nanoseconds until it was committed).
         """
-        self._executed_ns[ops, refused].append(executed_ns)
-        self._committed_ns.append(committed_ns)
 
     def count(self) -> None:
         """Add the collected times to the histograms in shared memory."""
-        if self._committed_ns:
-            self._commits.observe_all(self._committed_ns)
-            self._committed_ns.clear()
-        while self._executed_ns:
-            (ops, refused), durations = self._executed_ns.popitem()
-            shares = map(truediv, sorted(durations), repeat(1e9 * max(1, len(ops))))
+        transactions, self.transactions = sorted(self.transactions), []
+        if transactions:
+            self._commits.observe_all([*map(_COMMITTED_NS, transactions)])
+        for (ops, refused), alike in groupby(transactions, _REQUESTS):
+            shares = map(truediv, map(_EXECUTED_NS, alike), repeat(1e9 * max(1, len(ops))))
             for _, group in groupby(shares, _bucket):
                 self._count_alike(ops.translate(EXPIRY), refused.translate(EXPIRY), list(group))
 

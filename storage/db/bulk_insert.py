@@ -38,8 +38,8 @@ class BulkInsert:
 
         After an error some rows may have been inserted, so the caller must roll back.
         """
-        if len(rows) in self._statements:
-            execute(self._statements[len(rows)], [*_flatten(rows)])
+        if statement := self._statements.get(len(rows)):
+            execute(statement, [*_flatten(rows)])
             return
         start = 0
         for count, statement in self._statements.items():

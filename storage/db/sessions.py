@@ -27,6 +27,8 @@ from trouped.storage.db.schema import signed, unsigned
 ROWS_KEPT: Final = 8
 """How many result rows a session may keep for reuse; beyond this, answered rows are deleted."""
 ROW_BYTES_KEPT: Final = 4096
+PACKER_BYTES_MAX: Final = 1 << 20
+"""A packer's buffer never shrinks, so a packer that has packed more than this is replaced."""
 
 _UPSERT: Final = (
     "INSERT INTO sessions (id, member_id, slot, mark, highest, closed) VALUES (?, ?, ?, ?, ?, ?) "
@@ -47,13 +49,14 @@ class SessionTable(LeaseTable):
     - Every row number up to `_numbers` is either in `_rows` or in `_free`.
     """
 
-    __slots__ = ("_free", "_numbers", "_rows")
+    __slots__ = ("_free", "_numbers", "_pack", "_rows")
 
     def __init__(self, connection: apsw.Connection) -> None:
         super().__init__(connection)
         self._rows: dict[int, deque[tuple[int, int, int]]] = defaultdict(deque)
         self._free: list[int] = []
         self._numbers = 0
+        self._pack = msgpack.Packer().pack
 
     def load_sessions(self) -> dict[int, Session]:
         """Return all sessions in the order they were opened. Raises DatabaseError.
@@ -110,9 +113,12 @@ class SessionTable(LeaseTable):
     def keep_results(self, session: Session, results: KeptResults) -> None:
         """Implement `Store.keep_results`."""
         mark, last_id, rows = session.mark, session.highest, self._rows[session.id]
-        packed = msgpack.packb(results)
+        packed = self._pack(results)
+        size = len(packed)
+        if size > PACKER_BYTES_MAX:
+            self._pack = msgpack.Packer().pack
         number = rows.popleft()[1] if rows and rows[0][0] < mark else self._unused_number()
-        rows.append((last_id, number, len(packed)))
+        rows.append((last_id, number, size))
         self.execute(_KEEP, (number, signed(session.id), mark, min(results)[0], last_id, packed))
         while rows[0][0] < mark and (len(rows) > ROWS_KEPT or rows[0][2] > ROW_BYTES_KEPT):
             number = rows.popleft()[1]

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from operator import add
+from operator import add, attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -48,6 +48,9 @@ _UPSERT_KEY: Final = BulkInsert(
 _PROGRESS: Final = (
     "UPDATE progress SET applied_index = ?, applied_term = ?, revision = ?, "
     "compact_revision = ?, hash = ? WHERE one = 1"
+)
+_PROGRESS_ROW: Final = attrgetter(
+    "applied_index", "applied_term", "revision", "compact_revision", "hash"
 )
 
 
@@ -219,16 +222,7 @@ class SqliteStore(SessionTable):
 
     def save_progress(self, progress: Progress) -> None:
         """Implement `Store.save_progress`."""
-        self.execute(
-            _PROGRESS,
-            (
-                progress.applied_index,
-                progress.applied_term,
-                progress.revision,
-                progress.compact_revision,
-                progress.hash,
-            ),
-        )
+        self.execute(_PROGRESS, _PROGRESS_ROW(progress))
 
     def write(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
         """Append rows to the history table, and point the key table at each key's newest row.

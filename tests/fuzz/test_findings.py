@@ -67,7 +67,7 @@ def v2_entry(*requests: V2Request) -> bytes:
 
 def test_long_txn_reports_progress_for_each_range(driver: SqliteDriver) -> None:
     reports: list[None] = []
-    driver.machine = Machine(driver.store, None, lambda: reports.append(None))
+    driver.machine = Machine(driver.store, report_progress=lambda: reports.append(None))
     count = pb.RequestOp(request_range={"key": b"a", "range_end": b"z", "count_only": True})
     compare = pb.Compare(key=b"a", range_end=b"z")
 

@@ -89,7 +89,7 @@ class Bench:
 
     def answers(self) -> list[list[Any]]:
         """Return the result batches that were sent to gateways."""
-        return [batch for _, m in self.sent if isinstance(m, Applied) for batch in m.batches]
+        return [[*batch] for _, m in self.sent if isinstance(m, Applied) for batch in m.batches]
 
     def word(self, word: Slot | int) -> int:
         return self.actor.shm.get("applier", cell_of(word))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgpack
 import pytest
@@ -13,7 +13,7 @@ from tests.support.kv.memory import MemoryStore
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import EtcdError
-from trouped.kv.machine import Applied, Machine
+from trouped.kv.machine import Machine
 from trouped.kv.range import range_response
 from trouped.kv.store import Result
 from trouped.kv.txn import read_txn
@@ -35,6 +35,14 @@ OPS = {
 }
 
 
+class Applied(NamedTuple):
+    """The state machine's Outcome of an entry, with names."""
+
+    session: int
+    first_id: int
+    results: Sequence[Result | None]
+
+
 class MemoryDriver:
     """Drives a state machine over the memory store."""
 
@@ -48,7 +56,8 @@ class MemoryDriver:
         self.store.begin()
         first = self.machine.applied_index + 1
         applied = [
-            self.machine.apply(index, self.term, data) for index, data in enumerate(datas, first)
+            Applied(*self.machine.apply(index, self.term, data))
+            for index, data in enumerate(datas, first)
         ]
         self.machine.flush()
         if commit:

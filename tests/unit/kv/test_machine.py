@@ -358,7 +358,7 @@ def test_the_last_revision_is_not_passed() -> None:
     store.begin()
     data = put(b"a").SerializeToString()
 
-    assert machine.apply(1, 1, encode_batch(0, 0, 0, b"\x02", [data])).results == [REVISION_MAX]
+    assert machine.apply(1, 1, encode_batch(0, 0, 0, b"\x02", [data]))[2] == [REVISION_MAX]
     with pytest.raises(RevisionOverflowError):
         machine.apply(2, 1, encode_batch(0, 0, 0, b"\x02", [data]))
 

@@ -102,3 +102,13 @@ def test_a_growing_database_gets_pages_that_fit_its_keys(
 
     assert bench.actor._store.page_bytes == page_bytes
     assert (current(bench) == "db.0-0") == (page_bytes == 2048)
+
+
+def test_a_rewrite_of_a_grown_database_does_not_wait_for_ticks(bench: Bench) -> None:
+    bench.apply(*(put(n, b"%01000d" % n, b"x" * 256) for n in range(1, 301)))
+    bench.actor.tick(Tick(0.0))
+
+    for _ in range(200):
+        bench.actor.flush(Flush())
+
+    assert bench.actor._store.page_bytes == 8192

@@ -15,9 +15,9 @@ def test_each_request_gets_its_share_and_failures_are_counted_separately(tmp_pat
     times = ApplyTimes(shm)
     ops = bytes((Op.PUT, Op.PUT, Op.LEASE_EXPIRE, Op.LEASE_REVOKE, Op.OPEN_SESSION))
 
-    times.took(ops, bytes((Op.LEASE_REVOKE,)), 5_000_000, 9_000_000)
-    times.took(bytes((Op.TXN,)), b"", 1_000_000, 9_000_000)
-    times.took(bytes((Op.TXN,)), b"", 1_500_000, 9_000_000)
+    times.transactions.append((ops, bytes((Op.LEASE_REVOKE,)), 5_000_000, 9_000_000))
+    times.transactions.append((bytes((Op.TXN,)), b"", 1_000_000, 9_000_000))
+    times.transactions.append((bytes((Op.TXN,)), b"", 1_500_000, 9_000_000))
     times.count()
 
     found = {

@@ -104,7 +104,7 @@ def filled(shm: SharedTable) -> None:
             way.times.observe(peer, 0.1)
             way.failures.observe(peer, 0.0)
     times = ApplyTimes(shm)
-    times.took(bytes((Op.PUT,)), b"", 1000, 1000)
+    times.transactions.append((bytes((Op.PUT,)), b"", 1000, 1000))
     times.count()
     ClientRequests(shm, "gateway-0", HeaderCheck(SharedMemberStatus(shm, 0)), [])
     types, ranges, _ = gateway_timings(shm, "gateway-0")

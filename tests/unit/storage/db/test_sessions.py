@@ -193,7 +193,7 @@ class Both:
                 table.open(self.next, 1, self.next % 3)
             return
         session_id = self.random.choice(known)
-        sessions = [table.get(session_id) for table in self.tables]
+        sessions = [table.open_sessions.get(session_id) for table in self.tables]
         if sessions[0] is None:
             return
         grow, size = self.random.randint(0, 12), self.random.choice((1, 3, 40))
