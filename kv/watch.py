@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from typing import Final, Protocol
 
 from trouped.etcdpb.kv_pb2 import KeyValue
@@ -33,6 +34,8 @@ _PREV_TAG: Final = b"\x1a"  # Event.prev_kv
 # For each type of event: the bytes before its pair, and the filter that excludes it.
 _PUT: Final = b"\x12", NO_PUT  # the tag of Event.kv
 _DELETE: Final = b"\x08\x01\x12", NO_DELETE  # Event.type = DELETE, and the same tag
+_length: Final = lru_cache(maxsize=8192)(varint)
+"""Encodes the length of a field. A store's objects have few distinct sizes."""
 
 
 class EmptyRangeError(Exception):
@@ -71,7 +74,7 @@ def encode_pair(row: HistoryRow) -> bytes:
     else:
         kv = KeyValue(key=key, mod_revision=identity >> SUB_BITS)
     body: bytes = kv.SerializeToString()
-    return varint(len(body)) + body
+    return _length(len(body)) + body
 
 
 class Event:
@@ -95,8 +98,8 @@ class Event:
         size = len(start) + len(self.pair)
         if options & PREV_KV and (previous := self.previous_pair):
             size += len(_PREV_TAG) + len(previous)
-            return b"".join((_EVENTS_TAG, varint(size), start, self.pair, _PREV_TAG, previous))
-        return b"".join((_EVENTS_TAG, varint(size), start, self.pair))
+            return b"".join((_EVENTS_TAG, _length(size), start, self.pair, _PREV_TAG, previous))
+        return b"".join((_EVENTS_TAG, _length(size), start, self.pair))
 
 
 class Sink(Protocol):
