@@ -45,8 +45,12 @@ def txn_keys(request: TxnRequest) -> tuple[list[bytes], list[bytes]]:
     read: list[bytes] = []
     for op in islice(_operations(request), TXN_OPERATIONS_MAX):
         kind = op.WhichOneof("request")
-        if kind is not None and kind != "request_txn":
-            (read if kind == "request_range" else written).append(getattr(op, kind).key)
+        if kind == "request_put":
+            written.append(op.request_put.key)
+        elif kind == "request_range":
+            read.append(op.request_range.key)
+        elif kind == "request_delete_range":
+            written.append(op.request_delete_range.key)
     return written, read
 
 

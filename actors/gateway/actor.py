@@ -108,7 +108,7 @@ class Gateway(LoopActor):
         if self._serving is None:
             self.loop.stop()
             return
-        local = self._serving.backend.local
+        local = self._serving.local
         if local.is_removed():
             local.proposals.stop()
             self.schedule_flush()
@@ -124,7 +124,7 @@ class Gateway(LoopActor):
         if serving is not None and self._timers is not None:
             self._refresh(serving)
             self._timers.tick(now)
-        is_open = serving is not None and serving.backend.local.proposals.open
+        is_open = serving is not None and serving.local.proposals.open
         pause = TICK_SECONDS if is_open else self._start_pause(now)
         return min(pause, max(START_SECONDS, (self.links.next_hello() or inf) - now))
 
@@ -137,28 +137,32 @@ class Gateway(LoopActor):
         serving = self._serving
         if serving is None:
             return 0.0
-        local = serving.backend.local
-        now = time.monotonic()
+        local = serving.local
+        reads, proposals = local.reads, local.proposals
         pause = 0.0
-        if local.proposals.stopped:  # the member was removed, so no leader will answer it
-            local.reads.fail_linearizable(STOPPED)
+        if proposals.stopped:  # the member was removed, so no leader will answer it
+            reads.fail_linearizable(STOPPED)
             local.lease_calls.fail_all(STOPPED)
         # Messages to other processes go first, so that those can work in parallel with the rest.
-        if local.reads.needs_flush:
-            self._refresh(serving)
-            pause = local.reads.flush(now)
-        if local.proposals.needs_flush:
+        if reads.needs_flush:
+            if reads.due:
+                self._refresh(serving)
+            pause = reads.flush(time.monotonic())
+        if proposals.needs_flush:
             if local.guard.on:
                 self._refresh(serving)
-            if held := local.proposals.flush(now):
+            if held := proposals.flush(time.monotonic()):
                 pause = min(held, pause or inf)
         if local.lease_calls.queued:
-            local.lease_calls.flush(now)
+            local.lease_calls.flush(time.monotonic())
         if local.member_changes.waiting:
-            local.member_changes.poll(now)
-        serving.subscription.subscribe_if_needed()
-        self._listeners.clients.flush()
-        serving.watches.hub.read_now()
+            local.member_changes.poll(time.monotonic())
+        if reads.has_serializable_clients:
+            serving.subscription.subscribe_if_needed()
+        if self._listeners.clients.dirty:
+            self._listeners.clients.flush()
+        if serving.hub.has_news:
+            serving.hub.read_now()
         return pause
 
     def _refresh(self, serving: Components) -> None:
@@ -168,14 +172,15 @@ class Gateway(LoopActor):
         one. Pending writes and reads are then checked against it, because the snapshot may already
         include the entries that they are waiting for.
         """
-        local, status = serving.backend.local, self._status
+        local, status = serving.local, self._status
         local.header.term = status.raft.term
-        local.guard.now = boottime_ns() / 1e9  # after a pause, requests arrive before the tick
+        if local.guard.on:  # after a pause, requests arrive before the tick
+            local.guard.now = boottime_ns() / 1e9
         generation = status.applier.generation
         if generation != self._generation:
             self._generation = generation
             if local.reader.reopen():
-                serving.watches.hub.reopen()
+                serving.hub.reopen()
                 serving.session.recover()
                 local.reads.wake()
         status.verify_sole_voter(local.reader)
@@ -189,11 +194,11 @@ class Gateway(LoopActor):
         if serving is None:
             return
         self._refresh(serving)
-        local = serving.backend.local
+        local = serving.local
         if self._status.is_learner:  # it must serve as soon as it is promoted
             self._status.refresh(local.reader)
         serving.session.applied(message)
-        serving.watches.hub.announce(message.revision, message.rows, message.auth)
+        serving.hub.announce(message.revision, message.rows, message.auth)
         if serving.subscription.v2 is not None:
             serving.subscription.v2.poll()
         if local.reads.parked:
@@ -202,14 +207,20 @@ class Gateway(LoopActor):
     @handles(ReadStates)
     def read_states(self, message: ReadStates) -> None:
         """Serve the reads whose ReadIndex the raft node has confirmed."""
-        if self._serving is not None:
-            self._serving.backend.local.reads.confirmed(message.id, message.index)
+        serving = self._serving
+        if serving is None:
+            return
+        self._refresh(serving)
+        reads = serving.local.reads
+        reads.confirmed(message.id, message.index)
+        if reads.parked:
+            serving.subscription.subscribe_if_needed()
 
     @handles(LeaseTold)
     def lease_answered(self, message: LeaseTold) -> None:
         """Deliver the lessor's responses to keep-alive and TTL requests."""
         if self._serving is not None:
-            self._serving.backend.local.lease_calls.answered(message.ids, message.seconds)
+            self._serving.local.lease_calls.answered(message.ids, message.seconds)
 
     @handles(LeaderIs)
     def leader_is(self, message: LeaderIs) -> None:
@@ -218,7 +229,7 @@ class Gateway(LoopActor):
         if serving is None:
             return
         self._refresh(serving)
-        local = serving.backend.local
+        local = serving.local
         self._resources.timeouts.check_leader(now)
         local.transfers.poll(now)
         if message.leader:
@@ -235,7 +246,7 @@ class Gateway(LoopActor):
         """
         if self._serving is None:
             return
-        local, session = self._serving.backend.local, self._serving.session
+        local, session = self._serving.local, self._serving.session
         if not local.proposals.open:
             session.try_open(time.monotonic())
         elif message.sender in ("raft-node", "applier"):
@@ -256,9 +267,9 @@ class Gateway(LoopActor):
         return super().welcome(receiver, have)
 
     def _resend_to_raft_node(self) -> None:
-        if self._serving is not None and self._serving.backend.local.proposals.open:
+        if self._serving is not None and self._serving.local.proposals.open:
             self._serving.session.recover()
-            self._serving.backend.local.reads.ask_again()
+            self._serving.local.reads.ask_again()
 
     # --- the control mailbox ----------------------------------------------------------------------
 
@@ -285,9 +296,9 @@ class Gateway(LoopActor):
         serving = self._serving
         if serving is None:
             return {"pending": 0, **identity}
-        hub = serving.watches.hub
+        hub = serving.hub
         return {
-            "pending": len(serving.backend.local.proposals),
+            "pending": len(serving.local.proposals),
             **identity,
             "connections": self._listeners.clients.connections,
             "calls": serving.call_counts.open(),

@@ -32,7 +32,7 @@ class Timers:
 
     def tick(self, now: float) -> None:
         """Run one round of the gateway's periodic work: retries, timeouts, watches and metrics."""
-        local = self._components.backend.local
+        local = self._components.local
         local.check_member()
         self._resources.timeouts.check_leader(now)
         local.transfers.poll(now)
@@ -54,7 +54,7 @@ class Timers:
 
     def _tick_session(self, now: float) -> None:
         session, startup = self._components.session, self._components.startup
-        proposals = self._components.backend.local.proposals
+        proposals = self._components.local.proposals
         session.retry_overdue(now)
         if proposals.open:
             startup.publish()

@@ -21,6 +21,7 @@ from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.session import Session
 from trouped.actors.gateway.startup import Startup
 from trouped.actors.gateway.watch.commit_subscription import CommitSubscription
+from trouped.actors.gateway.watch.hub import WatchHub
 from trouped.actors.gateway.watch.services import WatchServices
 from trouped.actors.metrics.grpc_counts import CallCounts
 from trouped.actors.metrics.health_counts import CheckCounts
@@ -60,6 +61,8 @@ class Components:
     """The parts of a serving gateway that its message handlers and timers call."""
 
     backend: GatewayBackend
+    local: LocalDispatcher
+    hub: WatchHub
     session: Session
     startup: Startup
     watches: WatchServices
@@ -118,12 +121,16 @@ def wire(resources: Resources, reader: Reader) -> Components:
         status.refresh(reader)
         times.count()
 
+    subscription = CommitSubscription(resources.shared, status, local.reads, watches.hub)
+    watches.hub.on_first_watcher = partial(actor.later, 0.0, subscription.subscribe_if_needed)
     components = Components(
         backend=backend,
+        local=local,
+        hub=watches.hub,
         session=Session(resources, local, startup.session_opened),
         startup=startup,
         watches=watches,
-        subscription=CommitSubscription(resources.shared, status, local.reads, watches.hub),
+        subscription=subscription,
         token_upkeep=_token_upkeep(resources, backend, has_run=is_published),
         call_counts=CallCounts(actor.shm, actor.name, counted),
         client_faults=faults,
@@ -307,5 +314,7 @@ def _add_v2(resources: Resources, components: Components, endpoints: MemberEndpo
     stats = V2Stats(actor.shm, actor.context.member_name, backend.reader, status)
     unguarded = actor.context.config.unsafe_v2_without_users
     routes = V2Routes(backend, backend.reader, status, stats, actor.count, unguarded=unguarded)
-    components.subscription.v2 = routes
+    subscription = components.subscription
+    subscription.v2 = routes
+    routes.watches.on_first_watch = partial(actor.later, 0.0, subscription.subscribe_if_needed)
     endpoints.add_more = routes.add_to

@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from itertools import chain
+from operator import attrgetter
 from typing import Final
 
 from trouped.etcdpb.rpc_pb2 import (
@@ -32,6 +33,7 @@ from trouped.kv.errors import (
 )
 from trouped.kv.lease_ops import TTL_MAX
 
+_KEY: Final = attrgetter("key")
 _SORT_ORDERS: Final = frozenset(RangeRequest.SortOrder.values())
 _SORT_TARGETS: Final = frozenset(RangeRequest.SortTarget.values())
 
@@ -88,9 +90,8 @@ def _check_operations(request: TxnRequest, max_ops: int) -> set[str]:
     used = max(len(compares), len(success), len(failure))
     if used > max_ops:
         raise EtcdError(TOO_MANY_OPS)
-    for compare in compares:
-        if not compare.key:
-            raise EtcdError(EMPTY_KEY)
+    if not all(map(_KEY, compares)):
+        raise EtcdError(EMPTY_KEY)
     kinds: set[str] = set()
     for operation in chain(success, failure):
         kind = operation.WhichOneof("request")

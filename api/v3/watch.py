@@ -19,6 +19,7 @@ import random
 import weakref
 from collections import deque
 from collections.abc import Callable
+from functools import lru_cache
 from sys import getsizeof
 from typing import Final, Protocol
 
@@ -392,36 +393,33 @@ class WatchStream:
     def take(self, watcher: Watcher, revision: int, events: list[bytes], size: int) -> bool:
         """Buffer a watcher's events for sending. Return False if the client is not keeping up."""
         if self._batch_bytes_left <= 0:
-            self.flush()
+            if self._out:
+                self.flush()
             if not self.call.writable:
                 return False
             self._batch_bytes_left = BATCH_BYTES
         self._batch_bytes_left -= size + HEADER_BYTES
         watcher.progress = False
-        head = self._header(revision) + b"\x10" + varint(watcher.id)
+        head = self._header(revision) + _watch_id_field(watcher.id)
         if watcher.fragment and size + HEADER_BYTES >= self._service.fragment_bytes:
-            parts = fragments(events, HEADER_BYTES, self._service.fragment_bytes)
-            for part in parts[:-1]:
+            *parts, events = fragments(events, HEADER_BYTES, self._service.fragment_bytes)
+            for part in parts:
                 self._add(head + _IS_FRAGMENT, part, sum(map(len, part)))
-            events = parts[-1]
             size = sum(map(len, events))
         self._add(head, events, size)
         return True
 
     def _add(self, head: bytes, events: list[bytes], size: int) -> None:
-        out = self._out
-        out.append(PREFIX.pack(0, len(head) + size))
-        out.append(head)
-        out += events
+        self._out += PREFIX.pack(0, len(head) + size), head
+        self._out += events
         self._messages += 1
 
     def flush(self) -> None:
         """Send the buffered events. Backpressure is checked again before more are accepted."""
         self._batch_bytes_left = 0
         if self._out:
-            data = b"".join(self._out)
-            self._out.clear()
-            messages, self._messages = self._messages, 0
+            data, messages = b"".join(self._out), self._messages
+            self._out, self._messages = [], 0
             self.call.send_framed(data, messages)
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
@@ -461,6 +459,12 @@ class WatchStream:
             if watcher.progress and self._hub.is_synced(watcher):
                 self._send_control(self._hub.revision, WatchResponse(watch_id=watcher.id))
             watcher.progress = True
+
+
+@lru_cache(maxsize=4096)
+def _watch_id_field(watch_id: int) -> bytes:
+    """Encode WatchResponse.watch_id. Most streams number their watchers from 0."""
+    return b"\x10" + varint(watch_id)
 
 
 def _reason(status: Status) -> str:

@@ -177,27 +177,20 @@ class Call:
     streams, `needs_leader` (the hasleader header).
     """
 
-    __slots__ = (
-        "_connection",
-        "_headers_sent",
-        "cancelled",
-        "closed",
-        "context",
-        "deadline",
-        "encoding",
-        "half_closed",
-        "handler",
-        "identity",
-        "is_proxied",
-        "method",
-        "needs_leader",
-        "on_close",
-        "on_drain",
-        "path",
-        "reader",
-        "request_bytes",
-        "stream_id",
-    )
+    # Most calls keep these defaults, so creating a call does not set them.
+    encoding: bytes | None = None
+    needs_leader = False
+    is_proxied = False
+    deadline: float | None = None
+    cancelled = False
+    context: object = None
+    request_bytes: bytes | None = None
+    identity: object = None
+    on_close: Callable[[], None] | None = None
+    on_drain: Callable[[], None] | None = None
+    handler: StreamHandler | None = None
+    half_closed = False
+    _headers_sent = False
 
     def __init__(
         self, connection: CallConnection, stream_id: int, method: Method, path: bytes
@@ -206,20 +199,7 @@ class Call:
         self.stream_id = stream_id
         self.method = method
         self.path = path
-        self.encoding: bytes | None = None
-        self.needs_leader = False
-        self.is_proxied = False
-        self.deadline: float | None = None
         self.closed = False
-        self.cancelled = False
-        self.context: object = None
-        self.request_bytes: bytes | None = None
-        self.identity: object = None
-        self.on_close: Callable[[], None] | None = None
-        self.on_drain: Callable[[], None] | None = None
-        self.half_closed = False
-        self._headers_sent = False
-        self.handler: StreamHandler | None = None
         self.reader: FrameReader | None = None
 
     @property
@@ -423,9 +403,7 @@ class Call:
 
         The cyclic garbage collector may be disabled, and would then never free the call.
         """
-        self.handler = None
-        self.on_close = None
-        self.on_drain = None
+        self.handler = self.on_close = self.on_drain = None
 
     def refuse(self, code: Code, text: str) -> None:
         """End the call because its request is unreadable, and notify a stream's handler."""

@@ -12,8 +12,8 @@ Short reads use a `View`, which is one read transaction. Rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -67,6 +67,19 @@ _PROGRESS: Final = (
     "(SELECT value FROM meta WHERE name = 'auth') FROM progress"
 )
 _SIZES: Final = "SELECT page_count, freelist_count FROM pragma_page_count, pragma_freelist_count"
+_OPTIONS: Final = attrgetter(
+    "range_end",
+    "revision",
+    "count_only",
+    "keys_only",
+    "limit",
+    "sort_order",
+    "min_mod_revision",
+    "max_mod_revision",
+    "min_create_revision",
+    "max_create_revision",
+)
+"""The fields that make a Range more than a read of one key's newest pair."""
 
 
 class View:
@@ -84,17 +97,17 @@ class View:
         "revision",
     )
 
+    applied_index: int
+    applied_term: int
+    revision: int
+    compact_revision: int
+    hash: int
+    auth: int | None
+
     def __init__(self, queries: Queries) -> None:
         self._queries = queries
         self._execute = queries.execute
         self._v2: TreeReads | EmptyTree | None = None
-        ((progress),) = queries.execute(_PROGRESS).fetchall()
-        self.applied_index: int
-        self.applied_term: int
-        self.revision: int
-        self.compact_revision: int
-        self.hash: int
-        self.auth: int | None
         (
             self.applied_index,
             self.applied_term,
@@ -102,25 +115,14 @@ class View:
             self.compact_revision,
             self.hash,
             self.auth,
-        ) = progress
+        ) = queries.execute(_PROGRESS).get
 
     def range(self, request: RangeRequest) -> bytes:
         """Return a serialized RangeResponse without its header. Raises EtcdError.
 
         Meant for requests that pass `is_small`; a larger one blocks until it is done.
         """
-        if (
-            request.range_end
-            or request.revision > 0
-            or request.count_only
-            or request.keys_only
-            or request.limit
-            or request.sort_order
-            or request.min_mod_revision
-            or request.max_mod_revision
-            or request.min_create_revision
-            or request.max_create_revision
-        ):
+        if any(_OPTIONS(request)):
             return range_response(
                 self._queries, request, self.revision, self.compact_revision
             ).SerializeToString()
@@ -272,6 +274,28 @@ class View:
         return load_conf_state(self._queries)
 
 
+class _Transaction:
+    """Begins and ends the read transaction of each view on one connection."""
+
+    __slots__ = ("_connection", "_queries")
+
+    def __init__(self, connection: apsw.Connection, queries: Queries) -> None:
+        self._connection = connection
+        self._queries = queries
+
+    def __enter__(self) -> View:
+        assert not self._connection.in_transaction, "a read transaction was left open"
+        self._connection.execute("BEGIN")
+        try:
+            return View(self._queries)
+        except BaseException:
+            self.__exit__()
+            raise
+
+    def __exit__(self, *_: object) -> None:
+        self._connection.execute("COMMIT")
+
+
 class Reader:
     """One process's read-only connections to the current database. Not thread-safe."""
 
@@ -290,6 +314,7 @@ class Reader:
     def _open(self) -> None:
         self._generation, self._point = open_current(self._directory)
         self._queries = Queries(self._point)
+        self._transaction = _Transaction(self._point, self._queries)
         self._page_bytes = self._point.pragma("page_size")
 
     @property
@@ -318,16 +343,9 @@ class Reader:
         self._pool.close()
         self._point.close()
 
-    @contextmanager
-    def view(self) -> Iterator[View]:
-        """Open a read transaction for short reads. Calls must not be nested."""
-        point = self._point
-        assert point.txn_state() == apsw.SQLITE_TXN_NONE, "a read transaction was left open"
-        point.execute("BEGIN")
-        try:
-            yield View(self._queries)
-        finally:
-            point.execute("COMMIT")
+    def view(self) -> _Transaction:
+        """Return a context manager that gives a View. Views must not be nested."""
+        return self._transaction
 
     def scan(
         self,

@@ -14,10 +14,10 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable
-from itertools import repeat
+from collections.abc import Callable, Iterable
+from itertools import chain, compress, repeat
 from math import log
-from operator import attrgetter
+from operator import attrgetter, not_
 from typing import Any, Final, Protocol
 
 from google.protobuf.message import DecodeError
@@ -37,6 +37,7 @@ PENDING_BYTES_MAX: Final = 32 << 10
 """Bounds the memory that a method's uncounted samples hold, and the time to count them at once."""
 CALL_BYTES: Final = 256
 """About the memory of a sample's call."""
+_KEY: Final = attrgetter("key")
 _Calls = tuple[list[Call], int, bool]
 """Sampled calls, the number of calls that each stands for, and whether they write."""
 
@@ -54,23 +55,34 @@ class Loop(Protocol):
 class _Pace:
     """Chooses which requests of one method are sampled, and holds them until they are counted."""
 
-    __slots__ = ("_burst_keys", "_keys", "_random", "left", "pending", "room", "rpc", "weight")
+    __slots__ = (
+        "_burst_keys",
+        "_keys",
+        "_random",
+        "calls",
+        "requests",
+        "room",
+        "rpc",
+        "skip",
+        "weight",
+    )
 
     def __init__(self, rpc: Rpc, chance: random.Random) -> None:
         self.rpc = rpc
-        self.pending: list[tuple[Call, bytes]] = []
+        self.calls: list[Call] = []
+        self.requests: list[bytes] = []
         self.room = PENDING_BYTES_MAX
         self._random = chance
         self.weight = 1
         """The mean gap between samples, and so the number of requests that a sample stands for."""
-        self.left = 1
-        """The requests until the next sample."""
+        self.skip = 0
+        """The requests before the next sample."""
         self._keys = 0  # requested since `adapt`, as estimated from the samples
         self._burst_keys = 0  # sampled since the weight was last set
 
     def counted(self, keys: int) -> None:
         """Drop the pending samples, which had this many keys."""
-        self.pending, self.room = [], PENDING_BYTES_MAX
+        self.calls, self.requests, self.room = [], [], PENDING_BYTES_MAX
         self._keys += keys * self.weight
         self._burst_keys += keys
         if self._burst_keys >= BURST_SAMPLES:
@@ -85,9 +97,9 @@ class _Pace:
 
     def draw_gap(self) -> None:
         """Draw from the geometric distribution, which samples each request with equal chance."""
-        self.left = 1
+        self.skip = 0
         if self.weight > 1:
-            self.left += int(log(1 - self._random.random()) / log(1 - 1 / self.weight))
+            self.skip = int(log(1 - self._random.random()) / log(1 - 1 / self.weight))
 
 
 class HotSampler:
@@ -113,41 +125,47 @@ class HotSampler:
         self._paces.append(pace)
 
         def handle(call: Call, data: bytes) -> None:
-            pace.left = left = pace.left - 1
-            if not left:
-                self._sample(pace, call, data)
+            if pace.skip:
+                pace.skip -= 1
+            else:
+                if not self._is_ticking:
+                    self._tick()
+                    self._keep_ticking()
+                pace.calls.append(call)
+                pace.requests.append(data)
+                pace.room -= len(data) + CALL_BYTES
+                if pace.weight > 1:
+                    pace.draw_gap()
+                if pace.room < 0:
+                    self._count(pace)
             handler(call, data)
 
         return handle
 
-    def _sample(self, pace: _Pace, call: Call, data: bytes) -> None:
-        if not self._is_ticking:
-            self._tick()
-            self._keep_ticking()
-        pace.draw_gap()
-        pace.pending.append((call, data))
-        pace.room -= len(data) + CALL_BYTES
-        if pace.room < 0:
-            self._count(pace)
-
     def _count(self, pace: _Pace) -> None:
         """Count the keys of a method's pending samples, and note their calls for the next tick."""
-        written: list[bytes] = []
-        read: list[bytes] = []
-        writers: list[Call] = []
-        readers: list[Call] = []
-        for call, data in pace.pending:
-            keys_written, keys_read = _keys_of(pace.rpc, data)
-            written += keys_written
-            read += keys_read
-            (writers if keys_written else readers).append(call)
-        for keys, calls, writes in ((written, writers, True), (read, readers, False)):
-            if keys:
-                for key, count in Counter(keys).items():
-                    self._counts.add_key(key, pace.weight, count, writes=writes)
-            if calls:
-                self._new.append((calls, pace.weight, writes))
-        pace.counted(max(len(written) + len(read), len(pace.pending)))
+        rpc, calls = pace.rpc, pace.calls
+        requests = _parsed(rpc.signature.request, pace.requests)
+        if rpc.keys is Keys.TXN:
+            written, read = zip(*map(txn_keys, requests), strict=True)
+            count = self._add(pace, chain(*written), compress(calls, written), writes=True)
+            count += self._add(
+                pace, chain(*read), compress(calls, map(not_, written)), writes=False
+            )
+        else:
+            count = self._add(pace, filter(None, map(_KEY, requests)), calls, writes=rpc.writes)
+        pace.counted(max(count, len(calls)))
+
+    def _add(
+        self, pace: _Pace, keys: Iterable[bytes], calls: Iterable[Call], *, writes: bool
+    ) -> int:
+        """Count the keys that some calls write, or those that they read. Return their number."""
+        counts = Counter(keys)
+        for key, count in counts.items():
+            self._counts.add_key(key, pace.weight, count, writes=writes)
+        if callers := list(calls):
+            self._new.append((callers, pace.weight, writes))
+        return counts.total()
 
     def _keep_ticking(self) -> None:
         self._is_ticking = True
@@ -166,7 +184,7 @@ class HotSampler:
         for calls, weight, writes in self._older:
             self._count_clients(calls, weight, writes=writes)
         for pace in self._paces:
-            if pace.pending:
+            if pace.calls:
                 self._count(pace)
         self._older, self._new = self._new, []
         if now - self._adapted_at >= 1:
@@ -191,12 +209,11 @@ class HotSampler:
         return self._counts.report(self._loop.time())
 
 
-def _keys_of(rpc: Rpc, data: bytes) -> tuple[list[bytes], list[bytes]]:
-    """Return the keys that a request writes, and those that it reads."""
+def _parsed(message_type: Any, requests: list[bytes]) -> list[Any]:
+    """Parse requests. A malformed one becomes an empty message; its handler tells the client."""
     try:
-        request = rpc.signature.request.FromString(data)
-    except DecodeError:  # the handler reports it to the client
-        return [], []
-    if rpc.keys is Keys.TXN:
-        return txn_keys(request)
-    return ([request.key], []) if rpc.writes else ([], [request.key])
+        return list(map(message_type.FromString, requests))
+    except DecodeError:
+        if len(requests) == 1:
+            return [message_type()]
+    return [_parsed(message_type, [request])[0] for request in requests]

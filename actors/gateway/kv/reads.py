@@ -79,8 +79,9 @@ class Reads:
     """Whether `flush` has work: reads are queued, or the batching window awaits a round's end."""
     parked: deque[_Round] = field(default_factory=deque)
     """The confirmed rounds whose index the database has not applied yet."""
+    due: list[Read] = field(default_factory=list)
+    """The reads that need no ReadIndex, which the next `flush` serves."""
     _new: list[Read] = field(default_factory=list)
-    _now: list[Read] = field(default_factory=list)
     _rounds: deque[_Round] = field(default_factory=deque)
     _window: BatchWindow = field(default_factory=BatchWindow)
     _next_id: int = 0
@@ -90,7 +91,7 @@ class Reads:
 
     def __len__(self) -> int:
         waiting = sum(len(each.reads) for each in self._rounds + self.parked)
-        return waiting + len(self._new) + len(self._now)
+        return waiting + len(self._new) + len(self.due)
 
     def is_stalled(self, now: float, seconds: float) -> bool:
         """Return whether a linearizable read has been waiting for at least `seconds`."""
@@ -99,7 +100,7 @@ class Reads:
 
     def add(self, call: W, serve: Serve[W], *, serializable: bool) -> None:
         """Queue a read for the next `flush`. `serve(view, call)` will answer it."""
-        queue = self._now if serializable else self._new
+        queue = self.due if serializable else self._new
         queue.append((call, serve))  # type: ignore[arg-type]  # `serve` gets no other waiter
         self.needs_flush = True
 
@@ -109,17 +110,16 @@ class Reads:
         If reads are being held back to form a larger batch, returns the delay in seconds until the
         next `flush` is due, and otherwise 0.0.
         """
-        pause, window = 0.0, self._window
-        if self._new or window.unanswered:
-            pause = window.pause(len(self._new), now, in_flight=bool(self._rounds))
-            if self._new and not pause:
-                self._next_id += 1
-                self._rounds.append(_Round(self._next_id, self._new, now, now + self.timeout))
-                self._new = []
-                self.ask(self._next_id)
-        self.needs_flush = bool(self._new or window.unanswered)
-        if self._now:
-            due, self._now = self._now, []
+        window, new = self._window, self._new
+        pause = window.pause(len(new), now, in_flight=bool(self._rounds))
+        if new and not pause:
+            self._next_id += 1
+            self._rounds.append(_Round(self._next_id, new, now, now + self.timeout))
+            self._new = []
+            self.ask(self._next_id)
+        self.needs_flush = pause > 0 or window.unanswered > 0
+        if self.due:
+            due, self.due = self.due, []
             with self.reader.view() as view:
                 for call, serve in self._serve_all(view, due):
                     self.add(call, serve, serializable=False)
@@ -133,8 +133,8 @@ class Reads:
         """
         found = 0
         for call, _ in self._rounds[-1].reads[:NAMED_MAX]:
-            method = getattr(call, "method", None)
-            found |= method.operation if method is not None else 0
+            if method := getattr(call, "method", None):
+                found |= method.operation
         return found or int(Operation.OTHER)
 
     def confirmed(self, read_id: int, index: int) -> None:

@@ -53,7 +53,7 @@ class V2Routes:
         self._status = status
         self._unguarded = unguarded
         count_watch = partial(count, GatewayMetric.V2_WATCHES)
-        self._watches = V2Watches(
+        self.watches = V2Watches(
             reader, lambda: status.applier.v2_index, self._is_refused, count_watch
         )
         gate = ListingGate(lambda: status.applier.long_reads_rest_until_ns)
@@ -65,17 +65,17 @@ class V2Routes:
                 count(GatewayMetric.V2_GETS_RECURSIVE)
 
         self._keys = KeysService(
-            backend, self._watches, listings, status.cluster_id, count_get, unguarded=unguarded
+            backend, self.watches, listings, status.cluster_id, count_get, unguarded=unguarded
         )
         self._members = MembersService(backend, status.cluster_id)
 
     def __len__(self) -> int:
         """Return the number of open v2 watches."""
-        return len(self._watches)
+        return len(self.watches)
 
     def poll(self) -> None:
         """Deliver new events to watches and track the leader. Called after commits and per tick."""
-        self._watches.poll()
+        self.watches.poll()
         self._stats.poll()
 
     def _is_refused(self) -> bool:

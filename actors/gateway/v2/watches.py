@@ -76,6 +76,8 @@ class V2Watches:
         `refused()` returns whether v2 access is now denied, which ends all watches. `asked()` is
         called for each new watch.
         """
+        self.on_first_watch: Callable[[], None] = lambda: None
+        """Called when a watch starts while there is no other."""
         self._asked = asked
         self._refused = refused
         self._reader = reader
@@ -106,6 +108,7 @@ class V2Watches:
             raise V2Error(V2Code.EVENT_CLEARED, cause)
         if not self._watches:
             self._seen = index
+            self.on_first_watch()
         watch = Watch(request, path, since, parameters)
         request.begin(Response(200, content_type=JSON, lines=lines))
         if since <= index:

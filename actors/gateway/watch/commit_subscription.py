@@ -54,10 +54,11 @@ class CommitSubscription:
     def subscribe_if_needed(self) -> None:
         """Subscribe to all commits if a watcher or a read is waiting for one.
 
-        Called at the end of each event-loop iteration. The applier reads the subscription flag
-        after COMMIT, and the gateway reads the database after setting the flag. Without a memory
-        fence, the applier may miss the flag while the gateway misses the commit. That only causes a
-        delay, because the gateway's tick checks for new commits regardless.
+        Call it, outside any view, after a watcher was added or a read began to wait. The applier
+        reads the subscription flag after COMMIT, and the gateway reads the database after setting
+        the flag. Without a memory fence, the applier may miss the flag while the gateway misses the
+        commit. That only causes a delay, because the gateway's tick checks for new commits
+        regardless.
         """
         if not self._is_subscribed and self._is_needed:
             self._is_subscribed = True

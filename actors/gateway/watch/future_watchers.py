@@ -58,8 +58,10 @@ class FutureWatchers:
 
         Watchers with the same start revision are returned in one cursor.
         """
-        cursors: dict[int, WatchCursor] = {}
         heap = self._heap
+        if not heap:
+            return []
+        cursors: dict[int, WatchCursor] = {}
         while heap and heap[0][0] <= end:
             start, _, watcher = heapq.heappop(heap)
             if watcher in self._active:

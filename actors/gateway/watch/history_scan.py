@@ -9,7 +9,7 @@ them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from trouped.actors.gateway.watch.previous_pairs import PreviousPairs
@@ -58,6 +58,12 @@ class HistoryScan:
     were written, so a compaction must not cancel them.
     """
 
+    complete = False  # whether the scan reached its target revision
+    compact_revision = 0
+    newest = 0  # the store's revision at the last step
+    _split_revision = 0  # the revision that spans several slices, if any
+    _split_row = 0  # where the next slice continues it
+
     def __init__(
         self,
         cursor: WatchCursor,
@@ -68,16 +74,10 @@ class HistoryScan:
     ) -> None:
         self.cursors = [cursor]
         self.end = cursor.next - 1
-        self.complete = False  # whether the scan reached its target revision
-        self.compact_revision = 0
-        self.newest = 0  # the store's revision at the last step
         self._join = join
         self._previous_pairs = previous_pairs
         self._live = live
-        self._split_revision = 0  # the revision that spans several slices, if any
-        self._split_row = 0  # where the next slice continues it
         self._touched: dict[Group, None] = {}
-        self._bytes = LIVE_BYTES if live else CURSOR_BYTES
 
     def step(self, reader: EventReader, to: int | None) -> bool:
         """Read the next slice of history rows, and return True if the scan is done.
@@ -103,13 +103,23 @@ class HistoryScan:
             last = self._split_revision or newest
             self.end = max(last, self.end)
             self.complete = last == newest
-        self._collect(part.rows, compact)
+        if not self._split_revision:
+            self.cursors += self._join(self.end)
+        taken, size = self._collect(part.rows, compact)
+        if not self._split_revision:
+            self._size_next_slice(taken, size)
         return done
+
+    def _size_next_slice(self, taken: int, size: int) -> None:
+        enough = self._is_enough(taken, size)
+        for cursor in self.cursors:
+            cursor.rows = max(SLICE_ROWS_MIN, taken) if enough else min(SLICE_ROWS, 2 * cursor.rows)
 
     def take(self, rows: list[HistoryRow]) -> None:
         """Do the whole scan on `rows`: all rows from the cursor on, none of them compacted."""
         self.newest = self.end = rows[-1][0] >> SUB_BITS
         self.complete = True
+        self.cursors += self._join(self.end)
         self._collect(rows, 0)
 
     def _cut(self, rows: list[HistoryRow], following: int) -> bool:
@@ -128,14 +138,17 @@ class HistoryScan:
         self.end = following - 1
         return True
 
-    def _collect(self, rows: list[HistoryRow], compact: int) -> None:
-        """Make an event of each row that has watchers, and add it to their groups."""
+    def _collect(self, rows: list[HistoryRow], compact: int) -> tuple[int, int]:
+        """Make an event of each row that has watchers, and add it to their groups.
+
+        Returns the number of events, and their approximate bytes for all watchers together.
+        """
         cursors, touched = self.cursors, self._touched
-        if not self._split_revision:
-            cursors += self._join(self.end)
+        if len(rows) > 1 and len(cursors) == 1:
+            rows = cursors[0].index.candidates(rows)
         wanted: dict[Event, None] = {}  # the events that need their previous pair
         taken = size = last = 0
-        for row in rows if len(cursors) > 1 else cursors[0].index.candidates(rows):
+        for row in rows:
             key = row[1]
             revision = row[0] >> SUB_BITS
             if revision != last:
@@ -159,26 +172,23 @@ class HistoryScan:
                         wanted[event] = None
         if wanted:
             self._previous_pairs.attach(wanted, compact)
-        if self._split_revision:
-            return
-        enough = self._is_enough(taken, size)
-        for cursor in cursors:
-            cursor.rows = max(SLICE_ROWS_MIN, taken) if enough else min(SLICE_ROWS, 2 * cursor.rows)
+        return taken, size
 
     def _is_enough(self, rows: int, size: int) -> bool:
         """Whether a step that has read `rows` rows and produced `size` event bytes should stop."""
-        return size >= (self._bytes if rows >= SLICE_ROWS_MIN else FEW_ROWS_BYTES)
+        if rows < SLICE_ROWS_MIN:
+            return size >= FEW_ROWS_BYTES
+        return size >= (LIVE_BYTES if self._live else CURSOR_BYTES)
 
-    def deliver(self) -> tuple[list[tuple[WatchCursor, Watcher]], list[Sink], int]:
+    def deliver(self) -> tuple[list[Watcher], Collection[Sink], int]:
         """Give the collected events to each watcher's sink (the stream to its client).
 
         Returns the watchers whose sinks were full, the sinks that accepted events and need a flush,
         and the number of events delivered.
         """
-        blocked: list[tuple[WatchCursor, Watcher]] = []
+        blocked: list[Watcher] = []
         sinks: dict[Sink, None] = {}
         delivered = 0
-        owners = {id(cursor.index): cursor for cursor in self.cursors}
         for group in self._touched:
             events, group.events = group.events, []
             for options, members in group.members.items():
@@ -193,9 +203,8 @@ class HistoryScan:
                         delivered += len(pieces)
                         sinks[sink] = None
                     else:
-                        blocked.append((owners[id(watcher.index)], watcher))
-        self._touched = {}
-        return blocked, list(sinks), delivered
+                        blocked.append(watcher)
+        return blocked, sinks, delivered
 
     def abandon(self) -> None:
         """Discard the collected events."""

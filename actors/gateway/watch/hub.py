@@ -25,7 +25,7 @@ therefore never loses or repeats an event.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from enum import Enum, auto
 from itertools import islice
 from typing import Any, Final
@@ -69,8 +69,9 @@ class WatchHub:
     so that it reads them in larger batches. When lagging watchers catch up faster than new
     revisions are written, the hub pauses between their reads to leave time for writes.
 
-    The hub calls three callbacks:
+    The hub calls four callbacks:
 
+    - `on_first_watcher()` runs when a watcher is added to an empty hub.
     - `after_read()` runs after each event-loop iteration in which the hub has read events.
     - `users_changed(reader)` runs when users or roles have changed, before any later event is
       delivered.
@@ -103,10 +104,12 @@ class WatchHub:
         self._live_scan: HistoryScan | None = None
         self._catch_up_scan: HistoryScan | None = None
         self._previous_pairs = PreviousPairs(reader)
-        self._announced: list[HistoryRow] = []  # from the applier, consecutive, not delivered yet
-        self._has_unread = False  # whether the database must be read
+        self.has_news = False
+        """Whether there may be revisions that the synced watchers have not received."""
+        self._announced: list[HistoryRow] = []  # all that news, or empty if it must be read
         self._scheduled = False
         self._auth: int | None = None
+        self.on_first_watcher: Callable[[], None] = lambda: None
         self.after_read = after_read
         self.users_changed = users_changed
         self._hold_pruning = hold_pruning
@@ -168,8 +171,9 @@ class WatchHub:
         if not self._all:
             self._live_scan = self._catch_up_scan = None
             self._synced.next = max(revision + 1, self._synced.next)
+            self.on_first_watcher()
         elif revision > self.revision:
-            self._has_unread = True
+            self._must_read()
         self._wake()
         watcher.next = watcher.start or revision + 1
         self._all[watcher] = None
@@ -270,17 +274,22 @@ class WatchHub:
         following = (announced[-1][0] >> SUB_BITS) + 1 if announced else self._synced.next
         # After a change to users or roles, only a read of the database can authorize the watchers.
         if rows and rows[0][0] == following << SUB_BITS and auth == self._auth:
-            announced += rows
+            if announced or not self.has_news:
+                announced += rows
+            self.has_news = True
             if len(announced) > SLICE_ROWS:
-                announced.clear()
-                self._has_unread = True
+                self._must_read()
         elif revision >= following:
-            self._has_unread = True
+            self._must_read()
+
+    def _must_read(self) -> None:
+        """Note that the database may hold revisions that were not announced with their rows."""
+        self.has_news, self._announced = True, []
 
     def notice(self) -> None:
         """Schedule a read of new events, because the database may hold new revisions."""
         if self._all:
-            self._has_unread = True
+            self._must_read()
             if self._pause is None:
                 self._schedule()
 
@@ -294,7 +303,7 @@ class WatchHub:
         if self._pause is not None:
             self._pause.cancel()
             self._pause = None
-        if self._has_unread or self._announced:
+        if self.has_news:
             self._schedule()
 
     def reopen(self) -> None:
@@ -304,17 +313,16 @@ class WatchHub:
 
     def read_now(self) -> None:
         """Deliver new events to the synced watchers, in at most LIVE_STEPS database reads."""
-        if not (self._announced or self._has_unread) or self._pause is not None:
+        if not self.has_news or self._pause is not None:
             return
-        rows, self._announced = [] if self._has_unread else self._announced, []
-        self._has_unread = False
-        for _ in range(LIVE_STEPS):
-            if self._step_live(rows):
+        rows, self._announced, self.has_news = self._announced, [], False
+        steps = 1
+        while not self._step_live(rows):
+            if steps == LIVE_STEPS:
+                self._must_read()
+                self._schedule()
                 break
-            rows = []
-        else:
-            self._has_unread = True
-            self._schedule()
+            rows, steps = [], steps + 1
         self._update_pruning_hold()
         self.after_read()
 
@@ -328,7 +336,7 @@ class WatchHub:
         self.read_now()
         if not self._cursors_paused:
             self._catch_up()
-        grown = self._has_unread and self._pause is None
+        grown = self.has_news and self._pause is None
         catching_up = not self._cursors_paused and (
             self._catch_up_scan is not None or bool(self._cursors)
         )
@@ -364,12 +372,26 @@ class WatchHub:
             if not synced.index and not self._skip():
                 return True
             scan = HistoryScan(synced, self._waiting.pop_through, self._previous_pairs, live=True)
-            self._live_scan = scan
         if announced and announced[0][0] == synced.next << SUB_BITS:
+            self._check_users()
             scan.take(announced)
-            done = True
-        else:
-            done = scan.step(self._reader, None)
+            self._newest = max(self._newest, scan.newest)
+        elif not self._read_live(scan):
+            return False
+        sinks = self._deliver(scan)
+        if not sinks and scan.complete and scan.end >= synced.next:
+            self._pause = self._call_later(PAUSE_SECONDS, self._wake)
+        synced.next = scan.end + 1
+        if len(scan.cursors) > 1 or self._waiting:
+            self._settle(scan.cursors[1:])
+        for sink in sinks:  # last, because a sink may add and remove watchers
+            sink.flush()
+        return scan.complete
+
+    def _read_live(self, scan: HistoryScan) -> bool:
+        """Read a slice for the synced watchers. Return True if the scan has events to deliver."""
+        self._live_scan = scan
+        done = scan.step(self._reader, None)
         self._check_users()
         self._newest = max(self._newest, scan.newest)
         if not done:
@@ -377,15 +399,7 @@ class WatchHub:
         self._live_scan = None
         if scan.compact_revision:
             self._cancel_compacted(scan)
-            return False
-        sinks = self._deliver(scan)
-        if not sinks and scan.complete and scan.end >= synced.next:
-            self._pause = self._call_later(PAUSE_SECONDS, self._wake)
-        synced.next = scan.end + 1
-        self._settle(scan.cursors[1:])
-        for sink in sinks:  # last, because a sink may add and remove watchers
-            sink.flush()
-        return scan.complete
+        return not scan.compact_revision
 
     def _cancel_compacted(self, scan: HistoryScan) -> None:
         """Cancel the synced and waiting watchers whose next revision a live scan found pruned."""
@@ -459,7 +473,7 @@ class WatchHub:
         self._catch_up_scan = None
         compact = scan.compact_revision
         cancelled: list[Watcher] = []
-        sinks: list[Sink] = []
+        sinks: Collection[Sink] = ()
         if compact:
             scan.abandon()
         else:
@@ -491,7 +505,7 @@ class WatchHub:
             watcher.next = cursor.next
             other.index.add(watcher)
 
-    def _deliver(self, scan: HistoryScan) -> list[Sink]:
+    def _deliver(self, scan: HistoryScan) -> Collection[Sink]:
         """Deliver a scan's events, and return the client streams (sinks) that need a flush.
 
         A watcher whose sink is full becomes BLOCKED.
@@ -499,7 +513,9 @@ class WatchHub:
         failpoints.hit("beforeSendWatchResponse")
         slow, sinks, delivered = scan.deliver()
         self.events += delivered
-        for cursor, watcher in slow:
+        owners = {id(cursor.index): cursor for cursor in scan.cursors} if slow else {}
+        for watcher in slow:
+            cursor = owners[id(watcher.index)]
             cursor.index.remove(watcher)
             watcher.next = cursor.next
             self._blocked.setdefault(watcher.sink, {})[watcher] = None
@@ -513,7 +529,7 @@ class WatchHub:
         return watchers
 
 
-def _notify(sinks: list[Sink], cancelled: list[Watcher], compact_revision: int) -> None:
+def _notify(sinks: Collection[Sink], cancelled: list[Watcher], compact_revision: int) -> None:
     """Flush the client streams (sinks), and tell cancelled watchers about the compaction.
 
     Call this last in a step, because a sink may add and remove watchers.

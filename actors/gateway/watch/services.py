@@ -46,7 +46,8 @@ class WatchServices:
         backend.guard.changed = self.watch.recheck_permissions
 
     def _answer_progress_requests(self) -> None:
-        self.watch.after_read()
+        if self.watch.waiting:
+            self.watch.after_read()
 
     def _hold_pruning(self, revision: int) -> None:
         self._shared.unread_revision = revision
