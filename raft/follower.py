@@ -36,7 +36,7 @@ def on_prop(r: Raft, message: MsgProp) -> None:
 
 def on_app(r: Raft, message: MsgApp) -> None:
     """Reset the election timer and handle the leader's entries."""
-    _hear_of_leader(r, message.from_)
+    r.election_elapsed, r.lead = 0, message.from_
     handle_append_entries(r, message)
 
 

@@ -121,7 +121,8 @@ def on_own_append(r: Raft) -> bool:
         return False
     progress.match = r.log.written_index
     progress.next = progress.match + 1
-    return _commit(r)
+    # No follower can have acknowledged them yet, because they left with the same Ready.
+    return len(r.tracker.config.voters) == 1 and _commit(r)
 
 
 def _commit(r: Raft) -> bool:

@@ -20,8 +20,8 @@ messages: it submits the queued requests, sends what is due, and carries out the
 from __future__ import annotations
 
 import random
+import time
 from functools import partial
-from time import monotonic
 from typing import Any, Final
 
 from pykka._envelope import Envelope
@@ -89,7 +89,7 @@ class RaftNode(Actor):
         config = context.config
         self._tick_length = config.heartbeat_interval_ms / 1000
         self._election_timeout = config.election_timeout_ms / 1000
-        self._next_tick = monotonic() + self._tick_length
+        self._next_tick = time.monotonic() + self._tick_length
         self._shared = RaftStateWriter(self.shm)
         self._applier = ApplierState(self.shm)
         self._transport = TransportState(self.shm)
@@ -137,12 +137,12 @@ class RaftNode(Actor):
         )
         self._election_timer = ElectionTimer(
             self._node,
-            lambda: self._peers.answered_after(monotonic() - self._election_timeout),
+            lambda: self._peers.answered_after(time.monotonic() - self._election_timeout),
             lambda: self._disk.time_sync() / self._tick_length,
         )
         self._stalls = Stalls(self, self._node, self._tick_length)
         self._elections.alone(recovered.stored.conf_state.voters)
-        while self._ready.process(monotonic()):
+        while self._ready.process(time.monotonic()):
             pass
 
     def _build_write_path(self, recovered: Recovered) -> None:
@@ -214,7 +214,7 @@ class RaftNode(Actor):
                 self.log.info("campaigning at once: led this term a moment ago", term=term)
         elif receiver == "lessor":
             # A new lessor cannot serve requests until it has a leader lease.
-            self._leadership.renew_lease(monotonic())
+            self._leadership.renew_lease(time.monotonic())
         return [self._id, self._cluster_id]
 
     @handles(Welcome)
@@ -275,7 +275,7 @@ class RaftNode(Actor):
     @handles(PeerPlaces)
     def peer_places(self, message: PeerPlaces) -> None:
         """Update the addresses at which peers can be dialled directly."""
-        self._sender.set_places(message, monotonic())
+        self._sender.set_places(message, time.monotonic())
 
     @handles(PeerLinks)
     def peer_links(self, message: PeerLinks) -> None:
@@ -292,7 +292,7 @@ class RaftNode(Actor):
     @handles(SnapshotStatus)
     def snapshot_status(self, message: SnapshotStatus) -> None:
         """Handle the end of a snapshot transfer: replication resumes, or Raft probes the peer."""
-        self._snapshot_sends.finished(message, monotonic())
+        self._snapshot_sends.finished(message, time.monotonic())
 
     @handles(SnapshotReceived)
     def snapshot_received(self, message: SnapshotReceived) -> None:
@@ -355,14 +355,14 @@ class RaftNode(Actor):
         to = self._elections.leave(self._peers)
         if to:
             self.log.info("leadership transfer starting", **{"transferee-member-id": f"{to:x}"})
-        self.actor_inbox.wake_at(monotonic())
+        self.actor_inbox.wake_at(time.monotonic())
 
     # --- the end of a batch of messages ----------------------------------------------------------
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:
         """Submit the queued requests, carry out the core's output, and feed the applier."""
-        raft, now = self._raft, monotonic()
+        raft, now = self._raft, time.monotonic()
         if raft.tracker.singleton and not self._sole_voter.active:
             self._lead_alone()
         while True:
@@ -374,7 +374,7 @@ class RaftNode(Actor):
                 self._replicator.send_due(now, hurry=self._disk.sync_ns > LAZY_NS)
             if not self._ready.process(now):
                 break
-            now = monotonic()  # this member was elected, or a round ended for which requests wait
+            now = time.monotonic()  # the output has elected this member, or ended a round
         if self._apply_queue.sent_index < raft.log.committed:
             self._apply_queue.send_due(raft.log.committed, now)
 

@@ -8,11 +8,11 @@
 
 from __future__ import annotations
 
+import time
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from time import monotonic_ns, sleep
 from typing import Final
 
 from trouped.actors.metrics.layout import Histogram, RaftMetric
@@ -80,10 +80,10 @@ class DurableLog:
     def sync(self) -> None:
         """Make everything that was written durable."""
         failpoints.hit("walBeforeSync")
-        self._shared.sync_since_ns = started = monotonic_ns()
+        self._shared.sync_since_ns = started = time.monotonic_ns()
         self.wal.sync()
         self._shared.sync_since_ns = 0
-        self.synced_at_ns = ended = monotonic_ns()
+        self.synced_at_ns = ended = time.monotonic_ns()
         self.sync_ns = took = ended - started
         self._syncs.observe(took)
         if took >= NOTED_NS:
@@ -119,7 +119,7 @@ class DurableLog:
             self._out_of_space(str(error))
             with suppress(WalSpaceError):  # releasing renames a segment, which may need free space
                 self.wal.release(self._snapshot_index, min(2, self._config.max_wals))
-            sleep(SPACE_RETRY_SECONDS)
+            time.sleep(SPACE_RETRY_SECONDS)
             try:
                 write()
             except WalSpaceError as again:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import time
 from functools import partial
-from time import monotonic
 
 from trouped.actors.messages import PeerReceived
 from trouped.actors.peering.admission import Admission
@@ -61,7 +61,7 @@ class PeerReceiver:
             elif type(message) is MsgProp:
                 self._proposals.add_other(message)
             elif type(message) is MsgReadIndex:
-                self._replicator.has_readers(message.from_, monotonic())
+                self._replicator.has_readers(message.from_, time.monotonic())
                 self._reads.add_forwarded(message)
             elif not (self.refuses_entries and type(message) is MsgApp):
                 try:
@@ -72,6 +72,6 @@ class PeerReceiver:
                     check_not_rolled_back(self._context, message, self._node.raft.log.last_index)
                     raise
                 if type(message) is MsgAppResp:
-                    self._replicator.acknowledged(sender, monotonic())
+                    self._replicator.acknowledged(sender, time.monotonic())
                 elif type(message) is MsgHeartbeatResp:
-                    self._replicator.confirmed(sender, monotonic())
+                    self._replicator.confirmed(sender, time.monotonic())

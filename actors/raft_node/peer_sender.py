@@ -54,11 +54,14 @@ class PeerSender:
         frames: dict[tuple[int, int], list[bytes]] = {}
         for message in messages:
             frames.setdefault((message.to, LANES[type(message)]), []).append(encode_peer(message))
+        rest = {}
         for (member, lane), payloads in frames.items():
             if self._connections is not None and self._connections.send(member, lane, payloads):
                 self._record(member, lane, payloads)
             else:
-                self._relay(member, lane, payloads)
+                rest[member, lane] = payloads
+        if rest:
+            self._relay(rest)
 
     def _apply_faults(self, messages: Sequence[PeerMessage]) -> None:
         leads = not _LEADER_MESSAGES.isdisjoint(map(type, messages))
@@ -66,12 +69,15 @@ class PeerSender:
         if self._connections is not None and not self.may_be_direct():
             self._connections.close_all()
 
-    def _relay(self, member: int, lane: int, payloads: list[bytes]) -> None:
-        count = len(payloads)
-        if not self._send_to_transport(
-            PeerMessages([member] * count, [lane] * count, payloads), count
-        ):
-            self.transport_failed(member)
+    def _relay(self, frames: dict[tuple[int, int], list[bytes]]) -> None:
+        batch = PeerMessages([], [], [])
+        for (member, lane), payloads in frames.items():
+            batch.to.extend([member] * len(payloads))
+            batch.lanes.extend([lane] * len(payloads))
+            batch.payloads.extend(payloads)
+        if not self._send_to_transport(batch, len(batch.to)):
+            for member in dict.fromkeys(batch.to):
+                self.transport_failed(member)
 
     def transport_failed(self, member: int) -> None:
         """Report a peer to Raft as unreachable, unless direct connections still reach it."""

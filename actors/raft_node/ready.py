@@ -74,7 +74,10 @@ class ReadyProcessor:
             self._disk.write(ready.entries, self._unwritten)
             self._unwritten = None
         if ready.messages:
-            self._send(ready.messages)
+            if MsgSnap in map(type, ready.messages):
+                self._send_with_snapshots(ready.messages)
+            else:
+                self._sender.send(ready.messages)
         again = ready.soft_state is not None
         if again:
             self._role_changed(ready)
@@ -105,14 +108,12 @@ class ReadyProcessor:
         self._actor.log.info("installed a snapshot of the leader", index=snapshot.metadata.index)
         self._sender.membership_changed(snapshot.metadata.index)
 
-    def _send(self, messages: Sequence[PeerMessage]) -> None:
-        if MsgSnap in map(type, messages):
-            for message in messages:
-                if type(message) is MsgSnap:
-                    self._snapshot_sends.begin(message)
-            messages = [message for message in messages if type(message) is not MsgSnap]
-        if messages:
-            self._sender.send(messages)
+    def _send_with_snapshots(self, messages: Sequence[PeerMessage]) -> None:
+        for message in messages:
+            if type(message) is MsgSnap:
+                self._snapshot_sends.begin(message)
+            else:
+                self._sender.send([message])
 
     def _role_changed(self, ready: Ready) -> None:
         if not self._node.is_leader:

@@ -104,7 +104,8 @@ class SharedState(_Cells):
 class Writer(SharedState):
     """Mixin that makes a view of shared memory writable. Only the owning actor may use it."""
 
-    __setattr__ = object.__setattr__
+    if not TYPE_CHECKING:
+        __setattr__ = object.__setattr__
 
 
 def cell_of(value: Slot | int) -> int:

@@ -77,6 +77,7 @@ class SimStore(MemoryStore):
         return 0
 
     wal_bytes = wal_frames
+    page_bytes = 4096
 
     def sizes(self) -> tuple[int, int]:
         """See SqliteStore."""

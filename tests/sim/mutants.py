@@ -55,7 +55,8 @@ def _sent_before_the_sync(kind: type) -> list[Change]:
 
     def hasty(self: Any) -> Any:
         ready = original(self)
-        ready.messages += [each for each in ready.responses if type(each) is kind]
+        early = [each for each in ready.responses if type(each) is kind]
+        ready.messages = [*ready.messages, *early]
         ready.responses = [each for each in ready.responses if type(each) is not kind]
         return ready
 
@@ -163,10 +164,10 @@ def snapshots_recorded_without_sync() -> list[Change]:
     """An installed snapshot is acknowledged before its record is durable."""
     save_snapshot = trouped.storage.wal.log.Wal.save_snapshot
 
-    def unsynced(self: Any, metadata: Any) -> None:
+    def unsynced(self: Any, metadata: Any, **options: bool) -> None:
         sync, self.sync = self.sync, lambda: None
         try:
-            save_snapshot(self, metadata)
+            save_snapshot(self, metadata, **options)
         finally:
             self.sync = sync
 

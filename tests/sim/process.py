@@ -40,6 +40,7 @@ from trouped.actors.raft_node import (
     elections,
     leadership,
     peer_connections,
+    peer_receiver,
     recovery,
 )
 from trouped.actors.raft_node import log as raft_log
@@ -76,7 +77,8 @@ class SimTable:
 
     def __init__(self) -> None:
         self.names = NAMES
-        self.slots = memoryview(bytearray(8 * BLOCK_SLOTS * len(NAMES))).cast("Q")
+        self.buffer = bytearray(8 * BLOCK_SLOTS * len(NAMES))
+        self.slots = memoryview(self.buffer).cast("Q")
 
     def block(self, name: str) -> int:
         """See transport.shm.table.SharedTable."""
@@ -531,7 +533,7 @@ class _Ballast:
 
 def _clocks() -> list[tuple[Any, str, Any]]:
     """Return the replacements for the `time` module in every actor module that uses it."""
-    raft_modules = (raft_node, raft_log, applied, elections, leadership)
+    raft_modules = (raft_node, raft_log, applied, elections, leadership, peer_receiver)
     return [
         *((module, "time", MACHINE) for module in (*raft_modules, peer_connections, boottime)),
         *((module, "time", MACHINE) for module in (applier, disk_space)),

@@ -188,7 +188,8 @@ def caught_at(mutant: Callable[[], list[Change]], seeds: Iterable[int]) -> int |
     make = RARE.get(mutant.__name__, ByTransports)
     with planted(mutant()):
         for seed in seeds:
-            if run_seed(seed, make=make).error:
+            if error := run_seed(seed, make=make).error:
+                assert not error.startswith(("AttributeError", "TypeError")), "an outdated mutant"
                 return seed
     return None
 

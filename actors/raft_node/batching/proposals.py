@@ -91,7 +91,7 @@ class Proposals:
         while batches:
             if not self._propose(MsgProp(NONE, raft.id, 0, (Entry(0, 0, batches[0]),))):
                 self._limit_waiting()
-                self.has_work = True
+                self.has_work = bool(batches)
                 break
             self._waiting_bytes -= len(batches.popleft())
         if self._others:

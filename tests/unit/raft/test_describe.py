@@ -69,7 +69,7 @@ def test_every_message_can_be_described(kind: type) -> None:
 
 
 def test_an_empty_ready_says_so() -> None:
-    assert describe_ready(Ready([], [], [])) == "<empty Ready>"
-    assert describe_ready(Ready([], [], [ReadState(5, b"ab")])) == (
-        "Ready MustSync=false:\nReadStates [{5 [97 98]}]\n"
-    )
+    assert describe_ready(Ready()) == "<empty Ready>"
+    ready = Ready()
+    ready.read_states = [ReadState(5, b"ab")]
+    assert describe_ready(ready) == ("Ready MustSync=false:\nReadStates [{5 [97 98]}]\n")

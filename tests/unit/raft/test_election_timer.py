@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
 from trouped.raft.config import Config, StoredState
@@ -35,9 +37,10 @@ def ticks_in_role(
     *,
     sync_ticks: float = 0,
     is_behind: bool = False,
+    timed_sync: Callable[[], float] = lambda: 0,
 ) -> int:
     """Return after how many ticks the node's role changes. A sync has just ended."""
-    timer, role = ElectionTimer(node, lambda: reachable), node.raft.state
+    timer, role = ElectionTimer(node, lambda: reachable, timed_sync), node.raft.state
     for ticks in range(1, TICKS_MAX):
         timer.tick(sync_ticks, ticks - 1, is_applier_behind=is_behind)
         if node.raft.state is not role:
@@ -78,6 +81,21 @@ def test_a_follower_with_a_slow_disk_waits_for_its_leader_or_candidate(
     node.step(heard)
 
     assert ticks_in_role(node, reachable, sync_ticks=sync_ticks) == TIMEOUT + delay
+
+
+@pytest.mark.parametrize(
+    ("reachable", "takes", "syncs", "delay"),
+    [((2,), 0, 1, 0), ((2,), SLOW_SYNC_TICKS, 1, 1), ((3,), SLOW_SYNC_TICKS, 0, 0)],
+    ids=["fast", "slow", "no answer to pings"],
+)
+def test_a_follower_times_one_sync_before_it_campaigns_against_a_live_leader(
+    node: RawNode, reachable: tuple[int, ...], takes: int, syncs: int, delay: int
+) -> None:
+    node.step(MsgHeartbeat(1, 2, 1))
+    durations = [takes] * syncs
+
+    assert ticks_in_role(node, reachable, timed_sync=durations.pop) == TIMEOUT + delay
+    assert not durations
 
 
 def test_a_slow_disk_does_not_delay_a_follower_without_leader_or_vote(node: RawNode) -> None:

@@ -80,7 +80,7 @@ BROKEN: dict[str, Callable[[RawNode], None]] = {
     ),
     "applied beyond committed": set_on("log.applied", 99),
     "committed beyond the log": set_on("log.committed", 99),
-    "entries that begin elsewhere": set_on("log._offset", 1),
+    "entries that begin elsewhere": set_on("log.compacted_index", 1),
     "a first entry that is missing": lambda node: node.raft.log._entries.pop(0),
     "entries compacted before they are written": compact_unwritten,
     "entries with a gap": lambda node: node.raft.log.append([Entry(1, 4), Entry(1, 9)]),

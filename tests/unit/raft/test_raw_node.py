@@ -218,11 +218,9 @@ def test_messages_that_wait_for_the_disk_are_separated() -> None:
 
 
 def test_a_leader_counts_itself_only_for_entries_that_it_has_synced() -> None:
-    network = Network(3)
-    leader = network.elect(1)
+    leader = Network(1).elect(1)
     leader.propose((b"x",))
 
-    leader.step(MsgAppResp(1, 2, 1, 2))
     ready = leader.ready()
     assert leader.status().commit == 1
     leader.advance(ready)

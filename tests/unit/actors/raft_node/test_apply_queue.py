@@ -21,6 +21,7 @@ class Applier:
         self.sent: list[object] = []
         self.open = True
         self.subscribed = False
+        self.wake_ups: list[float] = []
 
     def has_subscribers(self) -> bool:
         """See ClientActivity."""
@@ -50,7 +51,9 @@ def queue_of(stored: StoredState) -> tuple[ApplyQueue, Applier]:
     """Return a follower's apply queue, whose stream is open at index 0."""
     applier: Any = Applier()
     node = make_core(1, stored, election_ticks=10, pre_vote=True, rng=lambda _: 0)
-    queue = ApplyQueue(node.raft, applier, applier.send, lambda: applier.open)
+    queue = ApplyQueue(
+        node.raft, applier, applier.send, lambda: applier.open, applier.wake_ups.append
+    )
     queue.start(0)
     return queue, applier
 
@@ -67,7 +70,8 @@ def test_only_what_may_be_applied_is_sent_and_once() -> None:
 def test_flow_control_waits_for_the_applier() -> None:
     queue, applier = queue_of(log_of(5, bytes(APPLY_BYTES_MAX // 2 + 1)))
 
-    assert queue.send_due(5, 1.0) == inf
+    queue.send_due(5, 1.0)
+    assert not applier.wake_ups
     assert applier.indexes() == [1, 2]
 
     queue.applied(1)
@@ -121,9 +125,11 @@ def test_a_retry_of_an_entry_in_flight_reveals_a_lost_message() -> None:
 
 def test_entries_are_batched_when_no_client_waits() -> None:
     queue, applier = queue_of(log_of(5))
-    assert queue.send_due(1, 10.0) == inf  # the first after a rest
+    queue.send_due(1, 10.0)
+    assert not applier.wake_ups
 
-    due = queue.send_due(3, 10.001)
+    queue.send_due(3, 10.001)
+    due = applier.wake_ups.pop() if applier.wake_ups else inf
 
     assert due == 10.0 + LAZY_SECONDS
     assert applier.indexes() == [1]
@@ -137,7 +143,8 @@ def test_while_entries_keep_coming_they_go_in_larger_batches_and_not_much_later(
 
     for index in range(1, 101):
         now = 10.0 + index * 0.003
-        due = queue.send_due(index, now)
+        queue.send_due(index, now)
+        due = applier.wake_ups.pop() if applier.wake_ups else inf
         assert due == inf or due <= now + LAZY_SECONDS
         assert (index - applier.indexes()[-1]) * 0.003 < LAZY_SECONDS
 
@@ -149,7 +156,7 @@ def test_entries_up_to_an_awaited_index_go_at_once() -> None:
     for index in (1, 2):
         queue.send_due(index, 10.0)
 
-    queue.awaited_index = 2
+    queue.awaited(2)
     queue.send_due(2, 10.0)
 
     assert applier.indexes() == [1, 2]
@@ -159,7 +166,8 @@ def test_entries_that_come_seldom_go_at_once() -> None:
     queue, applier = queue_of(log_of(5))
 
     for index in range(1, 6):
-        assert queue.send_due(index, 10.0 + index * 1.5 * LAZY_SECONDS) == inf
+        queue.send_due(index, 10.0 + index * 1.5 * LAZY_SECONDS)
+        assert not applier.wake_ups
 
     assert len(applier.sent) == 5
 
@@ -179,6 +187,7 @@ def test_a_leader_sends_entries_at_once() -> None:
     queue._raft.state = LEADER
 
     for index in (1, 2):
-        assert queue.send_due(index, 10.0) == inf
+        queue.send_due(index, 10.0)
+        assert not applier.wake_ups
 
     assert applier.indexes() == [1, 2]

@@ -22,7 +22,7 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.peering.codec import decode_peer
-from trouped.actors.raft_node.actor import SLOW_SYNC_NS
+from trouped.actors.raft_node.actor import LAZY_NS
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportStateWriter
 from trouped.raft.messages import MsgApp, MsgReadIndex
@@ -168,10 +168,16 @@ def test_the_applied_index_is_polled_on_a_tick(bench: Bench) -> None:
     assert leader.actor.stats()["outstanding_bytes"] == 0
 
 
-@pytest.mark.parametrize(("sync_ns", "contacted"), [(SLOW_SYNC_NS, 1), (SLOW_SYNC_NS + 1, 2)])
+def forget_readers(leader) -> None:
+    """The bench gives every follower readers."""
+    leader.actor._replicator._subscribed_until.clear()
+    leader.actor._replicator._awaited.clear()
+
+
+@pytest.mark.parametrize(("sync_ns", "contacted"), [(LAZY_NS, 1), (LAZY_NS + 1, 2)])
 def test_no_follower_is_lazy_after_a_slow_sync(bench: Bench, sync_ns: int, contacted: int) -> None:
     leader = bench.elect()
-    leader.actor._replicator._followers.clear()  # the bench gives every follower readers
+    forget_readers(leader)
     leader.disk.sync_ns = sync_ns
     leader.actor.propose(Propose(1, 1, 1, b"batch"))
 
@@ -182,7 +188,7 @@ def test_no_follower_is_lazy_after_a_slow_sync(bench: Bench, sync_ns: int, conta
 
 def test_a_follower_that_asks_for_a_read_index_is_not_lazy(bench: Bench) -> None:
     leader = bench.elect()
-    leader.actor._replicator._followers.clear()
+    forget_readers(leader)
     for follower in bench.others(leader):
         leader.receive(MsgReadIndex(leader.id, follower.id, 0, b"read"))
     leader.actor.flush(Flush())

@@ -122,15 +122,15 @@ def test_a_roll_adds_no_sync_to_a_batch(
     leader = bench.elect()
     wal = leader.disk.wal
     eventually(lambda: bench.tick(leader) or wal.prepared, "the next segment is ready")
-    syncs: list[int] = []
-    monkeypatch.setattr(files, "fdatasync", syncs.append)
-    monkeypatch.setattr(files, "sync_directory", syncs.append)
+    syncs: list[threading.Thread] = []  # the followers' threads may still be preallocating
+    for name in ("fdatasync", "sync_directory"):
+        monkeypatch.setattr(files, name, lambda _: syncs.append(threading.current_thread()))
     most = 0
     while len(wal.segments) == 1:
         leader.actor.propose(Propose(1, 1, 1, bytes(4096)))
         syncs.clear()
         leader.actor.flush(Flush())
-        most = max(most, len(syncs))
+        most = max(most, syncs.count(threading.main_thread()))
         bench.settle()
 
     assert most == 1

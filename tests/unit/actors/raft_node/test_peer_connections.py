@@ -67,9 +67,6 @@ class Node:
         assert size > sum(map(len, payloads))
         self.got.append((sender, lane, payloads))
 
-    def sent(self, member: int, lane: int, payloads: list[bytes]) -> None:
-        self.last_sent = member, lane, payloads
-
     def broken(self, member: int) -> None:
         self.lost.append(member)
 
@@ -113,14 +110,12 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
 
 def test_what_cannot_go_directly_is_left_to_the_transport(pair: Pair) -> None:
     first, second = pair.nodes
-    order = {(2, Lane.APPEND): [b"entries"], (3, Lane.CONTROL): [b"vote"]}
-    assert first.direct.send(order) == order
+    assert not first.direct.send(2, Lane.APPEND, [b"entries"])
     pair.join()
 
-    rest = first.direct.send(order)
+    assert first.direct.send(2, Lane.APPEND, [b"entries"])
+    assert not first.direct.send(3, Lane.CONTROL, [b"vote"])
 
-    assert first.last_sent == (2, Lane.APPEND, [b"entries"])
-    assert rest == {(3, Lane.CONTROL): [b"vote"]}
     pair.run(lambda: second.got)
     assert second.got == [(1, Lane.APPEND, [b"entries"])]
 
@@ -128,13 +123,12 @@ def test_what_cannot_go_directly_is_left_to_the_transport(pair: Pair) -> None:
 def test_all_messages_use_the_transport_while_a_fault_is_set(pair: Pair) -> None:
     first, second = pair.nodes
     pair.join()
-    order = {(1, Lane.CONTROL): [b"vote"]}
 
     first.faulty = True
 
     pair.run(lambda: not second.direct.reaches(1))
     assert second.lost
-    assert second.direct.send(order) == order
+    assert not second.direct.send(1, Lane.CONTROL, [b"vote"])
     assert first.got == []
     first.faulty = False
     pair.run(lambda: first.direct.reaches(2) and second.direct.reaches(1))

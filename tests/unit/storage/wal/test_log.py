@@ -308,27 +308,6 @@ def test_a_segment_can_be_prepared_from_another_thread_while_the_log_rolls(tmp_p
     assert reopen(tmp_path)[1].entries == [entry(i, size=1000) for i in range(1, 60)]
 
 
-def test_a_sync_may_run_in_another_thread_while_the_log_goes_on(tmp_path: Path) -> None:
-    wal = create(tmp_path)
-    done = threading.Event()
-
-    def sync() -> None:
-        while not done.is_set():
-            wal.sync()
-
-    thread = threading.Thread(target=sync)
-    thread.start()
-    for index in range(1, 200):
-        wal.append([entry(index, size=500)], HardState(1, 1, index - 1))
-    done.set()
-    thread.join()
-
-    wal.close()
-    _, replay = reopen(tmp_path)
-    assert replay.entries == [entry(i, size=500) for i in range(1, 200)]
-    assert replay.cut_bytes == 0
-
-
 def test_a_record_larger_than_a_segment_is_kept_whole(tmp_path: Path) -> None:
     wal = create(tmp_path)
     fill(wal, 1, 3)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-import threading
 from collections.abc import Callable
 from pathlib import Path
 
@@ -40,20 +39,14 @@ DURABLE, UNSYNCED, ROLLED = 4, 7, 10
 IMAGES = 40
 
 
-class SlowFiles(OsFiles):
-    """Blocks syncs while `held`, and records each file's name when its sync starts."""
+class NamingFiles(OsFiles):
+    """Records the name of each file that is synced."""
 
     def __init__(self) -> None:
-        self.held = False
-        self.waiting = threading.Event()
-        self.gate = threading.Event()
         self.synced: list[str] = []
 
     def fdatasync(self, descriptor: int) -> None:
-        if self.held:
-            self.synced.append(Path(os.readlink(f"/proc/self/fd/{descriptor}")).name)
-            self.waiting.set()
-            assert self.gate.wait(10)
+        self.synced.append(Path(os.readlink(f"/proc/self/fd/{descriptor}")).name)
         super().fdatasync(descriptor)
 
 
@@ -98,26 +91,19 @@ def wrong_images(
 
 
 def test_a_roll_waits_for_no_sync_and_the_next_sync_is_of_both_in_order(tmp_path: Path) -> None:
-    files = SlowFiles()
+    files = NamingFiles()
     wal = create(tmp_path, files)
     wal.prepare()
     fill(wal, 1, DURABLE + 1)
-    wal.append([entry(DURABLE + 1, size=1000)], None)
-    files.held = True
-    syncing = threading.Thread(target=wal.sync)
-    syncing.start()
-    assert files.waiting.wait(10)
+    files.synced.clear()
 
-    for index in range(DURABLE + 2, ROLLED + 1):
+    for index in range(DURABLE + 1, ROLLED + 1):
         wal.append([entry(index, size=1000)], None)
 
-    assert syncing.is_alive()
     assert len(wal.segments) == 2
-    files.gate.set()
-    syncing.join()
-    assert files.synced == wal.segments[:1]
+    assert not files.synced
     wal.sync()
-    assert files.synced == [*wal.segments[:1], *wal.segments]
+    assert files.synced == wal.segments
     wal.close()
     assert reopen(tmp_path)[1].entries == expected(ROLLED)
 

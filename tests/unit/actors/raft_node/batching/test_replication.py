@@ -14,19 +14,23 @@ from trouped.raft.messages import MsgApp, MsgAppResp, MsgHeartbeat, MsgHeartbeat
 class Cluster:
     """Members 1 to n, led by 1. A follower answers after its `delay`, or never if that is inf."""
 
-    def __init__(self, size: int = 3, *, pre_vote: bool = True, **settings: int) -> None:
-        self.network = Network(size, lazy_replication=True, pre_vote=pre_vote, **settings)
+    def __init__(self, size: int = 3, **settings: int) -> None:
+        self.network = Network(size, lazy_replication=True, pre_vote=True, **settings)
         self.leader = self.network.elect(1)
-        self.replicator = Replicator(self.leader)
+        self.replicator = Replicator(self.leader, self._wake_at)
         self.now = 100.0
         self.delay = dict.fromkeys(self.network.servers, 0.001)
         self.exchange(hurry=True)
+
+    def _wake_at(self, when: float) -> None:
+        self.due = min(self.due, when)
 
     def exchange(self, *, hurry: bool = False) -> list[PeerMessage]:
         """Send what is due, until nothing is. Return all messages between members."""
         seen = []
         while True:
-            self.due = self.replicator.send_due(self.now, hurry=hurry)
+            self.due = inf
+            self.replicator.send_due(self.now, hurry=hurry)
             sent = self.network[1].pump()
             if not sent:
                 return seen
@@ -42,14 +46,17 @@ class Cluster:
         responses = self.network[message.to].pump()
         for response in responses:
             self.network.deliver(response)
-            if isinstance(response, MsgAppResp | MsgHeartbeatResp):
-                self.replicator.responded(response, self.now)
+            if isinstance(response, MsgAppResp):
+                self.replicator.acknowledged(response.from_, self.now)
+            elif isinstance(response, MsgHeartbeatResp):
+                self.replicator.confirmed(response.from_, self.now)
         return responses
 
     def put(self, data: bytes, at: int = 1) -> list[PeerMessage]:
         """Propose for a client of the member `at`."""
         self.leader.propose([data])
-        self.replicator.forwarded(at)
+        if at != 1:
+            self.replicator.forwarded(at)
         return self.exchange()
 
     def read(self, context: bytes) -> list[PeerMessage]:
@@ -73,15 +80,6 @@ def test_a_write_at_the_leader_takes_two_messages() -> None:
 
     assert routes(cluster.put(b"a")) == [(MsgApp, 2), (MsgAppResp, 1)]
     assert cluster.applied() == [[b"a"], [], []]
-
-
-def test_no_follower_is_lazy_without_pre_vote() -> None:
-    cluster = Cluster(pre_vote=False)
-
-    cluster.put(b"a")
-
-    assert cluster.applied() == [[b"a"]] * 3
-    assert cluster.due == inf
 
 
 def test_the_other_followers_get_everything_in_one_message_after_the_lazy_delay() -> None:
@@ -122,6 +120,7 @@ def test_a_follower_with_readers_is_kept_up_to_date_for_a_while() -> None:
     assert cluster.applied()[2] == [b"a", b"b"]
 
     cluster.now += SUBSCRIPTION_SECONDS
+    cluster.replicator.tick(cluster.now)
     cluster.put(b"c")
 
     assert cluster.applied()[2] == [b"a", b"b"]

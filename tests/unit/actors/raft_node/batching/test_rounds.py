@@ -85,17 +85,26 @@ class Harness:
         self.awaited: list[tuple[int, int]] = []
         self.dropped: list[int] = []
         self.reminders = 0
+        self.wake_ups: list[float] = []
         node: Any = core
         replicator: Any = self
         self.proposals = Proposals(
-            node, replicator, may_append=bool, remind=self.remind, dropped=self.dropped.append
+            node,
+            replicator,
+            wake_at=self.wake_ups.append,
+            may_append=bool,
+            remind=self.remind,
+            dropped=self.dropped.append,
         )
-        self.reads = PendingReads(node)
+        self.reads = PendingReads(node, self.wake_ups.append)
 
     def submit(self, now: float) -> float:
         """Submit as a flush does, and return the time to do so again."""
-        queues = (self.proposals, self.reads)
-        return min([queue.submit(now) for queue in queues if queue.has_work], default=inf)
+        self.wake_ups.clear()
+        for queue in (self.proposals, self.reads):
+            if queue.has_work:
+                queue.submit(now)
+        return min(self.wake_ups, default=inf)
 
     def remind(self) -> None:
         self.reminders += 1

@@ -107,7 +107,10 @@ def test_sent_bytes_are_a_frame_behind_its_length(
     outbound, _ = joined(*ends)
     frame = encode_frame(Lane.APPEND, ROUTE, 2, payloads)
 
-    assert outbound.send(payloads) == len(frame)
+    outbound.take_traffic()
+    outbound.send(payloads)
+
+    assert outbound.take_traffic() == (1, len(payloads), len(framed(frame)))
     assert ends[1].recv(1000) == framed(frame)
 
 
