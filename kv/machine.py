@@ -48,14 +48,13 @@ from trouped.kv.errors import (
     NO_SPACE,
     RESPONSE_TOO_LARGE,
     EtcdError,
-    RevisionOverflowError,
 )
 from trouped.kv.lease_ops import LEASE_OPS, Leases
 from trouped.kv.migration.apply import Migration
 from trouped.kv.response_size import RESPONSE_BYTES_MAX, SizeBudget
 from trouped.kv.result_replay import BODY_BYTES_MAX, is_recalled, recall
 from trouped.kv.session import CLOSED, Sessions
-from trouped.kv.store import REVISION_MAX, Kept, Result, Store
+from trouped.kv.store import Kept, Result, Store
 from trouped.kv.txn import apply_txn
 from trouped.kv.writer import HistoryWriter
 
@@ -251,7 +250,9 @@ class Machine:
         if first_id <= session.highest or first_id < session.mark:
             return session_id, first_id, self._retry_results(session, decode_batch(data))
         results = self._execute(ops, requests, callers)
-        self._sessions.keep(session, first_id, self._kept(results) if self._big else results)
+        session.highest = first_id + len(ops) - 1
+        kept = self._kept(results) if self._big else results
+        self._sessions.unsaved[session_id].append((first_id, kept))
         return session_id, first_id, results
 
     def apply_conf_change(
@@ -282,6 +283,7 @@ class Machine:
         """Write all buffered changes into the store's transaction, ready for the commit.
 
         Returns the history rows that were still buffered, which are usually all of the transaction.
+        Raises RevisionOverflowError.
         """
         rows = self._writer.sync()
         self.progress.hash = self._writer.hash
@@ -321,7 +323,9 @@ class Machine:
         one = slice(position, position + 1)
         callers = batch.callers and batch.callers[one]
         results = self._execute(batch.ops[one], batch.requests[one], callers)
-        self._sessions.keep(session, batch.first_id + position, self._kept(results))
+        request_id = batch.first_id + position
+        session.highest = max(session.highest, request_id)
+        self._sessions.unsaved[session.id].append((request_id, self._kept(results)))
         return results[0]
 
     def _result_again(self, batch: Batch, position: int, kept: Kept | None) -> Result | None:
@@ -365,8 +369,6 @@ class Machine:
         replaces a small value. Neither is while an alarm or a migration could refuse it.
         """
         progress = self.progress
-        if progress.revision + len(ops) > REVISION_MAX:
-            raise RevisionOverflowError(f"revision {progress.revision} is the last one")
         results: list[Result] = []
         guards = self._writable_ranges(callers, len(ops)) if self._auth.state.enabled else None
         set_value = self._prefetch(ops, requests) if len(ops) > 1 else None

@@ -179,7 +179,8 @@ def range_response(
         response.count = reads.count(key, end, revision)
         return response
     limit = fetch_limit(request)
-    kvs = reads.scan(key, end, revision, limit)
+    values = not request.keys_only or request.sort_target == RangeRequest.VALUE
+    kvs = reads.scan(key, end, revision, limit, values=values)
     response.count = len(kvs)
     if limit and len(kvs) >= limit:
         response.count = reads.count(key, end, revision)

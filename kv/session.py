@@ -29,7 +29,6 @@ cannot reopen a closed session.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
 from typing import Final
 
 from trouped.kv.batch import Batch
@@ -43,12 +42,13 @@ CLOSED: Final = -SESSION_CLOSED.number
 class Sessions:
     """Tracks the gateways' sessions in memory, and buffers changes to them until `flush`."""
 
-    __slots__ = ("_changed", "_sessions", "_store", "open_sessions")
+    __slots__ = ("_sessions", "_store", "open_sessions", "unsaved")
 
     def __init__(self, store: Store, sessions: dict[int, Session]) -> None:
         self._store = store
         self._sessions = sessions
-        self._changed: dict[int, KeptResults] = defaultdict(list)
+        self.unsaved: dict[int, KeptResults] = defaultdict(list)
+        """The changed sessions, each with its new results. A retry must get the same result."""
         self.open_sessions = {key: one for key, one in sessions.items() if not one.closed}
         """The open sessions by id."""
 
@@ -89,16 +89,16 @@ class Sessions:
         if not session.closed:
             session.closed = True
             del self.open_sessions[session.id]
-            self._changed[session.id] = []
+            self.unsaved[session.id] = []
 
     def _forget(self, session_id: int) -> None:
         del self._sessions[session_id]
-        self._changed.pop(session_id, None)
+        self.unsaved.pop(session_id, None)
         self._store.delete_session(session_id)
 
     def save(self, session: Session) -> None:
         """Have the next `flush` write a session, even if it has no new results."""
-        self._changed.setdefault(session.id, [])
+        self.unsaved.setdefault(session.id, [])
 
     def seen(self, session: Session, batch: Batch) -> dict[int, Kept | None]:
         """Find the requests of a batch that are duplicates; return their results by id.
@@ -109,7 +109,7 @@ class Sessions:
         answers: dict[int, Kept | None] = dict(
             self._store.results(session.id, first, min(last, session.highest))
         )
-        for run_first, results in self._changed.get(session.id, ()):
+        for run_first, results in self.unsaved.get(session.id, ()):
             for request_id, result in enumerate(results, run_first):
                 if first <= request_id <= last:
                     answers[request_id] = result
@@ -117,16 +117,9 @@ class Sessions:
             answers[request_id] = None
         return answers
 
-    def keep(self, session: Session, first_id: int, results: Sequence[Kept]) -> None:
-        """Record the results of newly applied requests, so that a retry gets the same result."""
-        last_id = first_id + len(results) - 1
-        if last_id > session.highest:
-            session.highest = last_id
-        self._changed[session.id].append((first_id, results))
-
     def flush(self) -> None:
         """Write the changed sessions and their results to the store."""
-        for session_id, runs in self._changed.items():
+        for session_id, runs in self.unsaved.items():
             session = self._sessions[session_id]
             while len(runs) > 1 and runs[0][0] + len(runs[0][1]) <= session.mark:
                 del runs[0]  # the gateway has answered these requests already
@@ -134,4 +127,4 @@ class Sessions:
                 self._store.keep_results(session, runs)
             else:
                 self._store.save_session(session)
-        self._changed.clear()
+        self.unsaved.clear()

@@ -36,6 +36,8 @@ MERGED_KEYS_MAX: Final = 256
 """With more changed keys than this, a range read writes the buffer instead of searching it."""
 _HEAD: Final = Struct(">qqqqi")
 _HASHED: Final = _HEAD.pack
+_HEAD_BYTES: Final = _HEAD.size
+_ROW_MAX: Final = REVISION_MAX << SUB_BITS | SUB_MAX
 _KEY_OF_CHANGE: Final = itemgetter(1)
 
 
@@ -93,8 +95,6 @@ class HistoryWriter:
 
     def start(self, revision: int, user: str = "") -> None:
         """Begin a request of `user`. Its changes get the revision `revision + 1`."""
-        if revision >= REVISION_MAX:
-            raise RevisionOverflowError(f"revision {revision} is the last one")
         self.revision = revision
         self.next_revision = revision + 1
         self._sub = 0
@@ -190,7 +190,8 @@ class HistoryWriter:
         """
         history = self._history
         if self.values:
-            self._link()
+            if self._changes:
+                self._link()
             self._store.write(history, self._changed)
         self._history, self._changed, self._known = [], {}, {}
         self.values, self.attached, self._leases = {}, {}, set()
@@ -198,17 +199,21 @@ class HistoryWriter:
 
     def _link(self) -> None:
         """Turn the buffered changes into history rows, each linked to its key's previous row."""
-        changes, known, counts = self._changes, self._known, self.counts
+        changes, known = self._changes, self._known
+        if changes[-1][0] > _ROW_MAX:
+            raise RevisionOverflowError(f"revision {REVISION_MAX} is the last one")
         if unknown := set(map(_KEY_OF_CHANGE, changes)).difference(known):
             known |= self._store.latest(unknown)
         hashed: list[bytes] = []
+        puts = len(changes)
+        overhead_bytes = _HEAD_BYTES * puts  # what is hashed, but is not a put's key or value
         for row, key, value, lease in changes:
             previous, create_revision, version, _ = known.get(key, NO_ROW)
             if value is None:
                 create_revision = version = 0
                 value = b""
-                counts.puts -= 1  # the totals below include this row
-                counts.put_bytes -= len(key)
+                puts -= 1
+                overhead_bytes += len(key)
             elif version:
                 version += 1
             else:
@@ -218,8 +223,8 @@ class HistoryWriter:
             hashed += (_HASHED(row, create_revision, version, lease, len(key)), key, value)
         data = b"".join(hashed)
         self.hash = crc32(data, self.hash)
-        counts.puts += len(changes)
-        counts.put_bytes += len(data) - _HEAD.size * len(changes)
+        self.counts.puts += puts
+        self.counts.put_bytes += len(data) - overhead_bytes
         self._changes = []
 
     def write_recorded(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:

@@ -16,9 +16,10 @@ and results commit together or not at all, and no result is sent before COMMIT.
 
 from __future__ import annotations
 
-import time
+from collections.abc import Callable
 from functools import partial
 from itertools import islice
+from time import monotonic_ns
 from typing import Any, Final
 
 from trouped.actors.applier.disk_space import DiskSpace, Waiting
@@ -185,37 +186,29 @@ class Applier(Actor):
 
     def _apply_transaction(self, entries: list[Waiting]) -> None:
         """Execute the first waiting entries in one transaction, commit it, and publish it."""
-        store, machine = self._store, self._machine
-        began_ns = time.monotonic_ns()
+        machine = self._machine
+        began_ns = monotonic_ns()
         try:
-            failpoints.hit("beforeStartDBTxn")
-            store.begin()
-            failpoints.hit("afterStartDBTxn")
+            self._begin()
             answers = self._execute(entries, began_ns + APPLY_SECONDS_MAX * 1e9)
             rows = machine.flush()
-            executed_ns = time.monotonic_ns()
-            failpoints.hit("beforeCommit")
-            store.commit()
-            failpoints.hit("afterCommit")
+            executed_ns = monotonic_ns() - began_ns
+            self._commit()
         except DISK_ERRORS as error:
             self._retry_if_disk_full(error)
             return
-        ended_ns = time.monotonic_ns()
-        progress = machine.progress
+        took_ns = monotonic_ns() - began_ns
+        progress, ops = machine.progress, b"".join(self._ops)
         del self._waiting[: progress.applied_index - self._applied_index]
         self._applied_index = progress.applied_index
-        ops, self._ops = b"".join(self._ops), []
         self._publisher.committed(machine, ops, answers, rows)
-        took_ns = ended_ns - began_ns
-        self._times.transactions.append(
-            (ops, self._counts.refused, executed_ns - began_ns, took_ns)
-        )
-        self._counts.refused = b""
+        self._times.transactions.append((ops, self._counts.refused, executed_ns, took_ns))
+        self._ops, self._counts.refused = [], b""
         if took_ns > self._slow_ns:
             self._warn_slow(len(ops), took_ns)
         if self._disk.is_tight:
-            self._disk.committed(store)
-        self._maintenance.after_transaction(progress.compact_revision, ended_ns / 1e9)
+            self._disk.committed(self._store)
+        self._maintenance.after_transaction(began_ns / 1e9)
 
     def _execute(self, entries: list[Waiting], end_ns: float) -> dict[str, list[Outcome]]:
         """Execute entries in order, stopping early at the time `end_ns` or at LARGE_BYTES_MAX.
@@ -236,7 +229,7 @@ class Applier(Actor):
             else:
                 failpoints.hit("beforeApplyOneConfChange")
                 self._execute_conf_change(index, term, kind, data)
-            if large_bytes > LARGE_BYTES_MAX or time.monotonic_ns() >= end_ns:
+            if large_bytes > LARGE_BYTES_MAX or monotonic_ns() >= end_ns:
                 self.note_progress()  # the next transaction follows in the same Flush
                 break
         return answers
@@ -346,6 +339,10 @@ class Applier(Actor):
             self._store, self._begin_operations, self.note_progress, self._counts
         )
         self._applied_index = self._machine.applied_index
+        self._begin, self._commit = self._store.begin, self._store.commit
+        if self.context.config.enable_faults:
+            self._begin = _with_failpoints("beforeStartDBTxn", self._begin, "afterStartDBTxn")
+            self._commit = _with_failpoints("beforeCommit", self._commit, "afterCommit")
         self._maintenance.attach(self._store, self._machine)
 
     def _publish_loaded_state(self) -> None:
@@ -356,6 +353,17 @@ class Applier(Actor):
         """Publish which database file is current, so that readers switch to it."""
         _, index = parse_file_name(generation(self._directory))
         self._shared.generation = index
+
+
+def _with_failpoints(before: str, step: Callable[[], None], after: str) -> Callable[[], None]:
+    """Return a function that runs `step` between two failpoints."""
+
+    def run_step() -> None:
+        failpoints.hit(before)
+        step()
+        failpoints.hit(after)
+
+    return run_step
 
 
 def main(context: ActorContext) -> None:

@@ -109,9 +109,9 @@ class Maintenance:
         """Have a new compactor told where to resume, once its stream is open."""
         self._compactor_is_new = self.has_work = True
 
-    def after_transaction(self, compact_revision: int, now: float) -> None:
+    def after_transaction(self, now: float) -> None:
         """Do what the last transaction has made necessary, which is usually nothing."""
-        if compact_revision != self._scheduled_revision:
+        if self._machine.progress.compact_revision != self._scheduled_revision:
             self.schedule_pruning()
         if now >= self._next_report:
             self.report_wal_size(now)

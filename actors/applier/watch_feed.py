@@ -6,6 +6,7 @@ omitted while they could pile up in the mailbox of a slow or frozen gateway.
 
 from __future__ import annotations
 
+from itertools import chain
 from operator import itemgetter
 from typing import Final
 
@@ -17,8 +18,7 @@ ROWS_MAX: Final = 512
 UNREAD_BYTES_MAX: Final = 1 << 20
 ROW_BYTES: Final = 64
 """The size of a row without its key and value."""
-_KEY: Final = itemgetter(1)
-_VALUE: Final = itemgetter(6)
+_KEY_AND_VALUE: Final = itemgetter(1, 6)
 
 
 class WatchFeed:
@@ -37,8 +37,7 @@ class WatchFeed:
         unread = self.gateway.unread_revision
         if not unread or not 0 < len(rows) <= ROWS_MAX or rows[0][0] != (previous + 1) << SUB_BITS:
             return []
-        size = sum(map(len, map(_KEY, rows))) + sum(map(len, map(_VALUE, rows)))
-        size += ROW_BYTES * len(rows)
+        size = sum(map(len, chain(*map(_KEY_AND_VALUE, rows))), ROW_BYTES * len(rows))
         if unread <= self._sent_revision:
             size += self._unread_bytes
         if size > UNREAD_BYTES_MAX:

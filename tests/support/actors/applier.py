@@ -82,10 +82,10 @@ class Bench:
     def fail_commits(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Make every COMMIT find the disk full."""
 
-        def commit(_: object) -> None:
+        def commit() -> None:
             raise DiskFullError("database or disk is full")
 
-        monkeypatch.setattr(type(self.actor._store), "commit", commit)
+        monkeypatch.setattr(self.actor, "_commit", commit)
 
     def answers(self) -> list[list[Any]]:
         """Return the result batches that were sent to gateways."""

@@ -359,8 +359,10 @@ def test_the_last_revision_is_not_passed() -> None:
     data = put(b"a").SerializeToString()
 
     assert machine.apply(1, 1, encode_batch(0, 0, 0, b"\x02", [data]))[2] == [REVISION_MAX]
+    machine.flush()
+    machine.apply(2, 1, encode_batch(0, 0, 0, b"\x02", [data]))
     with pytest.raises(RevisionOverflowError):
-        machine.apply(2, 1, encode_batch(0, 0, 0, b"\x02", [data]))
+        machine.flush()
 
 
 def test_a_revision_holds_no_more_changes_than_its_row_ids(monkeypatch: pytest.MonkeyPatch) -> None:

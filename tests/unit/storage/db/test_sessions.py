@@ -203,7 +203,8 @@ class Both:
             session.mark = min(session.mark + grow, session.highest + 1)
             table.save(session)
             if size > 1 or grow < 6:
-                table.keep(session, session.highest + 1, list(results))
+                table.unsaved[session_id].append((session.highest + 1, list(results)))
+                session.highest += size
 
     def check(self) -> None:
         mine, model = (copy.deepcopy(store.load().sessions) for store in self.stores)

@@ -108,14 +108,14 @@ def test_commits_to_a_cold_sqlite_wal_do_not_read_pages_one_by_one(disk, monkeyp
     bench.apply(put(1, b"k", bytes(6 << 20)))
     assert store.restart_wal()
     evict(*disk.glob("data/member/db/*-wal"))
-    reads, commit = [], type(store).commit
+    reads = []
 
-    def watched(store):
+    def watched():
         before = bytes_read()
-        commit(store)
+        store.commit()
         reads.append(bytes_read() - before)
 
-    monkeypatch.setattr(type(store), "commit", watched)
+    monkeypatch.setattr(bench.actor, "_commit", watched)
 
     for number in range(2, 102):
         bench.apply(put(number, b"k", bytes(30_000)))
