@@ -146,22 +146,22 @@ def session_prefix(session: int) -> bytes:
 
 def decode_batch(data: bytes) -> Batch:
     """Decode the data of an entry. Raises BatchDecodeError."""
-    return Batch(*batch_fields(data))
+    try:
+        batch = Batch(*batch_fields(data))
+        if len(batch.ops) != len(batch.requests):
+            raise BatchDecodeError(f"{len(batch.ops)} ops for {len(batch.requests)} requests")
+    except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
+        raise BatchDecodeError(f"not a batch: {error}") from error
+    return batch
 
 
 def batch_fields(data: bytes) -> tuple[int, int, int, bytes, list[bytes], list[Caller] | None]:
     """Return the fields of an encoded Batch, ignoring any added by a newer release.
 
-    Raises BatchDecodeError.
+    The caller must check that `ops` and `requests` have the same length.
     """
-    try:
-        session, mark, first_id, ops, requests, *more = msgpack.unpackb(data)
-        if len(ops) != len(requests):
-            raise BatchDecodeError(f"{len(ops)} ops for {len(requests)} requests")
-        callers = _callers(more, len(ops)) if more else None
-    except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
-        raise BatchDecodeError(f"not a batch: {error}") from error
-    return session, mark, first_id, ops, requests, callers
+    session, mark, first_id, ops, requests, *more = msgpack.unpackb(data)
+    return session, mark, first_id, ops, requests, _callers(more, len(ops)) if more else None
 
 
 def _callers(fields: list[Any], count: int) -> list[Caller]:

@@ -231,7 +231,7 @@ class Machine:
     # --- entries ----------------------------------------------------------------------------------
 
     def apply(self, index: int, term: int, data: bytes) -> Outcome:
-        """Apply one entry; empty data is a leader's no-op. Raises BatchDecodeError."""
+        """Apply one entry; empty data is a leader's no-op. Malformed data raises."""
         progress = self.progress
         assert index == progress.applied_index + 1, f"{index} after {progress.applied_index}"
         assert term >= progress.applied_term, f"term {term} after {progress.applied_term}"

@@ -221,8 +221,7 @@ class Applier(Actor):
         for index, (term, kind, data) in enumerate(entries, self._applied_index + 1):
             publisher.unreported_bytes += len(data)
             if kind == _NORMAL:
-                failpoints.hit("beforeApplyOneEntryNormal")
-                outcome = machine.apply(index, term, data)
+                outcome = self._apply_entry(index, term, data)
                 large_bytes += machine.large_bytes
                 if outcome[0] in publisher.sessions:
                     answers.setdefault(publisher.sessions[outcome[0]], []).append(outcome)
@@ -233,6 +232,10 @@ class Applier(Actor):
                 self.note_progress()  # the next transaction follows in the same Flush
                 break
         return answers
+
+    def _apply_entry_after_failpoint(self, index: int, term: int, data: bytes) -> Outcome:
+        failpoints.hit("beforeApplyOneEntryNormal")
+        return self._machine.apply(index, term, data)
 
     def _execute_conf_change(self, index: int, term: int, kind: int, data: bytes) -> None:
         change = decode(kind, data)
@@ -340,7 +343,9 @@ class Applier(Actor):
         )
         self._applied_index = self._machine.applied_index
         self._begin, self._commit = self._store.begin, self._store.commit
+        self._apply_entry = self._machine.apply
         if self.context.config.enable_faults:
+            self._apply_entry = self._apply_entry_after_failpoint
             self._begin = _with_failpoints("beforeStartDBTxn", self._begin, "afterStartDBTxn")
             self._commit = _with_failpoints("beforeCommit", self._commit, "afterCommit")
         self._maintenance.attach(self._store, self._machine)

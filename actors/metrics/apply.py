@@ -33,7 +33,7 @@ NAMES: Final = {op: rpc.type_label for op, rpc in BY_OP.items()} | {
 }
 """etcd's label for each operation that it shares with trouped."""
 EXPIRY: Final = bytes.maketrans(bytes((Op.LEASE_EXPIRE,)), bytes((Op.LEASE_REVOKE,)))
-_COUNTED: Final = {
+_COUNTED: Final[dict[int, str]] = {
     ApplierMetric.PUTS: "puts",
     ApplierMetric.PUT_BYTES: "put_bytes",
     ApplierMetric.DELETES: "deletes",

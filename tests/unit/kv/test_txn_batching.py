@@ -101,6 +101,18 @@ def lock(number: int) -> TxnRequest:
     )
 
 
+def campaign(number: int) -> TxnRequest:
+    """Return the txn of etcd's Election: create the candidate's key."""
+    name = b"election/%d" % number
+    missing = Compare(key=name, target=Compare.CREATE, create_revision=0)
+    return TxnRequest(compare=[missing], success=[put(name, LEASE)], failure=[get(name)])
+
+
+def put_and_list_keys(number: int) -> TxnRequest:
+    keys = RangeRequest(key=b"key/", range_end=b"key0", keys_only=True)
+    return TxnRequest(success=[put(key(number)), {"request_range": keys}])
+
+
 @pytest.fixture
 def driver(tmp_path: Path) -> Iterator[SqliteDriver]:
     driver = SqliteDriver(tmp_path / "db")
@@ -133,8 +145,19 @@ def loads_values(statement: str) -> bool:
         (transfer, 1, 4, 0),
         (contended, 1, 2, 0),
         (lock, 2 + COUNT, 2, COUNT),  # the keys, the lease, and each txn's range
+        (campaign, 2, 2, 0),
+        (put_and_list_keys, 2 * COUNT, 2, 0),
     ],
-    ids=["put", "compare-and-put", "compare-and-delete", "STM", "contended STM", "lock"],
+    ids=[
+        "put",
+        "compare-and-put",
+        "compare-and-delete",
+        "STM",
+        "contended STM",
+        "lock",
+        "election",
+        "keys only",
+    ],
 )
 def test_a_batch_of_txns_takes_as_few_statements_as_puts(
     driver: SqliteDriver, make: Callable[[int], Any], selects: int, inserts: int, value_reads: int

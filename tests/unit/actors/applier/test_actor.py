@@ -22,6 +22,7 @@ from trouped.actors.messages import (
     Vacuumed,
     Vacuuming,
 )
+from trouped.actors.metrics.apply import apply_family
 from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.shared import sqlite_wal_reset
 from trouped.actors.shared.applier_state import ApplierState
@@ -136,6 +137,33 @@ def test_entries_are_neither_answered_nor_visible_before_the_commit(
 
     assert (bench.answers(), bench.value(b"k")) == ([], None)
     assert bench.actor.have("raft-node") == 1
+
+
+def test_a_refusal_is_counted_once_if_its_transaction_is_repeated(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    refused = PutRequest(key=b"k", lease=404).SerializeToString()
+    with monkeypatch.context() as full_disk:
+        bench.fail_commits(full_disk)
+        bench.apply(encode_batch(SESSION, 1, 1, bytes([Op.PUT]), [refused]))
+    bench.actor._disk.retry_at = 0.0
+    bench.actor.flush(Flush())
+    bench.actor.tick(Tick(0.0))
+
+    samples = apply_family(bench.actor.shm).samples
+    counted = {s.labels["success"]: s.value for s in samples if s.name.endswith("_count")}
+    assert (counted.get("true", 0), counted["false"]) == (0, 1)
+
+
+def test_slow_entries_report_progress_between_transactions(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(applier_module, "APPLY_SECONDS_MAX", 0.0)
+    before = bench.actor.shm.get("applier", Cell.LOOPS)
+
+    bench.apply(*(put(number, b"k", b"v") for number in range(1, 4)))
+
+    assert bench.actor.shm.get("applier", Cell.LOOPS) - before == 3
 
 
 def test_the_revision_is_published_before_a_result_is_sent(bench: Bench) -> None:
