@@ -16,7 +16,6 @@ and results commit together or not at all, and no result is sent before COMMIT.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from itertools import islice
 from time import monotonic_ns
@@ -208,6 +207,7 @@ class Applier(Actor):
             self._warn_slow(len(ops), took_ns)
         if self._disk.is_tight:
             self._disk.committed(self._store)
+            self.note_progress()  # `admit` may split the waiting entries into many transactions
         self._maintenance.after_transaction(began_ns / 1e9)
 
     def _execute(self, entries: list[Waiting], end_ns: float) -> dict[str, list[Outcome]]:
@@ -232,10 +232,6 @@ class Applier(Actor):
                 self.note_progress()  # the next transaction follows in the same Flush
                 break
         return answers
-
-    def _apply_entry_after_failpoint(self, index: int, term: int, data: bytes) -> Outcome:
-        failpoints.hit("beforeApplyOneEntryNormal")
-        return self._machine.apply(index, term, data)
 
     def _execute_conf_change(self, index: int, term: int, kind: int, data: bytes) -> None:
         change = decode(kind, data)
@@ -280,6 +276,22 @@ class Applier(Actor):
         Flush.
         """
         self._shm_slots[self._operations_slot] |= bits
+
+    # --- failpoints: these replace the steps of a transaction if faults are enabled ---------------
+
+    def _begin_with_failpoints(self) -> None:
+        failpoints.hit("beforeStartDBTxn")
+        self._store.begin()
+        failpoints.hit("afterStartDBTxn")
+
+    def _apply_entry_with_failpoint(self, index: int, term: int, data: bytes) -> Outcome:
+        failpoints.hit("beforeApplyOneEntryNormal")
+        return self._machine.apply(index, term, data)
+
+    def _commit_with_failpoints(self) -> None:
+        failpoints.hit("beforeCommit")
+        self._store.commit()
+        failpoints.hit("afterCommit")
 
     # --- opening and replacing the database -------------------------------------------------------
 
@@ -345,9 +357,8 @@ class Applier(Actor):
         self._begin, self._commit = self._store.begin, self._store.commit
         self._apply_entry = self._machine.apply
         if self.context.config.enable_faults:
-            self._apply_entry = self._apply_entry_after_failpoint
-            self._begin = _with_failpoints("beforeStartDBTxn", self._begin, "afterStartDBTxn")
-            self._commit = _with_failpoints("beforeCommit", self._commit, "afterCommit")
+            self._begin, self._commit = self._begin_with_failpoints, self._commit_with_failpoints
+            self._apply_entry = self._apply_entry_with_failpoint
         self._maintenance.attach(self._store, self._machine)
 
     def _publish_loaded_state(self) -> None:
@@ -358,17 +369,6 @@ class Applier(Actor):
         """Publish which database file is current, so that readers switch to it."""
         _, index = parse_file_name(generation(self._directory))
         self._shared.generation = index
-
-
-def _with_failpoints(before: str, step: Callable[[], None], after: str) -> Callable[[], None]:
-    """Return a function that runs `step` between two failpoints."""
-
-    def run_step() -> None:
-        failpoints.hit(before)
-        step()
-        failpoints.hit(after)
-
-    return run_step
 
 
 def main(context: ActorContext) -> None:

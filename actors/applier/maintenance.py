@@ -34,7 +34,6 @@ from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.sqlite_wal_reset import BYTES_LEFT_MAX, LOG_BYTES_MAX, WalReset
 from trouped.kv.machine import Machine
 from trouped.kv.operations import Operation
-from trouped.policy.volume import PARTS
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.failures import DISK_ERRORS
 from trouped.storage.maintenance.compaction import PruneProgress, prune_slice
@@ -47,8 +46,10 @@ REPEAT_SECONDS: Final = 1.0
 UPKEEP_BYTES: Final = 512 << 10
 """Between ticks, the upkeep runs whenever the SQLite WAL has grown by this much.
 
-That is half of what the store reads ahead. On a small volume, the upkeep runs more often.
+That is half of what the store reads ahead.
 """
+UPKEEPS_PER_WAL: Final = 32
+"""On a small volume, the upkeep runs at least this often while the SQLite WAL fills its limit."""
 
 
 class Maintenance:
@@ -149,7 +150,7 @@ class Maintenance:
         if self._pending_vacuum is not None and not self.rewriting.running:
             self._vacuum(self._pending_vacuum)
         frames = self._store.wal_frames()
-        step_bytes = min(UPKEEP_BYTES, self._disk.wal_limit_bytes // PARTS)
+        step_bytes = min(UPKEEP_BYTES, self._disk.wal_limit_bytes // UPKEEPS_PER_WAL)
         self._frames_without_upkeep = range(frames, frames + step_bytes // self._store.page_bytes)
 
     def _fit_wal(self) -> None:
