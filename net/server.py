@@ -8,6 +8,8 @@ Rules:
 1. Output is written to sockets only in a *flush*. A connection with pending output is listed in
    `ClientServer.dirty`, and a flush writes the output of each listed connection. The first listing
    schedules a flush for the end of the event-loop iteration; the server's owner may flush earlier.
+   A flush writes about SEND_BYTES per connection at most, so that input is read while a long
+   response is being sent.
 2. While a transport's write buffer is full, no output is taken from its connection and no input is
    read (backpressure). Unsent output waits in the connection, within that connection's limits.
 3. All connections share one receive buffer, so input must be consumed before the read callback
@@ -43,7 +45,7 @@ from trouped.net.http.routes import HttpRoutes
 __all__ = ["ClientProtocol", "ClientServer"]
 
 RECEIVE_BYTES: Final = 256 * 1024
-SEND_BYTES: Final = 256 * 1024  # taken from a connection at a time
+SEND_BYTES: Final = 256 * 1024  # taken from a connection in one flush
 WRITE_HIGH_WATER: Final = 1024 * 1024
 ACCEPTS_PER_ITERATION: Final = 16
 ACCEPT_PAUSE: Final = 0.1  # after accept() failed for lack of file descriptors
@@ -302,7 +304,9 @@ class ClientProtocol(asyncio.BufferedProtocol):
             transport.write(data)
             if not isinstance(connection, Http1Connection):
                 self._server.bytes_sent += len(data)
-            if len(data) < SEND_BYTES and not connection.closed:
+            if not connection.closed:
+                if len(data) >= SEND_BYTES:
+                    connection.mark()  # the rest goes in the next flush
                 break
         if self._paused_writing:
             connection.dirty = False  # so that it reports its next change, such as a new deadline

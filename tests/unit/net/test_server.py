@@ -8,19 +8,20 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import grpc
 import pytest
-from ngh2 import ErrorCode
+from ngh2 import ErrorCode, Setting
 
 from tests.support.api.http2 import last_goaway
-from tests.support.api.wire import ECHO, LATER, LIST, STREAM, Service, http2_frame
+from tests.support.api.wire import ECHO, LATER, LIST, STREAM, Service, Wire, http2_frame
 from trouped.net.grpc.connection import Call, Limits, Method
 from trouped.net.http.http2 import PREFACE
 from trouped.net.http.messages import Response
 from trouped.net.http.routes import HttpRoutes
-from trouped.net.server import ClientServer
+from trouped.net.server import SEND_BYTES, ClientProtocol, ClientServer
 
 T = TypeVar("T")
 PATIENCE = 10.0
@@ -152,6 +153,28 @@ def test_answers_given_outside_of_a_callback_are_sent(running: Running) -> None:
     running.do(lambda: waiting[0][0].reply(b"later"))
 
     assert future.result() == b"later"
+
+
+def test_a_long_response_is_written_one_part_per_flush() -> None:
+    wire = Wire()
+    wire.client.update_settings({Setting.INITIAL_WINDOW_SIZE: 8 * SEND_BYTES})
+    wire.client.set_local_window_size(8 * SEND_BYTES)
+    wire.call(LATER, b"")
+    due: list[Callable[[], None]] = []
+    written: list[bytes] = []
+    loop: Any = SimpleNamespace(call_soon=due.append, call_later=lambda *_: None)
+    protocol: Any = ClientProtocol(ClientServer(loop, {}, HttpRoutes(), Limits()))
+    protocol.transport, protocol.connection = SimpleNamespace(write=written.append), wire.server
+    wire.server.on_dirty = protocol._on_dirty
+
+    wire.service.waiting[0][0].reply(bytes(3 * SEND_BYTES))
+    flushes = 0
+    while due:
+        due.pop()()
+        flushes += 1
+
+    assert flushes == len(written) == 4
+    assert not wire.server.http2.queued_body_size()
 
 
 def test_a_server_stream_and_a_bidi_stream(running: Running) -> None:

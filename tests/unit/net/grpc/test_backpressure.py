@@ -152,3 +152,22 @@ def test_small_answers_need_not_wait_for_one_big_one() -> None:
     big.reply(b"x" * 100 * PIECE)
 
     assert small.reserve_capacity(PIECE)
+
+
+def test_short_messages_overtake_long_responses_to_earlier_requests() -> None:
+    wire = Wire()
+    lists = [wire.open(LATER) for _ in range(3)]
+    watch, put = wire.open(STREAM), wire.open(LATER)
+    for stream_id in (*lists, put):
+        wire.send(stream_id, b"", end=True)
+    wire.exchange()
+    *list_calls, put_call = (call for call, _ in wire.service.waiting)
+
+    for call in list_calls:
+        call.reply(bytes(20 * PIECE))
+    wire.service.streams[0].call.send(b"event")
+    put_call.reply(b"done")
+    wire.down()  # one flow-control window, which any of the lists could fill
+
+    assert wire.answers[watch].messages == [b"event"]
+    assert wire.answers[put].messages == [b"done"]
