@@ -122,7 +122,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
         times.count()
 
     subscription = CommitSubscription(resources.shared, status, local.reads, watches.hub)
-    watches.hub.on_first_watcher = partial(actor.later, 0.0, subscription.subscribe_if_needed)
+    watches.hub.on_first_watcher = partial(actor.loop.call_soon, subscription.subscribe_if_needed)
     components = Components(
         backend=backend,
         local=local,
@@ -316,5 +316,5 @@ def _add_v2(resources: Resources, components: Components, endpoints: MemberEndpo
     routes = V2Routes(backend, backend.reader, status, stats, actor.count, unguarded=unguarded)
     subscription = components.subscription
     subscription.v2 = routes
-    routes.watches.on_first_watch = partial(actor.later, 0.0, subscription.subscribe_if_needed)
+    routes.watches.on_first_watch = partial(actor.loop.call_soon, subscription.subscribe_if_needed)
     endpoints.add_more = routes.add_to

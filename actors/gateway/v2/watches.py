@@ -76,7 +76,7 @@ class V2Watches:
         `refused()` returns whether v2 access is now denied, which ends all watches. `asked()` is
         called for each new watch.
         """
-        self.on_first_watch: Callable[[], None] = lambda: None
+        self.on_first_watch: Callable[[], object] = lambda: None
         """Called when a watch starts while there is no other."""
         self._asked = asked
         self._refused = refused

@@ -109,7 +109,7 @@ class WatchHub:
         self._announced: list[HistoryRow] = []  # all that news, or empty if it must be read
         self._scheduled = False
         self._auth: int | None = None
-        self.on_first_watcher: Callable[[], None] = lambda: None
+        self.on_first_watcher: Callable[[], object] = lambda: None
         self.after_read = after_read
         self.users_changed = users_changed
         self._hold_pruning = hold_pruning

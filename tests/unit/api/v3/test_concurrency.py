@@ -240,7 +240,7 @@ def test_a_compaction_during_a_wait_makes_the_queue_be_read_again(fake: FakeBack
 def test_observe_ends_when_the_read_permission_is_revoked(fake: FakeBackend) -> None:
     def users(revision: int, key: bytes) -> None:
         role = Role(name=b"r", keyPermission=[Permission(key=key, range_end=key + b"0")])
-        fake.bench.history.auth = 2 * revision + 1
+        fake.bench.history.stored_auth = 2 * revision + 1
         fake.bench.history.users = {
             USER_ROW + "anna": User(name=b"anna", roles=["r"]).SerializeToString(),
             ROLE_ROW + "r": role.SerializeToString(),

@@ -367,7 +367,7 @@ def let_read(harness: Harness, revision: int, key: bytes | None, *, enabled: boo
         USER_ROW + "anna": User(name=b"anna", roles=["r"]).SerializeToString(),
         ROLE_ROW + "r": role.SerializeToString(),
     }
-    harness.bench.history.auth = 2 * revision + enabled
+    harness.bench.history.stored_auth = 2 * revision + enabled
 
 
 def use_annas_token(harness: Harness) -> None:

@@ -683,3 +683,14 @@ def test_after_a_cut_the_next_slice_reads_fewer_rows() -> None:
     bench.loop.turn()
 
     assert bench.history.rows_read <= LIVE_STEPS * (SLICE_ROWS_MIN + 1)
+
+
+def test_only_a_watcher_of_an_empty_hub_is_reported_as_the_first() -> None:
+    bench, firsts = Bench(), []
+    bench.hub.on_first_watcher = lambda: firsts.append(len(bench.hub))
+
+    for _ in range(2):
+        for watcher in [bench.watch(b"a"), bench.watch(b"b")]:
+            bench.hub.remove(watcher)
+
+    assert firsts == [0, 0]
