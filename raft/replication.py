@@ -30,7 +30,7 @@ def owe_append(r: Raft, to: int, progress: Progress) -> None:
 def bcast_append(r: Raft) -> None:
     """Send a MsgApp to every peer whose replication is not paused. See `owe_append`."""
     for id_, progress in r.tracker.progress.items():
-        if id_ != r.id:
+        if id_ not in r.deferred and id_ != r.id:
             owe_append(r, id_, progress)
 
 

@@ -340,6 +340,7 @@ class RaftNode(Actor):
         self._leadership.tick(now)
         if not self._node.is_leader and self._clients.signal_due(now):
             self._node.read_index(CONTEXT)
+        disk.publish_metrics()
         disk.prepare()
         self._snapshot_sends.tick(now)
         self._reject_log.flush(now)

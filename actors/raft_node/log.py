@@ -43,7 +43,6 @@ class DurableLog:
     def __init__(self, actor: Actor, wal: Wal, log: RaftLog, conf_state: ConfState) -> None:
         """`conf_state` is the configuration at the log's applied index."""
         self._actor = actor
-        self._metrics = actor.metrics
         self._config = actor.context.config
         self.wal = wal
         wal.outgrows = True
@@ -56,6 +55,9 @@ class DurableLog:
         self._out_of_space = LogSpace(self._shared, actor.note_progress, actor.log)
         self._syncs = Histogram(actor.shm, actor.name, RaftMetric.FSYNC)
         self._writes = Histogram(actor.shm, actor.name, RaftMetric.WAL_WRITE)
+        self._sync_times_ns: list[int] = []  # since the metrics were published
+        self._write_times_ns: list[int] = []
+        self._written: list[Entry] = []
         self._preparer = ThreadPoolExecutor(1, "log-prepare")
         self._preparing: Future[None] | None = None
         self.sync_ns = 0
@@ -73,9 +75,8 @@ class DurableLog:
             self.wal.append(entries, hard_state)
         except WalSpaceError as error:
             self._retry(lambda: self.wal.append(entries, hard_state), error)
-        self._writes.observe(self.wal.write_ns)
-        self._metrics[RaftMetric.WAL_ENTRIES] += len(entries)
-        self._shared.wal_bytes += payload_size(entries)
+        self._write_times_ns.append(self.wal.write_ns)
+        self._written += entries
 
     def sync(self) -> None:
         """Make everything that was written durable."""
@@ -85,7 +86,7 @@ class DurableLog:
         self._shared.sync_since_ns = 0
         self.synced_at_ns = ended = time.monotonic_ns()
         self.sync_ns = took = ended - started
-        self._syncs.observe(took)
+        self._sync_times_ns.append(took)
         if took >= NOTED_NS:
             self._actor.observer.note(SYNC_TAG, started, took)
             self._actor.note_progress()  # the watchdog's limit is for each sync
@@ -127,6 +128,14 @@ class DurableLog:
             else:
                 self._out_of_space("")
                 return
+
+    def publish_metrics(self) -> None:
+        """Add the writes and syncs since the last call to the figures in shared memory."""
+        self._writes.observe_all(self._write_times_ns)
+        self._syncs.observe_all(self._sync_times_ns)
+        self._actor.count(RaftMetric.WAL_ENTRIES, len(self._written))
+        self._shared.wal_bytes += payload_size(self._written)
+        self._write_times_ns, self._sync_times_ns, self._written = [], [], []
 
     def prepare(self) -> None:
         """Preallocate part of the next segment on a thread, so that no write or heartbeat waits."""

@@ -157,16 +157,16 @@ class PeerConnections:
         """Return whether a peer has direct connections for both appends and control messages."""
         return all(state.outbound is not None for state in self._lanes[member])
 
-    def send(self, member: int, lane: int, payloads: list[bytes]) -> bool:
-        """Send payloads as one frame. Return False if no direct connection can take them."""
+    def send(self, member: int, lane: int, payload: bytes) -> bool:
+        """Send or queue a payload. Return False if no direct connection can take it."""
         outbound = self._lanes[member][lane].outbound
         if outbound is None:
             return False
         if outbound.unsent:
-            self._dropped(member, outbound.queue(time.monotonic(), payloads))
+            self._dropped(member, outbound.queue(time.monotonic(), payload))
             return True
         try:
-            outbound.send(payloads)
+            outbound.send(payload)
         except OSError:
             self._lose(member, outbound)
             return False

@@ -51,17 +51,15 @@ class PeerSender:
         """Send one or more messages. A peer whose messages are dropped is reported to Raft."""
         if self.faults_enabled:
             self._apply_faults(messages)
-        frames: dict[tuple[int, int], list[bytes]] = {}
+        connections, rest = self._connections, []
         for message in messages:
-            frames.setdefault((message.to, LANES[type(message)]), []).append(encode_peer(message))
-        rest = {}
-        for (member, lane), payloads in frames.items():
-            if self._connections is not None and self._connections.send(member, lane, payloads):
-                self._record(member, lane, payloads)
+            member, lane, payload = message.to, LANES[type(message)], encode_peer(message)
+            if connections is not None and connections.send(member, lane, payload):
+                self._record(member, lane, payload)
             else:
-                rest[member, lane] = payloads
+                rest.append((member, lane, payload))
         if rest:
-            self._relay(rest)
+            self._relay(PeerMessages(*map(list, zip(*rest, strict=True))))
 
     def _apply_faults(self, messages: Sequence[PeerMessage]) -> None:
         leads = not _LEADER_MESSAGES.isdisjoint(map(type, messages))
@@ -69,12 +67,7 @@ class PeerSender:
         if self._connections is not None and not self.may_be_direct():
             self._connections.close_all()
 
-    def _relay(self, frames: dict[tuple[int, int], list[bytes]]) -> None:
-        batch = PeerMessages([], [], [])
-        for (member, lane), payloads in frames.items():
-            batch.to.extend([member] * len(payloads))
-            batch.lanes.extend([lane] * len(payloads))
-            batch.payloads.extend(payloads)
+    def _relay(self, batch: PeerMessages) -> None:
         if not self._send_to_transport(batch, len(batch.to)):
             for member in dict.fromkeys(batch.to):
                 self.transport_failed(member)

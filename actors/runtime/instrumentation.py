@@ -171,14 +171,12 @@ class Observer:
         self._has_batch = True
         cells[_TAG] = 0
 
-    def peer_sent(self, member: int, lane: int, payloads: list[bytes]) -> None:
-        """Record payloads that were sent on a direct connection. Tools show a PeerMessages."""
-        size = sum(map(len, payloads))
-        next(self._to_peer)(member, len(payloads), size, 0, monotonic_ns(), 0)
+    def peer_sent(self, member: int, lane: int, payload: bytes) -> None:
+        """Record a payload that was sent on a direct connection. Tools show a PeerMessages."""
+        next(self._to_peer)(member, 1, len(payload), 0, monotonic_ns(), 0)
         if self.taps.open:
-            count = len(payloads)
-            message = messages.PeerMessages([member] * count, [lane] * count, payloads)
-            self.taps.sent("transport", message, count, monotonic_ns(), 0, size)
+            message = messages.PeerMessages([member], [lane], [payload])
+            self.taps.sent("transport", message, 1, monotonic_ns(), 0, len(payload))
 
     def handle_local(self, handler: Callable[[Any], None], message: Any, tag: int) -> None:
         """Handle a message that did not come from another actor, such as a Tick."""

@@ -247,7 +247,7 @@ class SimHandshakes:
         near.on_news = answered
         self._world.after(HANDSHAKE_SECONDS, answered)
         with self._process.running():
-            completed.outbound.send([])
+            completed.outbound._send_all([])
 
     def _tell(self, completed: Dialled) -> None:
         if not self._is_dead:

@@ -30,7 +30,7 @@ from tests.sim.node import SimDurableLog, SimPeerSender
 from tests.sim.world import InvariantBrokenError
 from tests.support.actors.config import actor_config
 from trouped.actors.applier import actor as applier
-from trouped.actors.applier import disk_space
+from trouped.actors.applier import disk_space, maintenance
 from trouped.actors.peering import admission
 from trouped.actors.raft_node import actor as raft_node
 from trouped.actors.raft_node import (
@@ -536,7 +536,9 @@ def _clocks() -> list[tuple[Any, str, Any]]:
     raft_modules = (raft_node, raft_log, applied, elections, leadership, peer_receiver)
     return [
         *((module, "time", MACHINE) for module in (*raft_modules, peer_connections, boottime)),
-        *((module, "time", MACHINE) for module in (applier, disk_space)),
+        (disk_space, "time", MACHINE),
+        (applier, "monotonic_ns", MACHINE.monotonic_ns),
+        (maintenance, "monotonic", MACHINE.monotonic),
     ]
 
 

@@ -171,25 +171,19 @@ class Outbound:
 
     def begin(self) -> None:
         """Identify this member and block until the peer accepts the connection. Raises OSError."""
-        self.send([])
+        self._send_all([])
         if self.socket.recv(len(TAKEN)) != TAKEN:
             raise ConnectionRefusedError("the peer's raft node did not accept the connection")
         self.socket.setblocking(False)
 
-    def send(self, payloads: Sequence[bytes]) -> None:
-        """Send payloads as one frame. Nothing may be `unsent`.
+    def send(self, payload: bytes) -> None:
+        """Send a payload in a frame of its own. Nothing may be `unsent`.
 
         Raises OSError if the connection is broken.
         """
-        self._counter += 1
-        if len(payloads) == 1:
-            length = len(payloads[0])
-            data = _SINGLE.pack(_SINGLE_FRAME_BYTES + length, self._fixed, self._counter, length)
-            data += payloads[0]
-        else:
-            frame = encode_frame(self.lane, self._route, self._counter, payloads)
-            data = len(frame).to_bytes(_LENGTH_BYTES, "little") + frame
-            self._traffic.extra_payloads += len(payloads) - 1
+        self._counter = counter = self._counter + 1
+        length = len(payload)
+        data = _SINGLE.pack(_SINGLE_FRAME_BYTES + length, self._fixed, counter, length) + payload
         size = len(data)
         self._traffic.size += size
         try:
@@ -199,13 +193,21 @@ class Outbound:
         if sent < size:
             self._write(memoryview(data)[sent:])
 
+    def _send_all(self, payloads: Sequence[bytes]) -> None:
+        """Send any number of payloads as one frame."""
+        self._counter += 1
+        frame = encode_frame(self.lane, self._route, self._counter, payloads)
+        self._traffic.extra_payloads += len(payloads) - 1
+        self._traffic.size += _LENGTH_BYTES + len(frame)
+        self._write(memoryview(len(frame).to_bytes(_LENGTH_BYTES, "little") + frame))
+
     def take_traffic(self) -> tuple[int, int, int]:
         """Return the frames, payloads and bytes that were sent since the last call."""
         return self._traffic.take(self._counter)
 
-    def queue(self, now: float, payloads: Sequence[bytes]) -> int:
-        """Queue payloads behind what is `unsent`; return how many older ones were dropped."""
-        return sum(len(self._outbox.put(now, self.lane, payload)) for payload in payloads)
+    def queue(self, now: float, payload: bytes) -> int:
+        """Queue a payload behind what is `unsent`; return how many older ones were dropped."""
+        return len(self._outbox.put(now, self.lane, payload))
 
     def resume(self, now: float) -> int:
         """Send queued data now that the socket is writable again.
@@ -219,7 +221,7 @@ class Outbound:
             if not payloads:
                 break
             self._outbox.remove(payloads)
-            self.send(payloads)
+            self._send_all(payloads)
         return dropped
 
     def expire(self, now: float) -> int:

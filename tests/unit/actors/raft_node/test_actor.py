@@ -161,6 +161,7 @@ def test_each_batch_is_one_observed_write_and_one_observed_sync(tmp_path: Path) 
     node.flush(Flush())
     writes = Histogram(node.shm, "raft-node", RaftMetric.WAL_WRITE)
     syncs = Histogram(node.shm, "raft-node", RaftMetric.FSYNC)
+    node._disk.publish_metrics()
     before = sum(writes.read()[0]), sum(syncs.read()[0]), writes.read()[1]
 
     for _ in range(5):
@@ -168,6 +169,7 @@ def test_each_batch_is_one_observed_write_and_one_observed_sync(tmp_path: Path) 
             node.propose(Propose(1, 1, 1, bytes(100)))
         node.flush(Flush())
 
+    node._disk.publish_metrics()
     after = sum(writes.read()[0]), sum(syncs.read()[0]), writes.read()[1]
     assert (after[0] - before[0], after[1] - before[1]) == (5, 5)
     assert 0 < after[2] - before[2] < 5

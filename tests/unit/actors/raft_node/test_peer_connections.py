@@ -110,11 +110,11 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
 
 def test_what_cannot_go_directly_is_left_to_the_transport(pair: Pair) -> None:
     first, second = pair.nodes
-    assert not first.direct.send(2, Lane.APPEND, [b"entries"])
+    assert not first.direct.send(2, Lane.APPEND, b"entries")
     pair.join()
 
-    assert first.direct.send(2, Lane.APPEND, [b"entries"])
-    assert not first.direct.send(3, Lane.CONTROL, [b"vote"])
+    assert first.direct.send(2, Lane.APPEND, b"entries")
+    assert not first.direct.send(3, Lane.CONTROL, b"vote")
 
     pair.run(lambda: second.got)
     assert second.got == [(1, Lane.APPEND, [b"entries"])]
@@ -128,7 +128,7 @@ def test_all_messages_use_the_transport_while_a_fault_is_set(pair: Pair) -> None
 
     pair.run(lambda: not second.direct.reaches(1))
     assert second.lost
-    assert not second.direct.send(1, Lane.CONTROL, [b"vote"])
+    assert not second.direct.send(1, Lane.CONTROL, b"vote")
     assert first.got == []
     first.faulty = False
     pair.run(lambda: first.direct.reaches(2) and second.direct.reaches(1))

@@ -60,9 +60,9 @@ def test_payloads_of_all_sizes_arrive_in_order(ends: tuple[socket.socket, socket
 
     for payload in sent:
         if outbound.unsent:
-            outbound.queue(time.monotonic(), [payload])
+            outbound.queue(time.monotonic(), payload)
         else:
-            outbound.send([payload])
+            outbound.send(payload)
     assert outbound.unsent  # the payloads exceed the socket buffer
     while len(got) < len(sent):
         payloads, _, is_open = inbound.read(admits)
@@ -91,7 +91,7 @@ def test_unread_tls_data_keeps_the_socket_readable(
         outbound, inbound = joined(near, far)
         sent = [b"a", b"b", bytes(40_000), b"c"]
         for payload in sent:
-            outbound.send([payload])
+            outbound.send(payload)
 
         got: list[bytes] = []
         while select.select([far], [], [], 0)[0]:
@@ -100,17 +100,17 @@ def test_unread_tls_data_keeps_the_socket_readable(
     assert got == sent
 
 
-@pytest.mark.parametrize("payloads", [[b"one"], [b""], [b"one", b"two"]])
+@pytest.mark.parametrize("payload", [b"one", b""])
 def test_sent_bytes_are_a_frame_behind_its_length(
-    payloads: list[bytes], ends: tuple[socket.socket, socket.socket]
+    payload: bytes, ends: tuple[socket.socket, socket.socket]
 ) -> None:
     outbound, _ = joined(*ends)
-    frame = encode_frame(Lane.APPEND, ROUTE, 2, payloads)
+    frame = encode_frame(Lane.APPEND, ROUTE, 2, [payload])
+    assert outbound.take_traffic()[:2] == (1, 0)
 
-    outbound.take_traffic()
-    outbound.send(payloads)
+    outbound.send(payload)
 
-    assert outbound.take_traffic() == (1, len(payloads), len(framed(frame)))
+    assert outbound.take_traffic() == (1, 1, len(framed(frame)))
     assert ends[1].recv(1000) == framed(frame)
 
 
@@ -130,9 +130,9 @@ def test_payload_that_looks_like_the_next_frame_is_not_parsed(
 def test_queued_payloads_expire(ends: tuple[socket.socket, socket.socket]) -> None:
     outbound, _ = joined(*ends)
     now = time.monotonic()
-    outbound.send([LONG])
+    outbound.send(LONG)
 
-    assert outbound.queue(now, [b"late", b"later"]) == 0
+    assert outbound.queue(now, b"late") == outbound.queue(now, b"later") == 0
     assert outbound.expire(now + 30.0) == 0
     assert outbound.expire(now + 90.0) == 2
 
@@ -145,7 +145,7 @@ def test_sender_detects_a_closed_connection(ends: tuple[socket.socket, socket.so
 
     assert outbound.is_closed()
     with pytest.raises(OSError, match="Broken pipe"):
-        outbound.send([b"lost"])
+        outbound.send(b"lost")
     assert inbound.sender == 1
 
 
