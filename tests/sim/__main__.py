@@ -12,6 +12,7 @@ many seeds as the time allows. `--manage-members` simulates members that lose th
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import multiprocessing
 import sys
@@ -152,6 +153,8 @@ def _many(seeds: range | count[int], minutes: float, jobs: int, make: type[Clust
 
 def _reports(seeds: Iterable[int], jobs: int, make: type[Cluster]) -> Iterator[Report]:
     run = partial(run_seed, make=make)
+    gc.freeze()  # the collector would otherwise walk all modules, again and again
+    gc.set_threshold(100_000)
     if jobs == 1:
         yield from map(run, seeds)
         return

@@ -31,6 +31,7 @@ HANDSHAKE_SECONDS: Final = 2.0
 WINDOWS: Final = (600, 1 << 20)
 """The possible window sizes: bytes that may be sent but not yet read."""
 _FIN: Final = b""
+WRITABLE: Final = int(zmq.POLLOUT)
 
 
 class End:
@@ -61,7 +62,7 @@ class End:
 
     def is_ready(self, events: int) -> bool:
         """See process.Source."""
-        has_room = bool(events & zmq.POLLOUT) and self._owed < self._window
+        has_room = bool(events & WRITABLE) and self._owed < self._window
         return bool(self._unread) or self._is_ended or self._is_reset or has_room
 
     def send(self, data: bytes | memoryview) -> int:

@@ -120,7 +120,7 @@ class Inbox:
 
     def watch(self, source: Source, callback: Callable[[], None], events: int = 0) -> None:
         """See transport.local.mailbox.Mailbox."""
-        self.sources[source] = callback, events
+        self.sources[source] = callback, int(events)
 
     def unwatch(self, source: Source) -> None:
         """See transport.local.mailbox.Mailbox."""
@@ -288,8 +288,8 @@ class Process:
         if self.name != "raft-node":
             self._iterate()
         elif self._iteration is None:
-            self._iteration = greenlet(self._iterate)
-            _run_until_blocked(self._iteration.switch)
+            self._iteration = _IDLE.pop() if _IDLE else greenlet(_work)
+            _run_until_blocked(self._iteration.switch, [self._iterate])
 
     def _iterate(self) -> None:
         actor = self.actor
@@ -317,10 +317,21 @@ class Process:
         actor.on_receive(Flush())
 
 
-def _run_until_blocked(switch: Callable[[], object]) -> None:
+_IDLE: Final[list[greenlet]] = []
+"""Greenlets are reused, because making one costs more than most iterations do."""
+
+
+def _work(jobs: list[Callable[[], None]]) -> None:
+    while True:
+        jobs.pop()()  # an idle greenlet must not keep a world alive
+        _IDLE.append(getcurrent())
+        jobs = getcurrent().parent.switch()
+
+
+def _run_until_blocked(switch: Callable[..., object], *arguments: object) -> None:
     before = MACHINE.process
     try:
-        switch()
+        switch(*arguments)
     finally:
         MACHINE.process = before
 
