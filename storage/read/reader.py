@@ -22,6 +22,7 @@ import apsw
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.cluster import Member, Past
+from trouped.kv.encoding import encode_kvs
 from trouped.kv.migration.state import MigrationState
 from trouped.kv.range import is_small, range_response
 from trouped.kv.store import SUB_BITS, Lease, Result, row_id
@@ -37,7 +38,7 @@ from trouped.storage.db.leases import (
     load_leases,
 )
 from trouped.storage.db.migration import load_migration
-from trouped.storage.db.queries import NEWEST, Queries
+from trouped.storage.db.queries import NEWEST, Queries, scan_statement
 from trouped.storage.db.schema import signed
 from trouped.storage.db.sessions import load_results
 from trouped.storage.db.store import (
@@ -51,8 +52,10 @@ from trouped.storage.db.store import (
     load_past,
     meta,
 )
+from trouped.storage.read.piece_cache import KEYS_MIN
 from trouped.storage.read.scan import HashScan, Scan, ScanPool, never
 from trouped.storage.read.txn_scan import TxnScan
+from trouped.storage.read.windows import BATCH_BYTES, EDGE
 
 if TYPE_CHECKING:
     from trouped.storage.db.v2_tree import EmptyTree, TreeReads
@@ -68,18 +71,17 @@ _PROGRESS: Final = (
 )
 _SIZES: Final = "SELECT page_count, freelist_count FROM pragma_page_count, pragma_freelist_count"
 _OPTIONS: Final = attrgetter(
-    "range_end",
     "revision",
     "count_only",
     "keys_only",
-    "limit",
     "sort_order",
+    "sort_target",
     "min_mod_revision",
     "max_mod_revision",
     "min_create_revision",
     "max_create_revision",
 )
-"""The fields that make a Range more than a read of one key's newest pair."""
+"""The fields that make a Range more than a read of the newest pairs in key order."""
 
 
 class View:
@@ -122,7 +124,7 @@ class View:
 
         Meant for requests that pass `is_small`; a larger one blocks until it is done.
         """
-        if any(_OPTIONS(request)):
+        if request.range_end or any(_OPTIONS(request)):
             return range_response(
                 self._queries, request, self.revision, self.compact_revision
             ).SerializeToString()
@@ -141,6 +143,21 @@ class View:
             lease=lease,
         )
         return response.SerializeToString()
+
+    def short_range(self, request: RangeRequest) -> bytes | None:
+        """Like `range`, for a few keys without options. Return None if the request needs a scan.
+
+        It takes half the time of a scan. A range this short would not use the piece cache either.
+        """
+        key, end = request.key, request.range_end
+        if end <= key or 0 < request.limit < KEYS_MIN or any(_OPTIONS(request)):
+            return None
+        if self._execute(EDGE, (key, end, KEYS_MIN - 1)).get is not None:
+            return None
+        rows = self._execute(scan_statement(bounded=True, values=True), (key, end, -1))
+        kvs, count, _, is_too_large = encode_kvs(rows, BATCH_BYTES)
+        rows.close()
+        return None if is_too_large else kvs + RangeResponse(count=count).SerializeToString()
 
     def txn(self, request: TxnRequest) -> bytes:
         """Return the TxnResponse of a read-only txn, without header. Raises EtcdError."""

@@ -31,7 +31,7 @@ Take = Callable[[Iterable[KV], int], tuple[T, int, bytes, bool]]
 Returns the batch, the number of pairs, the last key, and whether the size was exceeded.
 """
 
-_EDGE: Final = "SELECT key FROM key WHERE key >= ? AND key < ? ORDER BY key LIMIT 1 OFFSET ?"
+EDGE: Final = "SELECT key FROM key WHERE key >= ? AND key < ? ORDER BY key LIMIT 1 OFFSET ?"
 _EDGE_UNBOUNDED: Final = "SELECT key FROM key WHERE key >= ? ORDER BY key LIMIT 1 OFFSET ?"
 _LAST_KEY: Final = "SELECT max(key) FROM key"
 _WINDOW: Final = "FROM key WHERE key >= ?1 AND key < ?2"
@@ -61,7 +61,7 @@ class Source(Protocol):
 def window_end(source: Source, key: bytes, end: bytes | None, keys: int) -> tuple[bytes, bool]:
     """Return the end of the window of `keys` keys from `key`, and whether the range ends there."""
     execute = source.queries.execute
-    edge = execute(_EDGE_UNBOUNDED if end is None else _EDGE, bindings(key, end, keys)).get
+    edge = execute(_EDGE_UNBOUNDED if end is None else EDGE, bindings(key, end, keys)).get
     if edge is not None:
         return edge, False
     return (execute(_LAST_KEY).get or b"") + b"\0" if end is None else end, True

@@ -106,6 +106,14 @@ class Scans:
 
     def start_range(self, call: Call, request: RangeRequest, view: View, *, stream: bool) -> None:
         """Start a range scan over a state that is at least as new as `view`."""
+        now = monotonic()
+        if not stream and self._may_answer(call, view, now):
+            body = view.short_range(request)
+            if body is not None:
+                call.reserve_capacity(len(body))
+                call.reply(self._header(view.revision) + body)
+                self.took(call.path, monotonic() - now)
+                return
         scan = self._reader.scan(request, view.applied_index, view.auth, stream=stream)
         if stream:
             self.start(call, _StreamJob(scan, self._header, call))
@@ -120,19 +128,22 @@ class Scans:
         """Answer a short read from `view` at once, and queue any other. Raises EtcdError."""
         job = _UnaryJob(scan, self._header, call, self.responded_large)
         now = monotonic()
-        if view is not self._view:
-            self._view, self._view_deadline = view, now + STEP_SECONDS
-        if (
-            isinstance(call, Call)  # an internal caller may open a view when it is answered
-            and now < self._view_deadline
-            and len(self) < SCANS_MAX
-            and job.ready()
-            and view.begin_scan(scan, self._view_deadline)
-        ):
+        if self._may_answer(call, view, now) and view.begin_scan(scan, self._view_deadline):
             job.finish(call)
             self.took(call.path, monotonic() - now)
         else:
             self.start(call, job)
+
+    def _may_answer(self, call: Call, view: View, now: float) -> bool:
+        """Whether a read may run in `view`: the view's slice has time left, and the client room."""
+        if view is not self._view:
+            self._view, self._view_deadline = view, now + STEP_SECONDS
+        return (
+            isinstance(call, Call)  # an internal caller may open a view when it is answered
+            and now < self._view_deadline
+            and len(self) < SCANS_MAX
+            and call.reserve_capacity(0)
+        )
 
     def start_hash(self, call: Call, revision: int, view: View, finished: Finished) -> None:
         """Hash the history up to `revision` (0 for the newest), and call `finished`."""

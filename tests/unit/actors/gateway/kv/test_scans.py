@@ -330,3 +330,25 @@ def test_a_short_range_is_answered_from_the_view_while_its_slice_lasts(
 
     assert RangeResponse.FromString(caller.outcome).count == 2
     driver.close()
+
+
+def test_a_short_range_gets_the_general_response_or_is_left_to_a_scan(tmp_path: Path) -> None:
+    driver = filled(tmp_path)
+    for number in range(40):
+        driver.put(f"k{number:02}", value=b"x" * (windows.BATCH_BYTES if number == 39 else number))
+    driver.delete("k03")
+
+    def ask(first: int, end: int, **options: Any) -> RangeRequest:
+        return RangeRequest(key=b"k%02d" % first, range_end=b"k%02d" % end, **options)
+
+    short = [ask(0, 15), ask(3, 4), ask(50, 60), ask(0, 10, limit=500), ask(0, 10, limit=-1)]
+    others = [ask(0, 16), ask(38, 40), ask(5, 2), RangeRequest(key=b"k", range_end=b"\0")]
+    others += [
+        ask(0, 10, **{field.name: 1})
+        for field in RangeRequest.DESCRIPTOR.fields
+        if field.name not in ("key", "range_end", "serializable")
+    ]
+    with driver.reader.view() as view:
+        assert list(map(view.short_range, short)) == list(map(view.range, short))
+        assert list(map(view.short_range, others)) == [None] * len(others)
+    driver.close()
