@@ -244,7 +244,7 @@ class Call:
             if type(message) is bytes and len(message) <= _JOIN_BYTES_MAX:
                 http2.send_data(stream_id, PREFIX.pack(0, len(message)) + message)
             else:
-                http2.interleave(stream_id)
+                http2.deprioritize(stream_id)
                 send_pieces(http2, stream_id, message)
             http2.send_trailers(stream_id, _TRAILERS_OK)
         except Http2Error:
@@ -299,7 +299,6 @@ class Call:
             self._headers_sent = True
             self._connection.http2.sent = True
             self._connection.http2.send_response(self.stream_id, RESPONSE_HEADERS)
-            self._connection.http2.interleave(self.stream_id)
 
     @property
     def writable(self) -> bool:

@@ -68,7 +68,7 @@ PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 NEVER: Final = float("inf")
 CONTROL_EVENTS: Final = (PingReceived, PingAcknowledged, SettingsReceived, StreamReset)
 """The types of event that the owner passes to `Http2Connection.control`."""
-_INCREMENTAL: Final = Priority(incremental=True)  # RFC 9218
+_LESS_URGENT: Final = Priority(urgency=4)  # RFC 9218; the default is 3
 RESERVED_DESCRIPTORS: Final = 150  # etcd's reservedInternalFDNum: not used for clients
 GRPC_OVERHEAD_BYTES: Final = 512 * 1024  # etcd's grpcOverheadBytes
 DRAIN_NOTICE_TIMEOUT: Final = 1.0
@@ -239,7 +239,7 @@ class Http2Connection:
         settings = {
             Setting.INITIAL_WINDOW_SIZE: limits.stream_window,
             Setting.MAX_HEADER_LIST_SIZE: limits.header_list_bytes_max,
-            Setting.NO_RFC7540_PRIORITIES: 1,  # or else the engine ignores `interleave`
+            Setting.NO_RFC7540_PRIORITIES: 1,  # or else the engine ignores `deprioritize`
         }
         if limits.concurrent_streams < _STREAMS_UNLIMITED:
             settings[Setting.MAX_CONCURRENT_STREAMS] = limits.concurrent_streams
@@ -317,13 +317,14 @@ class Http2Connection:
         with suppress(Http2Error):
             self._engine.set_local_window_size(size, stream_id=stream_id)
 
-    def interleave(self, stream_id: int) -> None:
-        """Let a long response take turns with the others, a frame at a time. Raises Http2Error.
+    def deprioritize(self, stream_id: int) -> None:
+        """Let other streams overtake a long response. Raises Http2Error.
 
-        By default the engine sends all data of a stream before any of a later one, so a short
-        response would wait for every long one that was requested before it.
+        The engine sends streams of equal urgency one after another, so a short response would wait
+        for every long one that was requested before it. Long responses keep that order among
+        themselves: if they took turns, concurrent lists would be about 15 % slower.
         """
-        self._engine.set_stream_priority(stream_id, _INCREMENTAL)
+        self._engine.set_stream_priority(stream_id, _LESS_URGENT)
 
     def send_continue(self, stream_id: int) -> None:
         """Answer `Expect: 100-continue`, if the stream is still open."""
