@@ -153,7 +153,9 @@ class HotSampler:
                 pace, chain(*read), compress(calls, map(not_, written)), writes=False
             )
         else:
-            count = self._add(pace, filter(None, map(_KEY, requests)), calls, writes=rpc.writes)
+            count = self._add(
+                pace, filter(None, map(_KEY, requests)), calls, writes=bool(rpc.writes)
+            )
         pace.counted(max(count, len(calls)))
 
     def _add(
