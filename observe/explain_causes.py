@@ -74,7 +74,7 @@ class CauseFinder:
         The work is named by its message type or client operation. Raft log syncs are not counted.
         """
         index = self._index
-        sync = index.tag("Sync")  # may run on another thread, so it does not occupy the actor
+        sync = index.tag("Sync")  # it is part of a Flush, and must not count twice
         shares: dict[str, int] = {}
         for record in index.by_actor[actor]:
             if record.kind not in (Kind.IN, Kind.LOCAL) or not record.work_ns or record.tag == sync:

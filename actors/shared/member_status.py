@@ -154,9 +154,8 @@ class SharedMemberStatus:
         """Return whether the disk has stalled the Raft log so long that puts will likely time out.
 
         The Raft log is stalled if the raft node has spent more than STALL_NS handling one message,
-        or its sync thread has spent that long in one sync. Waiting for disk space does not count as
-        a stall: the raft node then keeps signalling progress, puts are rejected, and reads do not
-        need the Raft log.
+        or in one sync. Waiting for disk space does not count as a stall: the raft node then keeps
+        signalling progress, puts are rejected, and reads do not need the Raft log.
         """
         process = self._raft_process
         message = process.since_ns if process.tag else 0

@@ -118,7 +118,7 @@ class RaftState(SharedState):
         if_stale="A sole voter's read takes the other of two linearizable paths.",
         why_shared="The writer is blocked in fdatasync while it matters.",
     )
-    """When the sync in progress began (CLOCK_MONOTONIC), or 0. The sync thread writes it."""
+    """When the sync in progress began (CLOCK_MONOTONIC), or 0."""
 
     wal_bytes = Slot(
         Cell.SHARED + 9,
