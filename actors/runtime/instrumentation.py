@@ -6,13 +6,14 @@ to shared memory. The watchdog and tools read them there without involving the a
 carries a *correlation number*, such as a request id or a Raft index, by which `observe.explain`
 follows a request from actor to actor.
 
-The cost is about a microsecond per message for both the sender and the receiver, and nothing per
-request.
+Durations are collected raw, and added to the histograms by a Flush, at most once per PUBLISH_NS.
+Nothing is done per request.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from operator import attrgetter
 from time import monotonic_ns
 from typing import Any, Final
@@ -22,7 +23,8 @@ from trouped.actors.runtime.tap import Taps
 from trouped.actors.wire import WIRE, codec
 from trouped.transport.local.mailbox import Flush
 from trouped.transport.local.streams import Correlations, Links
-from trouped.transport.shm.latency import BUCKETS, Latency
+from trouped.transport.shm import latency
+from trouped.transport.shm.latency import Latency
 from trouped.transport.shm.recorder import Kind
 from trouped.transport.shm.table import Cell, SharedTable
 
@@ -41,6 +43,7 @@ MESSAGE_NAMES: Final = {tag: cls.__name__ for tag, cls in WIRE.items()} | {
 """Maps the number that identifies a message type in shared memory (its tag) to the type's name."""
 NOTED_NS: Final = 1_000_000
 """A Tick, or a Flush without messages, is recorded only if it takes at least this long."""
+PUBLISH_NS: Final = 50_000_000
 _FLUSH: Final = Flush()
 _APPLIED: Final = codec.tags[messages.Applied]
 _PEER_RECEIVED: Final = codec.tags[messages.PeerReceived]
@@ -50,8 +53,6 @@ _TAG: Final = int(Cell.TAG)
 _SINCE_NS: Final = int(Cell.SINCE_NS)
 _BATCHES: Final = int(Cell.BATCHES)
 _OPERATIONS: Final = int(Cell.OPERATIONS)
-_WAIT_NS: Final = int(Latency.WAIT_NS)
-_WORK_NS: Final = int(Latency.WORK_NS)
 _FLUSH_NS: Final = int(Latency.FLUSH_NS)
 
 
@@ -92,10 +93,12 @@ class Observer:
         self._handlers = handlers
         self._cells = shm.slots[shm.block(name) :]
         self._cells[_OPERATIONS] = 0
-        self._totals = latency = shm.slots[shm.latency(name) :]
-        self._waits = latency[Latency.WAIT :][:BUCKETS]
-        self._works = latency[Latency.WORK :][:BUCKETS]
-        self._flushes = latency[Latency.FLUSH :][:BUCKETS]
+        self._totals = shm.slots[shm.latency(name) :]
+        self._add = partial(latency.add, shm, name)
+        self._waits: list[int] = []
+        self._works: list[int] = []
+        self._flushes: list[int] = []
+        self._publish_at_ns = 0
         self._position = own = shm.position(name)
         transport = shm.position("transport") if "transport" in shm.names else own
         recorder = links.recorder
@@ -120,21 +123,16 @@ class Observer:
         cells[_TAG] = tag
         record = next(self._received)
         record(frame, began, 0)
-        wait = began - sent_ns
-        totals = self._totals
-        self._waits[wait.bit_length()] += 1
-        totals[_WAIT_NS] += wait
+        self._waits.append(began - sent_ns)
         if self.taps.open:
             sender, _, items, _, sequence, size = self._links.inspect(frame)
-            self.taps.received(sender, message, items, began, sequence, size, wait)
+            self.taps.received(sender, message, items, began, sequence, size, began - sent_ns)
         if self.fault is not None:
             self.fault(tag)
         self._handlers[tag](message)
         ended = monotonic_ns()
         record(frame, began, ended)
-        work = ended - began
-        self._works[work.bit_length()] += 1
-        totals[_WORK_NS] += work
+        self._works.append(ended - began)
         self._has_batch = True
         cells[_TAG] = 0
 
@@ -165,9 +163,7 @@ class Observer:
         handler(sender, payloads)
         ended = monotonic_ns()
         record(sender, count, size, 0, began, ended)
-        work = ended - began
-        self._works[work.bit_length()] += 1
-        self._totals[_WORK_NS] += work
+        self._works.append(ended - began)
         self._has_batch = True
         cells[_TAG] = 0
 
@@ -207,17 +203,30 @@ class Observer:
     def flushed(self, began: int) -> None:
         """Record the end of a Flush that started at `began` (CLOCK_MONOTONIC in ns)."""
         ended = monotonic_ns()
-        work = ended - began
         cells = self._cells
         cells[_BATCHES] += 1
-        self._totals[_FLUSH_NS] += work
         if self._has_batch:
             self._has_batch = False
-            self._flushes[work.bit_length()] += 1
+            self._flushes.append(ended - began)
             next(self._flushed)(cells[_OPERATIONS], began, ended)
-        elif work >= NOTED_NS:
-            next(self._flushed)(cells[_OPERATIONS], began, ended)
+        else:
+            self._totals[_FLUSH_NS] += ended - began
+            if ended - began >= NOTED_NS:
+                next(self._flushed)(cells[_OPERATIONS], began, ended)
         cells[_OPERATIONS] = 0
+        if ended >= self._publish_at_ns:
+            self.publish()
+
+    def publish(self) -> None:
+        """Add the durations since the last call to the histograms in shared memory."""
+        self._publish_at_ns = monotonic_ns() + PUBLISH_NS
+        if self._works:
+            self._add(Latency.WAIT, self._waits)
+            self._add(Latency.WORK, self._works)
+            self._waits, self._works = [], []
+        if self._flushes:
+            self._add(Latency.FLUSH, self._flushes)
+            self._flushes = []
 
     def found(self, correlation: int, items: int) -> None:
         """Record in the flight recorder that a gateway read `items` results from the database.

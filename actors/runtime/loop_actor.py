@@ -95,6 +95,7 @@ class LoopActor(Actor):
         now = time.monotonic()
         self.links.tick(now)
         self.collect_garbage(now)
+        self.observer.publish()
         pause = self.run_timers(now)
         self._shm_slots[self._block + Cell.LOOPS] += 1
         self.loop.call_later(pause, self._on_timer)

@@ -1,8 +1,8 @@
 """Per-actor histograms of how long messages wait and are handled, in shared memory.
 
 Bucket boundaries are powers of two: a duration of n nanoseconds is counted in bucket
-`n.bit_length()`. Recording a duration thus takes one addition and no search, and no value is out of
-range. An interpolated quantile is accurate to a few per cent in the middle of a bucket, and is
+`n.bit_length()`. Counting a duration thus takes no search, and no value is out of range.
+An interpolated quantile is accurate to a few per cent in the middle of a bucket, and is
 never off by more than a factor of two.
 
 Only the actor writes its histograms. Any process may read them, even after the actor has died.
@@ -10,6 +10,7 @@ Only the actor writes its histograms. Any process may read them, even after the 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
@@ -65,6 +66,14 @@ class Durations:
     def quantile(self, fraction: float) -> int | None:
         """Return a quantile in ns, interpolated within its bucket; None if nothing was counted."""
         return quantile(self.counts, fraction)
+
+
+def add(shm: SharedTable, name: str, which: Latency, durations_ns: list[int]) -> None:
+    """Add durations to one histogram of an actor: WAIT, WORK or FLUSH."""
+    first = shm.latency(name)
+    for bucket, count in Counter(map(int.bit_length, durations_ns)).items():
+        shm.slots[first + which + bucket] += count
+    shm.slots[first + Latency.WAIT_NS + which // BUCKETS] += sum(durations_ns)
 
 
 def read(shm: SharedTable, name: str, which: Latency) -> Durations:
