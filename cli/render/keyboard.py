@@ -24,10 +24,12 @@ def quits() -> Iterator[Callable[[float], bool]]:
         return
     terminal = sys.stdin.fileno()
     before = termios.tcgetattr(terminal)
+    keyboard = select.poll()
+    keyboard.register(terminal, select.POLLIN)
 
     def pressed(seconds: float) -> bool:
         until = time.monotonic() + seconds
-        while select.select([terminal], [], [], max(0.0, until - time.monotonic()))[0]:
+        while keyboard.poll(1000 * max(0.0, until - time.monotonic())):
             keys = os.read(terminal, 64)
             if not keys or b"q" in keys:  # no input means that the terminal was closed
                 return True

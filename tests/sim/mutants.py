@@ -192,12 +192,13 @@ def only_retries_are_looked_up() -> list[Change]:
 
 def closed_sessions_are_served() -> list[Change]:
     """Closing a session changes nothing."""
+    close = Sessions._close
 
-    def get(self: Any, session_id: int) -> Session | None:
-        found = self._sessions.get(session_id)
-        return found if isinstance(found, Session) else None
+    def only_marks(self: Any, session: Session) -> None:
+        close(self, session)
+        self.open_sessions[session.id] = session
 
-    return [(Sessions, "get", get)]
+    return [(Sessions, "_close", only_marks)]
 
 
 def results_name_the_member() -> list[Change]:
@@ -305,7 +306,7 @@ def stalled_leaders_stay() -> list[Change]:
 
 def slow_followers_are_impatient() -> list[Change]:
     """A follower campaigns while its leader syncs, although its own disk is as slow."""
-    return [(trouped.raft.election_timer, "PATIENCE_SYNCS", 0)]
+    return [(trouped.raft.election_timer.ElectionTimer, "_awaits_live_peer", lambda _: False)]
 
 
 def the_token_is_ignored() -> list[Change]:

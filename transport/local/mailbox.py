@@ -22,6 +22,7 @@ from __future__ import annotations
 import os
 import select
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -81,6 +82,7 @@ class Mailbox:
         self._epoll = select.epoll()
         self._socket = _descriptor(links.socket)
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        weakref.finalize(self, os.close, self._wake).atexit = False
         self.callbacks: dict[int, Callable[[], None]] = {}
         """The function to call when each descriptor is ready."""
         self.watch(self._socket, self._read)

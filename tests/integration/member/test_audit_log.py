@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import select
 import socket
 import struct
 from base64 import b64encode
@@ -17,6 +16,7 @@ from typing import Any
 import grpc
 import pytest
 
+from tests.support.readable import readable
 from tests.support.supervisor.toys import eventually
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.etcdpb import election_pb2, lock_pb2
@@ -348,7 +348,7 @@ def test_a_stalled_log_stalls_no_write_and_every_line_is_accounted_for(tmp_path:
     received = bytearray()
 
     def has_marked_the_gap() -> bool:
-        while select.select([reader], [], [], 0.05)[0]:
+        while readable([reader], 0.05):
             received.extend(os.read(reader, 1 << 20))
         return b"LinesDropped" in received and received.endswith(b"\n")
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import signal
 import subprocess
 import time
@@ -12,6 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.member.etcdctl import Etcdctl, binaries
+from tests.support.readable import readable
 from tests.support.watch.streams import Watches
 from trouped.etcdpb import kv_pb2
 from trouped.etcdpb import rpc_pb2 as pb
@@ -62,7 +62,7 @@ class RunningCommand:
         deadline = time.monotonic() + FIRST_SECONDS
         while time.monotonic() < deadline:
             pause = QUIET_SECONDS if self.out.count("\n") >= lines else 0.05
-            if select.select([descriptor], [], [], pause)[0]:
+            if readable([descriptor], pause):
                 data = os.read(descriptor, 65536)
                 if not data:
                     break

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import select
 import socket
 import struct
 import threading
@@ -14,6 +13,7 @@ from typing import Final
 
 import zmq
 
+from tests.support.readable import readable
 from trouped.actors.snapshotter.peer_messages import Chunk, TransferError, decode, encode
 from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.transport.peers.frame import (
@@ -104,7 +104,7 @@ class ChunkForger:
 
     def _serve(self) -> None:
         while not self._ending:
-            ready, _, _ = select.select(list(self._ends), [], [], 0.05)
+            ready = readable(list(self._ends), 0.05)
             for end in ready:
                 if end in self._ends:
                     self._ends[end]()

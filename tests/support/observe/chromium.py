@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import os
-import select
 import shutil
 import subprocess
 import tempfile
@@ -15,6 +14,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
+from tests.support.readable import readable
 from tests.support.timing import (
     check_no_errors,
 )
@@ -116,7 +116,7 @@ class Browser:
         began = time.monotonic()
         while not self.evaluate(expression):
             assert time.monotonic() - began < seconds, f"not within {seconds} s: {expression}"
-            select.select([], [], [], 0.02)
+            time.sleep(0.02)
         return time.monotonic() - began
 
     def check_no_problems(self) -> None:
@@ -167,7 +167,7 @@ class Browser:
                     result: dict[str, Any] = message["result"]
                     return result
             left = max(0.0, deadline - time.monotonic())
-            ready, _, _ = select.select([self._answers], [], [], left)
+            ready = readable([self._answers], left)
             assert ready, "the browser does not answer"
             data = os.read(self._answers, 1 << 20)
             assert data, "the browser has ended"

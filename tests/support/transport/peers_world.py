@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import socket
 import threading
 import time
@@ -12,6 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
+from tests.support.readable import readable
 from tests.support.stopwatch import Stopwatch
 from trouped.pytest_trouped.member import free_port
 from trouped.transport.local.log import Logger
@@ -171,7 +171,7 @@ class Proxy:
     def _serve(self) -> None:
         while not self._stopped:
             sources = [] if self.frozen else [self._listener, *self._pairs]
-            ready, _, _ = select.select(sources, [], [], 0.005)
+            ready = readable(sources, 0.005)
             for source in ready:
                 if source is self._listener:
                     self._accept()

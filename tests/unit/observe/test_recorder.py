@@ -127,6 +127,7 @@ def test_waiting_and_working_are_counted_per_message(
     for number in range(10):
         gateway.links.send("raft-node", Propose(7, number, 1, b""))
         raft_node.handle()
+    raft_node.observer.publish()
 
     sample = fake.view().sample("raft-node")
 
@@ -152,6 +153,7 @@ def test_a_flush_is_recorded_when_it_ends_a_batch_or_takes_long(
 
     kinds = [(record.kind, record.tag) for record in records(fake.shm, "raft-node")[before:]]
     assert kinds == [(Kind.IN, 3), (Kind.LOCAL, FLUSH_TAG), (Kind.LOCAL, TICK_TAG)]
+    raft_node.observer.publish()
     assert read(fake.shm, "raft-node", Latency.FLUSH).count == 1
 
 
@@ -179,12 +181,13 @@ def test_direct_peer_frames_are_recorded_and_tapped(
     tap = observer.taps.start({})
 
     observer.peer_received(lambda *frame: handled.append(frame), 0xA, 1, [b"x", b"y"], 30)
-    observer.peer_sent(0xB, 1, [b"abc"])
+    observer.peer_sent(0xB, 1, b"abc")
+    observer.flushed(time.monotonic_ns())
 
     assert handled == [(0xA, [b"x", b"y"])]
     expected = [("in", "PeerReceived", 2, 30), ("out", "PeerMessages", 1, 3)]
     shown = itemgetter("direction", "type", "items", "bytes")
-    rows = recorder(fake.view(), "raft-node")[-2:]
+    rows = recorder(fake.view(), "raft-node")[-3:-1]
     assert [*map(shown, rows)] == [*map(shown, observer.taps.read(tap)["messages"])] == expected
     assert [(row["correlation"], row["unfinished"]) for row in rows] == [(0xA, False), (0xB, False)]
     assert fake.view().sample("raft-node").work.count == 1

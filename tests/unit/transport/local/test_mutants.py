@@ -19,7 +19,6 @@ from trouped.actors.wire import codec
 from trouped.etcdpb.rpc_pb2 import PutResponse, ResponseHeader
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.session import Sessions
-from trouped.kv.store import Kept, Session
 from trouped.transport.local.edge_faults import EdgeFaults, Rule
 from trouped.transport.local.streams import Links
 from trouped.transport.shm.table import Edge, SharedTable
@@ -135,10 +134,11 @@ def with_header(member_id: int) -> type[Sessions]:
     """Return a mutant session table that stores the member's own header in each result."""
 
     class WithHeader(Sessions):
-        def keep(self, session: Session, first_id: int, results: list[Kept]) -> None:
-            header = ResponseHeader(member_id=member_id)
-            body = PutResponse(header=header).SerializeToString()
-            super().keep(session, first_id, [(2, body) for _ in results])
+        def flush(self) -> None:
+            body = PutResponse(header=ResponseHeader(member_id=member_id)).SerializeToString()
+            for runs in self.unsaved.values():
+                runs[:] = [(first_id, [(2, body)] * len(results)) for first_id, results in runs]
+            super().flush()
 
     return WithHeader
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 import socket
 import ssl
 import threading
@@ -14,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.certificates import Authority
+from tests.support.readable import readable
 from trouped.transport.peers.frame import encode_frame
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.tcp.connection import TAKEN, Inbound, Outbound
@@ -94,7 +94,7 @@ def test_unread_tls_data_keeps_the_socket_readable(
             outbound.send(payload)
 
         got: list[bytes] = []
-        while select.select([far], [], [], 0)[0]:
+        while readable([far], 0):
             got += inbound.read(admits)[0]
 
     assert got == sent

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import select
 import socket
 import ssl
 from contextlib import suppress
@@ -15,6 +14,7 @@ import pytest
 
 from tests.support.certificates import Authority
 from tests.support.descriptors import few_descriptors
+from tests.support.readable import readable
 from tests.support.transport.peers_tls import flags_of
 from trouped.actors.peering.tls import PeerTls
 from trouped.supervisor.config.load import parse
@@ -40,9 +40,9 @@ def test_dial_fails_cleanly_without_a_free_descriptor(tmp_path: Path) -> None:
 
         with few_descriptors():
             handshakes.dial(peer_address, 0)
-            readable, _, _ = select.select([handshakes.descriptor], [], [], TIMEOUT_SECONDS)
+            ready = readable([handshakes.descriptor], TIMEOUT_SECONDS)
 
-        assert readable
+        assert ready
         assert handshakes.completed() == [Dialled(peer_address, 0, None)]
         with pytest.raises(BlockingIOError):  # no connection was attempted
             listener.accept()
@@ -89,7 +89,7 @@ def test_bad_certificate_of_a_dialled_peer_is_logged_once(
                 assert accepted.recv(len(GREETING), socket.MSG_WAITALL) == GREETING
                 with server.wrap_socket(accepted, server_side=True) as tls:
                     assert not tls.recv(1)  # nothing is sent to an untrusted peer
-            select.select([handshakes.descriptor], [], [], TIMEOUT_SECONDS)
+            readable([handshakes.descriptor], TIMEOUT_SECONDS)
             assert handshakes.completed() == [Dialled(peer_address, lane, None)]
         handshakes.refusals.write(log)
     os.close(handshakes.descriptor)
