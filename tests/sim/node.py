@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from tests.sim.invariants import require
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.log import DurableLog
 from trouped.actors.raft_node.peer_sender import PeerSender
@@ -55,5 +56,6 @@ class SimDurableLog(DurableLog):
     def install(self, snapshot: Snapshot) -> None:
         """Record the snapshot, and let the nemesis strike at that point."""
         super().install(snapshot)
-        member = self._actor.member
+        member, index = self._actor.member, snapshot.metadata.index
+        require(self.wal._covered() == index, f"{member} installed snapshot {index} unsynced")
         member.world.point("snapshot recorded", member)

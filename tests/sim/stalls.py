@@ -88,6 +88,28 @@ class LeaderStalls(Stalling):
             require(self.invariants.elections == elections, "a working leader was replaced")
 
 
+class LeaderKeepsOneFollower(Stalling):
+    """The leader of five is cut off with one follower, and has yet to notice its successor."""
+
+    sizes = (5,)
+
+    def stall(self) -> None:
+        leader = self.leader()
+        assert leader is not None
+        others = [member for member in self.members.values() if member is not leader]
+        follower, successor = self.world.chance.sample(others, 2)
+        self.think_seconds = 0.05
+        self.world.run(self.world.now + ELECTION_SECONDS)
+        self.world.fault("partition", f"{leader} and {follower}")
+        self.network.partition([leader.id, follower.id])
+        process = successor.processes["raft-node"]
+        with process.running():
+            process.actor.core.campaign(force=True)
+        process.poke()
+        self.world.run(self.world.now + 2 * ELECTION_SECONDS)
+        self.network.mend()
+
+
 class AllDisksAreSlow(Stalling):
     """Every sync takes longer than an election timeout. The leader stays until it dies."""
 

@@ -12,7 +12,7 @@ from tests.sim.cluster import Cluster, run_seed
 from tests.sim.mistakes import LeavesTheFlagOn, Mistakes, MistypesAddresses
 from tests.sim.mutants import MUTANTS, Change, planted
 from tests.sim.replacement import LosesItsMajority, Replacing, StartsEmpty
-from tests.sim.stalls import AllDisksAreSlow, LeaderStalls
+from tests.sim.stalls import AllDisksAreSlow, LeaderKeepsOneFollower, LeaderStalls
 from tests.support.seeds import some
 
 pytestmark = pytest.mark.thorough
@@ -24,17 +24,17 @@ FAILED_ONCE: Final = [
 ]
 MUTANT_SEEDS_MAX: Final = 500
 QUICK: Final = {
-    "commit_without_quorum": 3,
+    "commit_without_quorum": 31,
     "joiners_keep_the_old_id": 0,
     "a_majority_founds_a_cluster": 0,
     "the_token_is_ignored": 2,
-    "every_start_forces_a_new_cluster": 4,
-    "a_forgotten_flag_counts_as_new": 4,
+    "every_start_forces_a_new_cluster": 2,
+    "a_forgotten_flag_counts_as_new": 2,
     "copies_are_not_looked_up": 2,
     "reads_before_the_first_commit": 8,
     "changes_of_members_are_not_looked_up": 45,
     "stalled_leaders_stay": 0,
-    "slow_followers_are_impatient": 0,
+    "slow_followers_are_impatient": 1,
 }
 """Mutants of the default run, with a seed that caught each: it is tried before the others."""
 
@@ -49,13 +49,6 @@ class Directly(Cluster):
     """A cluster with direct connections, which falls back to the transport while one is down."""
 
     direct_links = True
-
-
-class Divided(ByTransports):
-    """Five members: a leader may be left with one of them, which is no quorum."""
-
-    sizes = (5,)
-    faults = ("partition", "isolate_leader")
 
 
 class LosesItsLog(ByTransports):
@@ -80,7 +73,7 @@ class NewGateways(ByTransports):
 
 
 RARE: Final = {
-    "requests_vouch_for_everybody": Divided,
+    "requests_vouch_for_everybody": LeaderKeepsOneFollower,
     "applied_before_durable": LosesItsLog,
     "reads_of_the_only_voter_beside_learners": AloneWithALearner,
     "read_ids_begin_anew": NewGateways,
@@ -163,6 +156,13 @@ def test_five_hundred_worlds_with_lost_disks(block: int) -> None:
 @pytest.mark.parametrize("make", [LeaderStalls, AllDisksAreSlow])
 def test_a_leader_is_replaced_only_if_it_alone_stalls(make: type[Cluster], seed: int) -> None:
     report = run_seed(seed, make=make)
+
+    assert not report.error, report.error
+
+
+@pytest.mark.long
+def test_a_leader_with_one_follower_of_four_confirms_no_read() -> None:
+    report = run_seed(0, make=LeaderKeepsOneFollower)
 
     assert not report.error, report.error
 
