@@ -110,6 +110,24 @@ class LeaderKeepsOneFollower(Stalling):
         self.network.mend()
 
 
+class LosesAcknowledgements(Stalling):
+    """The acknowledgements of an idle cluster's last entry are lost. It must commit anyway."""
+
+    direct_links = False  # TCP would repeat them
+
+    def run(self) -> Report:
+        self.world.run(5.0)
+        require(self.leader_applies(1, ELECTION_SECONDS_MAX), "no first leader")
+        leader = self.leader()
+        for member in self.members.keys() - {leader.id}:
+            self.network.cut(member, leader.id)
+        index = self.write(leader)
+        self.world.run(self.world.now + 0.2)
+        self.network.mend()
+        require(self.leader_applies(index, ELECTION_SECONDS), "the last entry is never committed")
+        return Cluster.run(self)
+
+
 class AllDisksAreSlow(Stalling):
     """Every sync takes longer than an election timeout. The leader stays until it dies."""
 

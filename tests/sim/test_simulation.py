@@ -12,7 +12,12 @@ from tests.sim.cluster import Cluster, run_seed
 from tests.sim.mistakes import LeavesTheFlagOn, Mistakes, MistypesAddresses
 from tests.sim.mutants import MUTANTS, Change, planted
 from tests.sim.replacement import LosesItsMajority, Replacing, StartsEmpty
-from tests.sim.stalls import AllDisksAreSlow, LeaderKeepsOneFollower, LeaderStalls
+from tests.sim.stalls import (
+    AllDisksAreSlow,
+    LeaderKeepsOneFollower,
+    LeaderStalls,
+    LosesAcknowledgements,
+)
 from tests.support.seeds import some
 
 pytestmark = pytest.mark.thorough
@@ -30,9 +35,9 @@ QUICK: Final = {
     "the_token_is_ignored": 2,
     "every_start_forces_a_new_cluster": 2,
     "a_forgotten_flag_counts_as_new": 2,
-    "copies_are_not_looked_up": 2,
-    "reads_before_the_first_commit": 8,
-    "changes_of_members_are_not_looked_up": 45,
+    "copies_are_not_looked_up": 0,
+    "reads_before_the_first_commit": 10,
+    "changes_of_members_are_not_looked_up": 38,
     "stalled_leaders_stay": 0,
     "slow_followers_are_impatient": 1,
 }
@@ -74,6 +79,7 @@ class NewGateways(ByTransports):
 
 RARE: Final = {
     "requests_vouch_for_everybody": LeaderKeepsOneFollower,
+    "empty_appends_are_never_acknowledged": LosesAcknowledgements,
     "applied_before_durable": LosesItsLog,
     "reads_of_the_only_voter_beside_learners": AloneWithALearner,
     "read_ids_begin_anew": NewGateways,
@@ -161,8 +167,9 @@ def test_a_leader_is_replaced_only_if_it_alone_stalls(make: type[Cluster], seed:
 
 
 @pytest.mark.long
-def test_a_leader_with_one_follower_of_four_confirms_no_read() -> None:
-    report = run_seed(0, make=LeaderKeepsOneFollower)
+@pytest.mark.parametrize("make", [LeaderKeepsOneFollower, LosesAcknowledgements])
+def test_the_real_code_passes_the_scenarios_of_rare_mutants(make: type[Cluster]) -> None:
+    report = run_seed(0, make=make)
 
     assert not report.error, report.error
 
