@@ -118,7 +118,8 @@ class Mailbox:
         def signalled() -> None:
             if _is_ready(source, events):
                 callback()
-                if descriptor in self.callbacks and _is_ready(source, events):
+                # The callback may have closed the socket, and another may have its descriptor.
+                if self.callbacks.get(descriptor) is signalled and _is_ready(source, events):
                     self._continue_later(descriptor)
 
         self.watch(descriptor, signalled)

@@ -199,6 +199,26 @@ def test_watched_socket_callback_runs_until_the_socket_is_empty(harness: Harness
     outside.close(linger=0)
 
 
+def test_a_callback_may_replace_its_socket_by_one_with_the_same_descriptor(
+    harness: Harness,
+) -> None:
+    with zmq.Context() as context:
+        inside = context.socket(zmq.PUSH)
+        inside.connect("inproc://replaced")
+        descriptor = inside.getsockopt(zmq.FD)
+        replaced: list[int] = []
+
+        def replace() -> None:
+            harness.mailbox.unwatch(inside)
+            inside.close(linger=0)
+            harness.mailbox.callbacks[descriptor] = list  # as `watch` does for the next socket
+            replaced.append(descriptor)
+
+        harness.mailbox.watch(inside, replace, zmq.POLLOUT)
+        while not replaced:
+            assert harness.turn() == [Flush()]
+
+
 def test_a_callback_may_unwatch_another_source(harness: Harness) -> None:
     first, second = os.eventfd(1), os.eventfd(1)
     called: list[int] = []
