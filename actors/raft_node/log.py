@@ -131,6 +131,8 @@ class DurableLog:
 
     def publish_metrics(self) -> None:
         """Add the writes and syncs since the last call to the figures in shared memory."""
+        if not self._write_times_ns and not self._sync_times_ns:
+            return
         self._writes.observe_all(self._write_times_ns)
         self._syncs.observe_all(self._sync_times_ns)
         self._actor.count(RaftMetric.WAL_ENTRIES, len(self._written))
