@@ -74,6 +74,7 @@ class End:
         piece = bytes(data[: self._window - self._owed])
         if not piece:
             self._world.point("connection full")
+            self._world.after(RESEND_SECONDS, self._probe_window)
             raise ssl.SSLWantWriteError
         self._owed += len(piece)
         self._queue(piece)
@@ -140,6 +141,15 @@ class End:
             other._is_ended = unsent[-1] == _FIN
             unsent.clear()
         other._tell()
+
+    def _probe_window(self) -> None:
+        """Probe a full window, as TCP does. A receiver that has gone answers with a reset."""
+        if self.is_closed or self._is_reset or self._owed < self._window:
+            return
+        if self.other.is_closed:
+            self._reset()
+        else:
+            self._world.after(RESEND_SECONDS, self._probe_window)
 
     def _reset(self) -> None:
         self._is_reset = True
