@@ -43,6 +43,7 @@ POINTS: Final = (
     "killed in the middle of a turn: snapshotter",
     "leader elected",
     "log ahead of the database at start",
+    "log opened whose roll was not synced",
     "log resumed behind its beginning",
     "member ended by its disk",
     "message held in a cut link delivered",
@@ -62,11 +63,7 @@ POINTS: Final = (
     "torn tail cut off",
     "write torn by a power loss",
 )
-"""The coverage points that a long run must reach.
-
-"log opened whose roll was not synced" takes about a thousand seeds, and so is not required.
-tests/unit/storage/wal/test_roll.py covers it.
-"""
+"""The coverage points that a long run must reach."""
 LONG_RUN: Final = 1000
 """A run with at least this many seeds must reach every coverage point."""
 COVERAGE: Final = {Cluster: (POINTS, LONG_RUN), mistakes.Mistakes: (mistakes.POINTS, 200)}
