@@ -212,7 +212,7 @@ class Mistakes(Operated):
         for host in (one, other):  # a member rejects the Raft messages for another member
             for sender in host.cluster.members:
                 host.cluster.network.cut(sender, host.place)
-            self.world.after(seconds, host.cluster.network.mend)
+            self.world.after(seconds, host.cluster.network.heal)
 
     def _step_clock(self) -> None:
         """Step a host's clock forwards. No member reads the time of day, which can go back."""

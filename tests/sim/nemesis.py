@@ -135,14 +135,14 @@ class Nemesis:
         self._world.fault("partition", f"{sorted(side)}")
         self._cluster.network.holding = self._chance.choice((0.0, 0.0, 0.3))
         self._cluster.network.partition(side)
-        self._world.after(self._chance.uniform(0.1, 5.0), self._cluster.network.mend)
+        self._world.after(self._chance.uniform(0.1, 5.0), self._cluster.network.heal)
 
     def _isolate_leader(self) -> None:
         leader = self._cluster.leader()
         if leader is not None:
             self._world.fault("leader isolated", f"{leader}")
             self._cluster.network.partition([leader.id])
-            self._world.after(self._chance.uniform(0.5, 5.0), self._cluster.network.mend)
+            self._world.after(self._chance.uniform(0.5, 5.0), self._cluster.network.heal)
             if self._world.often(0.6):
                 self._cluster.lost(leader)  # its connections were reset, and it does not know
 
@@ -151,7 +151,7 @@ class Nemesis:
         if one is not other:
             self._world.fault("one-way cut", f"{one} -> {other}")
             self._cluster.network.cut(one.id, other.id)
-            self._world.after(self._chance.uniform(0.1, 4.0), self._cluster.network.mend)
+            self._world.after(self._chance.uniform(0.1, 4.0), self._cluster.network.heal)
 
     def _weather(self) -> None:
         network = self._cluster.network
@@ -277,7 +277,7 @@ class Nemesis:
         else:
             self._world.fault("partition", f"{member}, after: {name}")
             self._cluster.network.partition([member.id])
-            self._world.after(self._chance.uniform(0.5, 4.0), self._cluster.network.mend)
+            self._world.after(self._chance.uniform(0.5, 4.0), self._cluster.network.heal)
 
     # --- what operators do ------------------------------------------------------------------------
 
@@ -296,7 +296,7 @@ class Nemesis:
         self._cluster.network.partition([member.id])
         seconds = self._chance.uniform(1.0, 4.0)
         self._world.after(seconds * 0.9, self._checkpoint, leader)
-        self._world.after(seconds, self._cluster.network.mend)
+        self._world.after(seconds, self._cluster.network.heal)
 
     def _checkpoint(self, member: Member) -> None:
         process = member.processes["snapshotter"]

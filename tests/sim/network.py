@@ -49,7 +49,7 @@ class Network:
                 self.cut(one, other)
                 self.cut(other, one)
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """Heal all links, and deliver the messages that they were holding."""
         self._cuts.clear()
         held, self._held = self._held, []
@@ -62,7 +62,7 @@ class Network:
         """Stop dropping, duplicating and delaying messages."""
         self.loss = self.repeats = self.slowness = self.holding = 0.0
         self.echoing.clear()
-        self.mend()
+        self.heal()
 
     def forget(self, member: int) -> None:
         """Drop the messages in flight to and from a transport that has died."""

@@ -107,7 +107,7 @@ class LeaderKeepsOneFollower(Stalling):
             process.actor.core.campaign(force=True)
         process.poke()
         self.world.run(self.world.now + 2 * ELECTION_SECONDS)
-        self.network.mend()
+        self.network.heal()
 
 
 class LosesAcknowledgements(Stalling):
@@ -123,7 +123,7 @@ class LosesAcknowledgements(Stalling):
             self.network.cut(member, leader.id)
         index = self.write(leader)
         self.world.run(self.world.now + 0.2)
-        self.network.mend()
+        self.network.heal()
         require(self.leader_applies(index, ELECTION_SECONDS), "the last entry is never committed")
         return Cluster.run(self)
 

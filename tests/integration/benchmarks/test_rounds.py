@@ -31,3 +31,4 @@ def test_requests_of_a_single_client_stay_within_their_budgets(members: int) -> 
     for load, work in works.items():
         least, most = PEER_MESSAGES[load] if members > 1 else (0, 0)
         assert least <= work.peer_messages <= most, load
+    assert works["put"].iterations < 6

@@ -91,7 +91,9 @@ BROKEN: dict[str, Callable[[RawNode], None]] = {
     "in flight while probing": lambda node: node.raft.tracker.progress[2].inflights.add(5, 1),
     "a pending snapshot while probing": set_on("tracker.progress.2.pending_snapshot", 5),
     "in flight while a snapshot is sent": lambda node: in_flight_and(node, ProgressState.SNAPSHOT),
-    "acknowledged a read that nobody asked": lambda node: node.raft.read_only.acks.update({2: 9}),
+    "acknowledged a read that was never requested": lambda node: node.raft.read_only.acks.update(
+        {2: 9}
+    ),
 }
 
 
