@@ -18,12 +18,11 @@ from typing import Final
 import pytest
 
 import trouped
+from tests.support.cgroups import new_cgroup
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary, trouped_binary
 
 pytestmark = pytest.mark.e2e
-CGROUPS: Final = Path("/sys/fs/cgroup")
-PERIOD_US: Final = 100_000
 LOOPS: Final = 20
 LOOP: Final = """
 import sys, time
@@ -33,58 +32,6 @@ while time.monotonic() < end: pass
 LOADING: Final = "import asyncio, decimal, email.message, http.client, ssl, unittest.mock"
 LOADINGS_MAX: Final = 6.0
 """The CPU limit for startup, in multiples of the time to run LOADING. It measured 3 originally."""
-SCRIPT: Final = """\
-#!/bin/sh
-for group in {groups}; do echo $$ > $group/cgroup.procs; done
-exec {program} "$@"
-"""
-
-
-class Cgroup:
-    """A cgroup with a CPU quota. In cgroup v1, quota and accounting are separate hierarchies."""
-
-    def __init__(self, share: float) -> None:
-        """Create the cgroup. Raises OSError if that is not possible here.
-
-        A CPU cgroup has its own scheduling weight. To compete with other processes (`share` 0), the
-        member must therefore be only in the accounting hierarchy.
-        """
-        name = f"trouped-test-{os.getpid()}-{time.monotonic_ns()}"
-        first = (CGROUPS / "cpu").is_dir()
-        if not (share or first):
-            raise OSError("version 2 has no clock without a weight")
-        directories = [CGROUPS / "cpuacct"] if first else [CGROUPS]
-        if share and first:
-            directories.insert(0, CGROUPS / "cpu")
-        self.directories = [
-            directory / name for directory in dict.fromkeys(f.resolve() for f in directories)
-        ]
-        self._clock = self.directories[-1] / ("cpuacct.usage" if first else "cpu.stat")
-        for directory in self.directories:
-            directory.mkdir()
-        try:
-            if share and first:
-                (self.directories[0] / "cpu.cfs_quota_us").write_text(str(round(share * PERIOD_US)))
-            elif share:
-                (self.directories[0] / "cpu.max").write_text(
-                    f"{round(share * PERIOD_US)} {PERIOD_US}"
-                )
-            self.seconds()
-        except OSError:
-            self.remove()
-            raise
-
-    def seconds(self) -> float:
-        """Return the CPU time that the cgroup has used."""
-        fields = self._clock.read_text().split()
-        return int(fields[0]) / 1e9 if len(fields) == 1 else int(fields[1]) / 1e6
-
-    def remove(self) -> None:
-        """Remove the cgroup once it is empty."""
-        for directory in self.directories:
-            while (directory / "cgroup.procs").read_text():
-                time.sleep(0.05)
-            directory.rmdir()
 
 
 @contextmanager
@@ -106,30 +53,18 @@ def started(
     directory: Path, program: str, share: float, seconds: float
 ) -> tuple[float, float, str]:
     """Run a member with a CPU share. Return its startup time, startup CPU time and log."""
-    try:
-        group = Cgroup(share)
-    except OSError:
-        pytest.skip("no control group can be made here")
-    try:
-        script = directory / Path(program).name
-        script.parent.mkdir(parents=True)
-        script.write_text(
-            SCRIPT.format(groups=" ".join(map(str, group.directories)), program=program)
-        )
-        script.chmod(0o700)
+    with new_cgroup(cores=share, count_cpu=True) as group:
         began = time.monotonic()
-        member = Member(directory / "data", binary=str(script))
+        member = Member(directory / "data", binary=group.launcher(directory, program))
         try:
             member.start(seconds)
-            took, cpu = time.monotonic() - began, group.seconds()
+            took, cpu = time.monotonic() - began, group.cpu_seconds()
             with Client(member.endpoint) as client:
                 client.put(b"colour", b"blue", 60.0)
             member.terminate(120.0)
         finally:
             member.stop()
         return took, cpu, member.log
-    finally:
-        group.remove()
 
 
 def loading_seconds() -> float:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cgroups import V1, V2, write_files
 from trouped.supervisor.config.host_limits import (
     default_gateways,
     usable_cores,
@@ -13,24 +14,12 @@ from trouped.supervisor.config.host_limits import (
 )
 
 GIB = 1 << 30
-V2 = "30 23 0:26 {top} /sys/fs/cgroup rw,nosuid - cgroup2 cgroup rw,nsdelegate\n"
-V1 = (
-    "33 32 0:30 {top} /sys/fs/cgroup/cpu,cpuacct rw master:9 - cgroup cgroup rw,cpu,cpuacct\n"
-    "36 32 0:33 {top} /sys/fs/cgroup/memory rw master:12 - cgroup cgroup rw,memory\n"
-)
 KERNEL = {"proc/meminfo": "MemTotal:  67108864 kB\nMemFree:  1024 kB\n"}
 
 
 @pytest.fixture(autouse=True)
 def sixty_four_cores(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.sched_getaffinity", lambda _: set(range(64)))
-
-
-def write_files(root: Path, files: dict[str, str]) -> Path:
-    for name, text in files.items():
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_text(text)
-    return root
 
 
 def test_cgroup_v2_limits_are_read_from_the_mount_root(tmp_path: Path) -> None:
