@@ -80,6 +80,8 @@ services:
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:22379:2379"
+    environment:
+      TROUPED_PAGE_PORT: "22379"
     volumes:
       - m2:/var/lib/trouped
 
@@ -105,6 +107,8 @@ services:
       - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:32379:2379"
+    environment:
+      TROUPED_PAGE_PORT: "32379"
     volumes:
       - m3:/var/lib/trouped
 

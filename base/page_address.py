@@ -9,7 +9,9 @@ PATH: Final = "/debug/actors"
 _WILDCARDS: Final = ("0.0.0.0", "[::]")
 
 
-def page_url(urls: Mapping[str, Sequence[str]], *, tls_first: bool, metrics_first: bool) -> str:
+def page_url(
+    urls: Mapping[str, Sequence[str]], *, tls_first: bool, metrics_first: bool, published: int = 0
+) -> str:
     """Return a URL of the member's status page, or "" if the member listens on no TCP port.
 
     `urls` maps each purpose ("client", "http", "metrics") to the URLs that the member listens on
@@ -18,6 +20,8 @@ def page_url(urls: Mapping[str, Sequence[str]], *, tls_first: bool, metrics_firs
 
     The "metrics" URLs also serve the page, but stop doing so when authentication is turned on. They
     are therefore the last choice, unless `metrics_first` makes them the first.
+
+    `published` is the port under which a container's host offers the chosen one, if it differs.
     """
     clients = sorted(
         urls.get("http") or urls.get("client", ()),
@@ -28,5 +32,6 @@ def page_url(urls: Mapping[str, Sequence[str]], *, tls_first: bool, metrics_firs
         scheme, _, address = url.partition("://")
         host, _, port = address.rpartition(":")
         if scheme in ("http", "https"):
-            return f"{scheme}://{'localhost' if host in _WILDCARDS else host}:{port}{PATH}"
+            host = "localhost" if host in _WILDCARDS else host
+            return f"{scheme}://{host}:{published or port}{PATH}"
     return ""

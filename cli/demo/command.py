@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from trouped.base.demo_switches import VARIABLE, DemoSwitches
 from trouped.base.page_address import PATH
 from trouped.base.redaction import escaped
 from trouped.cli.demo.load import PREFIX, plaintext_config, run_load, why_not_serving
@@ -106,14 +107,18 @@ def _first_port(given: int | None) -> int:
 def _run_own_cluster(first_port: int) -> None:
     print(f"Starting {MEMBERS} members...", flush=True)
     with tempfile.TemporaryDirectory(prefix="trouped-demo-") as folder:
+        switches = DemoSwitches(Path(folder, "switches"))
+        switches.directory.mkdir()
+        os.environ[VARIABLE] = str(switches.directory)  # the members inherit it
         cluster = local_cluster(Path(folder), MEMBERS, FLAGS)
         cluster.members[0].client_port = first_port
         for member in cluster.members:
             member.dies_with_parent = True
+            switches.set(member.name, stopped=False)
         try:
             cluster.start()
             _print_instructions(cluster.members, folder)
-            asyncio.run(_serve(cluster.members))
+            asyncio.run(_serve(cluster.members, switches))
         finally:
             for member in cluster.members:
                 if member.running:
@@ -139,25 +144,38 @@ def _print_instructions(members: list[LocalClusterMember], folder: str) -> None:
     )
 
 
-async def _serve(members: list[LocalClusterMember]) -> None:
+async def _serve(members: list[LocalClusterMember], switches: DemoSwitches) -> None:
     loads = (run_load(plaintext_config(member.url)) for member in members)
-    await asyncio.gather(*loads, *map(_restart_after_failures, members))
+    await asyncio.gather(*loads, *(_supervise(member, switches) for member in members))
 
 
-async def _restart_after_failures(member: LocalClusterMember) -> None:
-    """Restart a member whenever it fails. Return if it exits with 0, as when it is removed."""
+async def _supervise(member: LocalClusterMember, switches: DemoSwitches) -> None:
+    """Restart a member whenever it fails, and stop or start it when the status page asks."""
+    name = member.name
     while True:
         await asyncio.sleep(POLL_SECONDS)
         assert member.process is not None
         code = member.process.poll()
-        if code == 0:
-            print(f"{member.name} has stopped.", flush=True)
-            return
-        if code is not None:
-            text = f"{member.name} exited with {code}, and restarts in {RESTART_SECONDS:g} s."
-            print(text, flush=True)
+        if switches.is_stopped(name):
+            member.process.terminate()
+            await _wait_for_start(member, switches)
+        elif code == 0:  # it was removed from the cluster, or stopped with a signal
+            switches.set(name, stopped=True)
+        elif code is not None:
+            print(f"{name} exited with {code}, and restarts in {RESTART_SECONDS:g} s.", flush=True)
             await asyncio.sleep(RESTART_SECONDS)
             member.spawn()
+
+
+async def _wait_for_start(member: LocalClusterMember, switches: DemoSwitches) -> None:
+    """Wait until a stopping member has exited and is asked to run again, and then start it."""
+    while member.running:
+        await asyncio.sleep(POLL_SECONDS)
+    print(f"{member.name} has stopped. The status page can start it again.", flush=True)
+    while switches.is_stopped(member.name):
+        await asyncio.sleep(POLL_SECONDS)
+    print(f"{member.name} is starting.", flush=True)
+    member.spawn()
 
 
 async def _load_given_cluster(configs: list[ClientConfig]) -> None:

@@ -96,6 +96,8 @@ class HttpRoutes:
     """
     observe: Callable[[Request], None] | None = None
     """Called with each request before it is handled. The `quick` function must call it too."""
+    not_found: Callable[[Request], Response] = lambda request: NOT_FOUND
+    """Returns the response for a path that has no handler."""
     _exact: dict[str, tuple[Handler, frozenset[str]]] = field(default_factory=dict)
     _prefixes: dict[str, tuple[Handler, frozenset[str]]] = field(default_factory=dict)
     _prefix_pattern: re.Pattern[str] | None = None  # matches the prefixes, longest first
@@ -169,7 +171,7 @@ class HttpRoutes:
                 return
             found = self.find(request.path)
         if found is None:
-            request.reply(NOT_FOUND)
+            request.reply(self.not_found(request))
             return
         handler, methods = found
         if request.method not in methods:

@@ -1,4 +1,4 @@
-"""Startup checks for settings that users bring along from etcd's container images."""
+"""The settings of a member in a container, and checks for those brought from etcd's images."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from trouped.supervisor.logs.sink import LogSink
 
 IN_CONTAINER: Final = "TROUPED_IN_CONTAINER"
 """The environment variable that trouped's image sets."""
+PAGE_PORT: Final = "TROUPED_PAGE_PORT"
+"""The environment variable that names the host's port for the status page."""
 ROOT_PASSWORD_VARIABLES: Final = ("ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE")
 
 
@@ -27,6 +29,17 @@ def refuse_root_password(environ: Mapping[str, str]) -> None:
                 advice=f"unset {variable}; once the member runs, enable authentication with "
                 "`etcdctl user add root` and `etcdctl auth enable`",
             )
+
+
+def published_page_port(environ: Mapping[str, str]) -> int:
+    """Return the host's port for the status page, or 0 if none is given. Raises StartError."""
+    text = environ.get(PAGE_PORT) or "0"
+    if not (text.isascii() and text.isdigit() and len(text) <= 5 and int(text) <= 65535):
+        raise StartError(
+            f"{PAGE_PORT} is {text!r:.40}, which is not a port number",
+            advice="set it to the port that the host publishes for the client port, or unset it",
+        )
+    return int(text)
 
 
 def warn_if_unreachable(config: Config, environ: Mapping[str, str], sink: LogSink) -> None:

@@ -39,6 +39,7 @@ from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.root import RootActor, SupervisorEnvironment
 from trouped.supervisor.spawn.child import become_subreaper
 from trouped.supervisor.spec import ChildSpec
+from trouped.supervisor.startup.container import published_page_port
 from trouped.supervisor.startup.listen import BoundSocket
 from trouped.supervisor.tree import MESSAGE_NAMES, children_of
 from trouped.transport.local.log import Logger
@@ -121,6 +122,7 @@ def _describe(
         urls,
         tls_first=config.requires_client_certificates,
         metrics_first=config.unsafe_debug_on_metrics_urls,
+        published=published_page_port(os.environ),
     )
     write_info(
         run_dir,

@@ -19,7 +19,11 @@ from trouped.supervisor.config.resolver import retrying_resolver
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.supervisor.logs.sink import LogSink, fatal
 from trouped.supervisor.spawn.child import raise_descriptor_limit
-from trouped.supervisor.startup.container import refuse_root_password, warn_if_unreachable
+from trouped.supervisor.startup.container import (
+    published_page_port,
+    refuse_root_password,
+    warn_if_unreachable,
+)
 from trouped.supervisor.startup.data_directory import (
     check_data_dir,
     check_wal_not_left_behind,
@@ -88,6 +92,7 @@ def start(config: Config, sink: LogSink) -> int:
         for msg, found in lines:
             sink.log(level, msg, **found)
     refuse_root_password(os.environ)
+    published_page_port(os.environ)  # refuses a bad value before anything is created
     warn_if_unreachable(config, os.environ, sink)
     config = _checked(config, sink)
     audit = _open_audit_log(config)

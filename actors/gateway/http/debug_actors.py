@@ -11,6 +11,7 @@ request. A handler that raises is reported and answered with 500, as in Go's net
 read state, so the gateway keeps serving.
 
     /debug/actors                         the web page, see page_files.py
+    /debug/actors/docs/PAGE.md            the manual, see manual.py
     /debug/actors/tree.json top.json edges.json peers.json events.json
     /debug/actors/explain.json slow.json crashes.json
     /debug/actors/explain.json?over=100ms&limit=20&kept   the options of `troupectl explain`
@@ -18,6 +19,7 @@ read state, so the gateway keeps serving.
     /debug/actors/crash/REPORT.json       a complete crash report
     /debug/actors/events?stream tap/ACTOR?stream   server-sent events, see debug_streams.py
     /debug/actors/faults                  GET: whether faults are enabled; POST: inject one
+    /debug/actors/demo                    stops and starts a demo's members, see debug_demo.py
     /debug/actors/cluster.json …          the whole cluster, see debug_cluster.py
     /debug/vars                           etcd's variables, see debug_vars.py
     /debug/pprof/…                        lists the alternatives to Go's profiles
@@ -35,7 +37,7 @@ from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
 from trouped import __version__
-from trouped.actors.gateway.http import debug_cluster, debug_faults, page_files
+from trouped.actors.gateway.http import debug_cluster, debug_demo, debug_faults, manual, page_files
 from trouped.actors.gateway.http.debug_streams import EventStreams, report_failure
 from trouped.actors.gateway.http.debug_vars import expvars
 from trouped.base.redaction import map_strings, redact_urls
@@ -137,6 +139,8 @@ class DebugRoutes:
             routes.add(path, lambda _: _NO_PROFILES, "GET", "HEAD", "POST")
         for path in (ROOT, page_files.FILES_PATH):
             routes.add(path, page_files.serve)
+        routes.add(manual.MANUAL_PATH, self._guarded(self._manual))
+        routes.add(f"{ROOT}/demo", self._guarded(self._demo), "GET", "POST")
         routes.add(f"{ROOT}/", self._guarded(self._data))
         routes.add(f"{ROOT}/faults", self._guarded(self._faults), "GET", "POST")
 
@@ -151,6 +155,11 @@ class DebugRoutes:
 
     def _vars(self, request: Request) -> Response | None:
         return self._on_thread(request, lambda: expvars(self._view()))
+
+    def _manual(self, request: Request) -> Response | None:
+        if request.path not in manual.pages():
+            return NOT_FOUND
+        return self._on_thread(request, lambda: page_files.manual_page(request.path))
 
     def _data(self, request: Request) -> Response | None:
         path = request.path[len(ROOT) + 1 :]
@@ -233,6 +242,17 @@ class DebugRoutes:
             return self._in_cluster(request, lambda found: found.ask_one(member, "fault", **fault))
         return self._on_thread(request, lambda: debug_faults.inject(self._view(), order))
 
+    def _demo(self, request: Request) -> Response:
+        if request.method == "GET":
+            return _json(debug_demo.members())
+        try:
+            debug_faults.check_owner(self._run_dir, request)
+            return _json(debug_demo.switch(request.body, self._view().info["name"]))
+        except debug_faults.FaultRefusedError as error:
+            return _failed(str(error), 403)
+        except debug_faults.InvalidFaultError as error:
+            return _failed(str(error), 400)
+
     def _on_thread(self, request: Request, work: Callable[[], Any]) -> Response | None:
         """Compute the response on a worker thread, or respond with 503 if too many are queued."""
         if self._waiting >= WAITING_MAX:
@@ -258,7 +278,8 @@ class DebugRoutes:
 
     def _compute(self, work: Callable[[], Any]) -> Response:
         try:
-            return _json(work())
+            found = work()
+            return found if isinstance(found, Response) else _json(found)
         except UnknownMemberError as error:
             return _failed(str(error), 404)
         except (ObserveError, ControlTimeoutError) as error:

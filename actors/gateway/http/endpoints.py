@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.gateway.http.debug_access import DebugAccess
+from trouped.actors.gateway.http.page_files import page_or_not_found
 from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.metrics.health_counts import LIVEZ, READYZ, CheckCounts
 from trouped.actors.metrics.layout import GatewayMetric
@@ -95,6 +96,7 @@ class MemberEndpoints:
         routes.add("/metrics", lambda request: self._metrics(request, closes=for_metrics))
         if self._debug is not None:
             routes.add("/debug/", partial(self._admit, on_metrics_url=for_metrics), *ANY_METHOD)
+            routes.not_found = page_or_not_found
         for endpoint, checks in (("livez", LIVEZ), ("readyz", READYZ)):
             routes.add(f"/{endpoint}", self._checks_handler(endpoint, checks), "GET")
             for check in checks:

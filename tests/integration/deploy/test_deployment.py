@@ -33,7 +33,7 @@ def test_neither_image_nor_compose_file_sets_a_variable_of_a_flag() -> None:
 
     assert not any("ETCD_" in rest for rest in settings)
     for found in members().values():
-        assert "environment" not in found
+        assert found.get("environment", {}).keys() <= {"TROUPED_PAGE_PORT"}
         assert "env_file" not in found
 
 
@@ -87,6 +87,8 @@ def test_the_compose_file_starts_three_members_that_listen_everywhere_and_keep_t
         assert config.initial_cluster == {other: (f"http://{other}:2380",) for other in found}
         assert config.data_dir.startswith("/var/lib/trouped/")
         assert service["volumes"][0] == f"{name}:/var/lib/trouped"
+        page_port = service.get("environment", {}).get("TROUPED_PAGE_PORT", "2379")
+        assert service["ports"] == [f"127.0.0.1:{page_port}:2379"]
     assert len({tuple(service["ports"]) for service in found.values()}) == 3
 
 
@@ -150,5 +152,5 @@ def test_the_systemd_unit_has_a_private_run_directory_and_an_orderly_stop() -> N
     assert (found["runtimedirectory"], found["runtimedirectorymode"]) == ("trouped", "0700")
     assert found["killmode"] == "mixed"
     assert (found["type"], found["timeoutstartsec"]) == ("notify", "infinity")
-    assert "environment" not in found
+    assert found.get("environment", {}).keys() <= {"TROUPED_PAGE_PORT"}
     assert unit["Unit"]["startlimitintervalsec"] == "0"  # restarts are unlimited

@@ -13,7 +13,12 @@ from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup import start
-from trouped.supervisor.startup.container import IN_CONTAINER, warn_if_unreachable
+from trouped.supervisor.startup.container import (
+    IN_CONTAINER,
+    PAGE_PORT,
+    published_page_port,
+    warn_if_unreachable,
+)
 from trouped.supervisor.startup.data_directory import lock_data_dir
 
 LISTENS = ["--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://a:1"]
@@ -67,3 +72,9 @@ def test_an_unwritable_data_directory_gets_a_remedy(
 
     assert caught.value.msg == "cannot access data directory"
     assert remedy in caught.value.advice
+
+
+@pytest.mark.parametrize("value", ["http", "70000", "-1", "\uff12"])
+def test_an_invalid_page_port_is_refused(value: str) -> None:
+    with pytest.raises(StartError, match="not a port number"):
+        published_page_port({PAGE_PORT: value})

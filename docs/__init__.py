@@ -1,0 +1,1 @@
+"""The manual. It is a package so that it is installed, and a member can serve its pages."""
