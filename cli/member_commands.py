@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
 from trouped.base.page_address import PATH, page_url
@@ -31,6 +31,8 @@ from trouped.transport.peers.zeromq.keygen import generate_keys
 
 if TYPE_CHECKING:
     from trouped.cli.debug_client import DebugClient
+
+ENDED_FAULTS_SHOWN: Final = 10
 
 
 def _client(arguments: Arguments) -> DebugClient:
@@ -254,7 +256,8 @@ def inject_fault(arguments: Arguments) -> None:
     with local_member(arguments) as view:
         found = injector.inject(view, verb, target, **options)
     if verb == "list":
-        lines = list(map(injector.describe_rule, found["faults"])) or ["no client fault is active"]
+        lines = list(map(injector.describe_listed, found["faults"])) or ["no fault is active"]
+        lines += map(injector.describe_listed, found["ended"][-ENDED_FAULTS_SHOWN:])
     else:
         lines = [injector.describe(verb, target, found)]
     _print(arguments, found, *lines)

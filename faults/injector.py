@@ -101,11 +101,19 @@ def _plain(value: object) -> object:
     return f"{value:.10g}" if isinstance(value, float) else value
 
 
-def describe_rule(listed: Mapping[str, Any]) -> str:
-    """Describe one of the active client faults that the verb `list` returned."""
-    rule = dict(listed)
-    name, verb, left = rule.pop("id"), rule.pop("verb"), rule.pop("seconds_left")
-    return f"{name}  {describe(verb, '', rule)}, {left:g} s left"
+def describe_listed(listed: Mapping[str, Any]) -> str:
+    """Describe one of the active or ended faults that the verb `list` returned."""
+    fault = dict(listed)
+    name, verb, target = fault.pop("id"), fault.pop("verb"), fault.pop("target")
+    fault.pop("peer", None)
+    if "seconds_left" in fault:
+        state = f"{fault.pop('seconds_left'):g} s left"
+    else:
+        lasted, reason = fault.pop("lasted"), fault.pop("reason")
+        fault.pop("for", None)
+        state = f"ended after {lasted:.1f} s" if lasted else "done"
+        state += f": {reason}" if reason else ""
+    return f"{name}  {describe(verb, target, fault)}, {state}"
 
 
 def _heal(view: MemberView) -> dict[str, Any]:

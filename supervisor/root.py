@@ -303,6 +303,7 @@ class RootActor(pykka.ThreadingActor):
 
     def _zygote_ended(self, message: ChildExited) -> None:
         self._zygote_client.pids.discard(message.pid)
+        self._faults.exited(ZYGOTE.name, message.pid, was_stuck=False)
         if self._stopping_since is not None:
             return
         now, reason = time.monotonic(), _reason(message.status)
@@ -318,6 +319,7 @@ class RootActor(pykka.ThreadingActor):
     def _child_exited(self, child: Child, status: int) -> None:
         self._pids.pop(child.pid, None)
         name, pid = child.spec.name, child.pid
+        self._faults.exited(name, pid, was_stuck=bool(child.stuck_seconds))
         child.last_reason = _reason(status)
         child.pid = 0
         self._shm.set(name, Cell.PID, 0)

@@ -309,6 +309,8 @@ class RaftNode(Actor):
     def tick(self, message: Tick) -> None:
         """Run timers, and tick Raft once per heartbeat interval. Missed ticks are not made up."""
         now = message.now
+        if self._sender.faulty is not None:
+            self._sender.faulty.release(now)
         campaign_at = None if self._stalls.is_applier_behind else self._elections.tick(now)
         if now >= self._next_tick and not self._admission.granted():
             self._next_tick = now + ADMISSION_SECONDS

@@ -7,10 +7,9 @@ There is one connection per direction and *lane*, or class of traffic: one lane 
 a second lane carries control messages such as heartbeats. The wire protocol is in
 transport/peers/tcp/connection.py.
 
-Messages go through the transport if there is no direct connection. They also go through the
-transport while network faults are injected, because only the transport can simulate those faults.
-Whichever path an incoming message took, the raft node and its debugging tools (the flight recorder
-and message taps) see it as a message from the transport.
+Messages go through the transport if there is no direct connection. Whichever path an incoming
+message took, the raft node and its debugging tools (the flight recorder and message taps) see it as
+a message from the transport.
 """
 
 from __future__ import annotations
@@ -104,11 +103,6 @@ class Owner(Protocol):
     """The callbacks that the connections need from the raft node."""
 
     log: Logger
-    faults_enabled: bool
-    """Whether faults can be injected at all. If not, `may_be_direct` is always true."""
-
-    def may_be_direct(self) -> bool:
-        """Return False while a fault is injected that only the transport can simulate."""
 
     @property
     def received(self) -> Callable[[int, int, list[bytes], int], None]:
@@ -139,6 +133,7 @@ class PeerConnections:
     ) -> None:
         """`identity` is (cluster id, own id)."""
         self._owner = owner
+        self._received = owner.received
         self._poll = poll
         self._identity = identity
         self._counters = _Counters(shm, owner.knows)
@@ -232,10 +227,7 @@ class PeerConnections:
         Called once per heartbeat interval.
         """
         self._handshakes.refusals.write(self._owner.log)
-        if not self._owner.may_be_direct():
-            self.close_all()
-            return
-        self._close_matching(lambda member: not self._owner.knows(member))
+        self._close_former_members()
         for inbound in self._inbound:
             self._count_received(inbound)
         for member, states in self._lanes.items():
@@ -270,7 +262,7 @@ class PeerConnections:
         if outbound is None:
             state.next_try = now + state.pause
             state.pause = min(2 * state.pause, PAUSE_SECONDS_MAX)
-        elif not (self._owner.may_be_direct() and self._owner.knows(member)):
+        elif not self._owner.knows(member):
             outbound.socket.close()
         else:
             state.next_try = now + LASTING_SECONDS
@@ -282,7 +274,7 @@ class PeerConnections:
 
     def _accept_handed_over(self) -> None:
         """Accept the inbound connections that the transport has handed over."""
-        for inbound in self._handshakes.take_inbound(takes=self._owner.may_be_direct()):
+        for inbound in self._handshakes.take_inbound():
             self._admit(inbound)
 
     def _admit(self, inbound: Inbound) -> None:
@@ -296,11 +288,6 @@ class PeerConnections:
         return (cluster_id, receiver) == self._identity and self._owner.knows(sender)
 
     def _inbound_ready(self, inbound: Inbound) -> None:
-        if self._owner.faults_enabled and not self._owner.may_be_direct():
-            self.close_all()
-            if inbound in self._inbound:  # it has not identified itself yet
-                self._forget(inbound)
-            return
         was_identified = inbound.sender
         payloads, size, is_open = inbound.read(self._is_for_us)
         if not was_identified and inbound.sender:
@@ -312,7 +299,7 @@ class PeerConnections:
                 )
             self._forget(inbound)
         if payloads:
-            self._owner.received(inbound.sender, inbound.lane, payloads, size)
+            self._received(inbound.sender, inbound.lane, payloads, size)
 
     def _identified(self, sender: int) -> None:
         self._count_connections(sender)
@@ -354,16 +341,11 @@ class PeerConnections:
         self._poll.unwatch(end.socket.fileno())
         end.socket.close()
 
-    def close_all(self) -> None:
-        """Close all direct connections. `tick` dials again once no injected fault forbids it."""
-        self._close_matching(lambda _: True)
-
-    def _close_matching(self, matches: Callable[[int], bool]) -> None:
-        for inbound in [
-            inbound for inbound in self._inbound if inbound.sender and matches(inbound.sender)
-        ]:
+    def _close_former_members(self) -> None:
+        knows = self._owner.knows
+        for inbound in [each for each in self._inbound if each.sender and not knows(each.sender)]:
             self._forget(inbound)
         for member, states in self._lanes.items():
             for state in states:
-                if state.outbound is not None and matches(member):
+                if state.outbound is not None and not knows(member):
                     self._lose(member, state.outbound)

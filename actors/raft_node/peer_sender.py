@@ -11,7 +11,6 @@ from trouped.actors.peering.codec import LANES, encode_peer
 from trouped.actors.raft_node.peer_receiver import PeerReceiver
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor
-from trouped.actors.shared.transport_state import TransportState
 from trouped.base.actor_config import ActorConfig
 from trouped.raft.messages import MsgApp, MsgHeartbeat, PeerMessage
 from trouped.raft.raw_node import RawNode
@@ -20,6 +19,7 @@ from trouped.transport.peers.tcp.connection import PeerAddress
 from trouped.transport.peers.timing import Timing
 
 if TYPE_CHECKING:
+    from trouped.actors.raft_node.faulty_connections import FaultyConnections
     from trouped.actors.raft_node.peer_connections import PeerConnections
     from trouped.transport.peers.security import Security
 
@@ -39,18 +39,20 @@ class PeerSender:
         self._actor = actor
         self._node = node
         self._identity = identity
-        self._transport = TransportState(actor.shm)
         self._connections: PeerConnections | None = None
         """The direct connections. None until the transport has sent the peers' addresses."""
+        self.faulty: FaultyConnections | None = None
+        """The same connections, with --enable-faults."""
         self.log = actor.log
-        self.faults_enabled = actor.context.config.enable_faults
+        self._faults_enabled = actor.context.config.enable_faults
         self.received = receiver.direct
         self._record = actor.observer.peer_sent
 
     def send(self, messages: Sequence[PeerMessage]) -> None:
         """Send one or more messages. A peer whose messages are dropped is reported to Raft."""
-        if self.faults_enabled:
-            self._apply_faults(messages)
+        if self._faults_enabled:
+            leads = not _LEADER_MESSAGES.isdisjoint(map(type, messages))
+            failpoints.hit("raftBeforeLeaderSend" if leads else "raftBeforeFollowerSend")
         connections, rest = self._connections, []
         for message in messages:
             member, lane, payload = message.to, LANES[type(message)], encode_peer(message)
@@ -60,12 +62,6 @@ class PeerSender:
                 rest.append((member, lane, payload))
         if rest:
             self._relay(PeerMessages(*map(list, zip(*rest, strict=True))))
-
-    def _apply_faults(self, messages: Sequence[PeerMessage]) -> None:
-        leads = not _LEADER_MESSAGES.isdisjoint(map(type, messages))
-        failpoints.hit("raftBeforeLeaderSend" if leads else "raftBeforeFollowerSend")
-        if self._connections is not None and not self.may_be_direct():
-            self._connections.close_all()
 
     def _relay(self, batch: PeerMessages) -> None:
         if not self._send_to_transport(batch, len(batch.to)):
@@ -89,31 +85,30 @@ class PeerSender:
 
     def set_places(self, places: PeerPlaces, now: float) -> None:
         """Update the addresses at which peers can be dialled directly."""
-        # Imported late, because a single-member cluster never needs it.
-        from trouped.actors.raft_node.peer_connections import PeerConnections
-
         if self._connections is None:
-            actor, config = self._actor, self._actor.context.config
-            self._connections = PeerConnections(
-                self,
-                actor.actor_inbox,
-                actor.shm,
-                actor.context.run_dir,
-                self._identity,
-                Timing(config.heartbeat_interval_ms / 1000, config.election_timeout_ms / 1000),
-                cache(partial(_security, config, self.log)),
-            )
+            self._connections = self._new_connections()
         columns = (places.members, places.hosts, places.addresses, places.ports, places.are_secure)
         self._connections.set_addresses(map(PeerAddress, *columns), now)
+
+    def _new_connections(self) -> PeerConnections:
+        # Imported late, because a single-member cluster never needs them.
+        from trouped.actors.raft_node.peer_connections import PeerConnections
+
+        actor, config = self._actor, self._actor.context.config
+        timing = Timing(config.heartbeat_interval_ms / 1000, config.election_timeout_ms / 1000)
+        security = cache(partial(_security, config, self.log))
+        parts = actor.actor_inbox, actor.shm, actor.context.run_dir, self._identity
+        if not self._faults_enabled:
+            return PeerConnections(self, *parts, timing, security)
+        from trouped.actors.raft_node.faulty_connections import FaultyConnections
+
+        self.faulty = FaultyConnections(self, *parts, timing, security)
+        return self.faulty
 
     def tick(self, now: float) -> None:
         """Dial missing connections and drop expired messages. Call once per heartbeat interval."""
         if self._connections is not None:
             self._connections.tick(now)
-
-    def may_be_direct(self) -> bool:
-        """Return False while a fault is injected that only the transport can simulate."""
-        return self._actor.links.faults is None and not self._transport.faults
 
     def broken(self, member: int) -> None:
         """Report to the core that messages for a peer were lost."""

@@ -28,6 +28,7 @@ from trouped.actors.runtime.instrumentation import FLUSH_TAG as FLUSH_TAG
 from trouped.actors.runtime.instrumentation import TICK_TAG as TICK_TAG
 from trouped.actors.runtime.tap import described
 from trouped.actors.wire import codec, neighbours
+from trouped.base.fault_ledger import Ledger
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
 from trouped.storage.maintenance.failed_sync import note_failed_sync
@@ -106,7 +107,8 @@ class Actor(pykka.ThreadingActor):
         by_tag = {tag: self._bound.get(cls, self._reject) for cls, tag in codec.tags.items()}
         self.observer = Observer(self.links, self.shm, context.name, by_tag)
         failpoints.arm(context.run_dir, self.note_progress)
-        self.faults = ActorFaults(self, enabled=context.config.enable_faults)
+        ledger = Ledger(context.run_dir) if context.config.enable_faults else None
+        self.faults = ActorFaults(self, context.name, ledger)
         super().__init__()
 
     def _create_actor_inbox(self) -> Mailbox:  # type: ignore[override]

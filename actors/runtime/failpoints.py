@@ -16,12 +16,12 @@ process, so `3*panic` fires three times in total, across the restarts that it ca
 
 Every failpoint expires. Its terms are stored with a CLOCK_MONOTONIC deadline. After the deadline,
 actors ignore the failpoint and end any sleep that it caused, even if the supervisor is gone.
+The same holds once its entry in the ledger of faults has been ended, as `heal` does.
 """
 
 from __future__ import annotations
 
 import json
-import math
 import mmap
 import os
 import random
@@ -33,6 +33,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
+from trouped.base.fault_ledger import Entry, open_entry
 from trouped.base.records import frozen
 
 FILE: Final = "failpoints"
@@ -184,8 +185,8 @@ class Failpoints:
         self._clock = clock
         self._debugger = debugger
         self._generation = 0
-        self._terms: dict[str, tuple[tuple[Term, ...], float]] = {}
-        """The terms and the deadline of each active failpoint."""
+        self._terms: dict[str, tuple[tuple[Term, ...], float, Entry]] = {}
+        """The terms, the deadline and the ledger's entry of each active failpoint."""
 
     def hit(self, name: str) -> Any:
         """Evaluate a failpoint; return the value of a `return` action.
@@ -196,15 +197,19 @@ class Failpoints:
         if generation != self._generation:
             self._generation = generation
             self._terms = {
-                point: (parse_terms(text), until)
-                for point, (text, until) in json.loads(self._path.read_text()).items()
+                point: (parse_terms(text), until, entry)
+                for point, (text, until, path) in json.loads(self._path.read_text()).items()
+                if (entry := open_entry(Path(path)))
             }
         active = self._terms.get(name)
-        if active is None or self._clock() >= active[1]:
+        if active is None or self._is_over(*active[1:]):
             return None
         return self._act(name, *active)
 
-    def _act(self, name: str, terms: tuple[Term, ...], until: float) -> Any:
+    def _is_over(self, until: float, entry: Entry) -> bool:
+        return self._clock() >= until or entry.has_ended_early
+
+    def _act(self, name: str, terms: tuple[Term, ...], until: float, entry: Entry) -> Any:
         words, slot = self._counts.words, self._counts.slot(name)
         for number, term in enumerate(terms, 1):
             if term.times is not None and words[slot + number] >= term.times:
@@ -212,23 +217,24 @@ class Failpoints:
             words[slot + number] += 1
             if all(self._chance() <= likelihood for likelihood in term.chances):
                 words[slot] += 1
-                return self._do(name, term, until)
+                entry.hit()
+                return self._do(name, term, lambda: self._is_over(until, entry))
         return None
 
-    def _do(self, name: str, term: Term, until: float) -> Any:
+    def _do(self, name: str, term: Term, is_over: Callable[[], bool]) -> Any:
         if term.action == "panic":
             message = name if term.value is None else term.value
             raise FailpointPanicError(f"failpoint panic: {message}")
         if term.action == "print":
             os.write(1, f"failpoint print: {name}\n".encode())
         elif term.action == "sleep":
-            self._wait(term.value / 1000 if isinstance(term.value, int) else 0.0, until)
+            self._wait(term.value / 1000 if isinstance(term.value, int) else 0.0, is_over)
         elif term.action == "break":
             self._break()
         return term.value if term.action == "return" else None
 
-    def _wait(self, left: float, until: float = math.inf) -> None:
-        while left > 0 and self._clock() < until:
+    def _wait(self, left: float, is_over: Callable[[], bool] = lambda: False) -> None:
+        while left > 0 and not is_over():
             self._progress()
             self._sleep(min(left, SLEEP_SLICE_SECONDS))
             left -= SLEEP_SLICE_SECONDS

@@ -5,12 +5,14 @@ queued in its mailbox as a Fault message. Faults that affect the messages betwee
 implemented in transport.local.edge_faults.
 
 Every fault expires. Its duration is the request's `for` field, in seconds and at most
-FOR_SECONDS_MAX, or FOR_SECONDS by default.
+FOR_SECONDS_MAX, or FOR_SECONDS by default. Each is recorded in the ledger under the request's `id`,
+where its hits are counted (base/fault_ledger.py). It ends early if the actor's process does.
 """
 
 from __future__ import annotations
 
 import mmap
+import os
 import random
 import threading
 import time
@@ -20,6 +22,7 @@ from typing import Any, Final, Protocol
 from trouped.actors.messages import Noise
 from trouped.actors.runtime.instrumentation import FLUSH_TAG, Observer
 from trouped.actors.wire import WIRE
+from trouped.base.fault_ledger import REPLACED, Entry, Ledger, LedgerError
 from trouped.base.records import message
 from trouped.transport.local.edge_faults import VERBS, EdgeFaults, Rule
 from trouped.transport.local.streams import Links
@@ -27,6 +30,7 @@ from trouped.transport.local.streams import Links
 FOR_SECONDS: Final = 10.0
 FOR_SECONDS_MAX: Final = 3600.0
 CRASH_SECONDS: Final = 0.05
+SUSPEND_POLL_SECONDS: Final = 0.005
 FLOOD_COUNT: Final = 1000
 FLOOD_MAX: Final = 1_000_000
 HOG_BYTES: Final = 256 << 20
@@ -49,6 +53,10 @@ _TAGS: Final = {cls.__name__: tag for tag, cls in WIRE.items()}
 
 class BadFaultError(ValueError):
     """A fault request is invalid. The error text gives the reason."""
+
+    def answer(self) -> dict[str, Any]:
+        """Return the control response. `invalid` says that repeating the request cannot help."""
+        return {"error": str(self), "invalid": True}
 
 
 def seconds_of(request: Mapping[str, Any]) -> float:
@@ -88,6 +96,7 @@ class Fault:
     """
 
     verb: str
+    entry: Entry
     seconds: float = 0.0
     to: str = ""
     count: int = 0
@@ -130,23 +139,29 @@ def hold_memory(size: int, until: float, release: threading.Event) -> None:
             area.close()
 
 
+def _spin(entry: Entry) -> None:
+    while time.monotonic() < entry.until:
+        pass
+
+
 class ActorFaults:
     """Accepts fault requests for one actor and tracks its active faults."""
 
-    def __init__(self, actor: FaultTarget, *, enabled: bool) -> None:
+    def __init__(self, actor: FaultTarget, name: str, ledger: Ledger | None) -> None:
+        """Without a ledger, every request is refused."""
         self._actor = actor
-        self._enabled = enabled
-        self._resumed = threading.Event()
+        self._name = name
+        self._ledger = ledger
         self._release_memory = threading.Event()
-        self._hang_until = 0.0
+        self._hang_entry: Entry | None = None  # of a hang that waits for its message
         self._hang_tag = 0
-        self._slow_until = 0.0
+        self._slow_entry: Entry | None = None
         self._slow_seconds = 0.0
         self._slow_one_in = 1
         self._slow_seen = 0
         self._verbs: dict[str, Callable[[dict[str, Any], float], dict[str, Any]]] = {
             "crash": self._crash,
-            "suspend": self._suspend,
+            "suspend": self._queue_fault,
             "hang": self._hang,
             "resume": self._resume,
             "slow": self._slow,
@@ -158,7 +173,7 @@ class ActorFaults:
 
     def order(self, request: dict[str, Any]) -> dict[str, Any]:
         """Handle the control command `fault`: {verb, for, ...}. Runs on the control thread."""
-        if not self._enabled:
+        if self._ledger is None:
             return {"error": REFUSED}
         verb = self._verbs.get(str(request.get("verb")))
         if verb is None:
@@ -166,82 +181,106 @@ class ActorFaults:
         try:
             return verb(request, seconds_of(request))
         except BadFaultError as error:
+            return error.answer()
+        except LedgerError as error:
             return {"error": str(error)}
 
     def run_fault(self, fault: Fault) -> None:
-        """Execute a fault on the actor's own thread."""
+        """Execute a fault on the actor's own thread, unless it has ended while it waited."""
+        entry = fault.entry
+        if time.monotonic() >= entry.until:
+            return
+        entry.last_until(time.monotonic() + fault.seconds)
+        if fault.verb == "flood":
+            self._send_noise(fault)
+            return
+        entry.hit()
         if fault.verb == "crash":
             raise InjectedFaultError("told to crash")
-        until = time.monotonic() + fault.seconds
-        if fault.verb == "suspend":
-            while time.monotonic() < until and not self._resumed.wait(0.02):
+        if fault.verb == "hang":
+            _spin(entry)
+        while time.monotonic() < entry.until:
+            time.sleep(SUSPEND_POLL_SECONDS)
+            self._actor.note_progress()
+
+    def _send_noise(self, fault: Fault) -> None:
+        noise = Noise(b"\0" * NOISE_BYTES)
+        for number in range(fault.count):
+            if number % FLOOD_STEP == 0:
+                if fault.entry.has_ended_early:
+                    break
                 self._actor.note_progress()
-        elif fault.verb == "hang":
-            self._spin(until)
-        elif fault.verb == "flood":
-            noise = Noise(b"\0" * NOISE_BYTES)
-            for number in range(fault.count):
-                if number % FLOOD_STEP == 0:
-                    if self._resumed.is_set():
-                        break
-                    self._actor.note_progress()
-                self._actor.links.send(fault.to, noise)
+            self._actor.links.send(fault.to, noise)
+            fault.entry.hit()
+        fault.entry.last_until(time.monotonic())
 
     def before(self, tag: int) -> None:
         """Apply an active `hang` or `slow` fault before a message with this tag is handled."""
         now = time.monotonic()
-        if now >= max(self._slow_until, self._hang_until):
+        hang, slow = (
+            entry if entry is not None and now < entry.until else None
+            for entry in (self._hang_entry, self._slow_entry)
+        )
+        if hang is None and slow is None:
             self._actor.observer.fault = None
-            return
-        if tag == self._hang_tag and now < self._hang_until:
-            until, self._hang_until = self._hang_until, 0.0
-            self._spin(until)
-        if now < self._slow_until and (tag < FLUSH_TAG or self._slow_one_in == 1):
+        if hang is not None and tag == self._hang_tag:
+            hang.hit()
+            _spin(hang)
+        if slow is not None and (tag < FLUSH_TAG or self._slow_one_in == 1):
             if self._slow_seen % self._slow_one_in == 0:
+                slow.hit()
                 time.sleep(self._slow_seconds)
             self._slow_seen += 1
 
-    def _spin(self, until: float) -> None:
-        while time.monotonic() < until and not self._resumed.is_set():
-            pass
-
     # --- fault requests ---------------------------------------------------------------------------
 
+    def _record(
+        self, request: dict[str, Any], seconds: float, suffix: str = "", **options: Any
+    ) -> Entry:
+        assert self._ledger is not None
+        description = request.get("id", ""), request["verb"], self._name + suffix
+        return self._ledger.add(*description, seconds, options, pid=os.getpid())
+
+    def _end(self, *verbs: str) -> None:
+        """End this actor's faults that have one of these verbs."""
+        assert self._ledger is not None
+        self._ledger.end(lambda found: found.pid == os.getpid() and found.verb in verbs)
+
     def _queue_fault(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
-        self._actor.inject(Fault(request["verb"], seconds))
+        self._actor.inject(Fault(request["verb"], self._record(request, seconds), seconds))
         return {"for": seconds}
 
-    def _crash(self, _: dict[str, Any], __: float) -> dict[str, Any]:
+    def _crash(self, request: dict[str, Any], _: float) -> dict[str, Any]:
         """Crash after a short delay, so that the response to this request is sent first."""
-        timer = threading.Timer(CRASH_SECONDS, self._actor.inject, (Fault("crash"),))
+        fault = Fault("crash", self._record(request, FOR_SECONDS_MAX))
+        timer = threading.Timer(CRASH_SECONDS, self._actor.inject, (fault,))
         timer.daemon = True
         timer.start()
         return {"in": CRASH_SECONDS}
 
-    def _suspend(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
-        self._resumed.clear()
-        return self._queue_fault(request, seconds)
-
     def _hang(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         """Make the actor busy-loop, either now or when a message of the requested type arrives."""
         tag = _tag_of(request)
-        self._resumed.clear()
         if not tag:
             return self._queue_fault(request, seconds)
-        self._hang_tag = tag
-        self._hang_until = time.monotonic() + seconds
+        entry = self._record(request, seconds, type=request["type"])
+        if self._hang_entry is not None:
+            self._hang_entry.end(REPLACED)
+        self._hang_tag, self._hang_entry = tag, entry
         self._actor.observer.fault = self.before
         return {"for": seconds, "type": request["type"]}
 
     def _resume(self, _: dict[str, Any], __: float) -> dict[str, Any]:
-        self._hang_until = 0.0
-        self._resumed.set()
+        self._end("suspend", "hang", "flood")
         return {}
 
     def _slow(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         name = "ms" if request.get("p99_ms") is None else "p99_ms"
         wait = number_of(request, name, 10.0, SLOW_SECONDS_MAX * 1000)
-        self._slow_until = time.monotonic() + seconds
+        entry = self._record(request, seconds, "", **{name: wait})
+        if self._slow_entry is not None:
+            self._slow_entry.end(REPLACED)
+        self._slow_entry = entry
         self._slow_one_in = 1 if name == "ms" else SLOW_ONE_IN
         self._slow_seen = 0
         self._slow_seconds = wait / 1000
@@ -253,24 +292,25 @@ class ActorFaults:
         if not to:
             raise BadFaultError("a flood needs a receiver: FROM:TO")
         count = int(number_of(request, "count", FLOOD_COUNT, FLOOD_MAX))
-        self._resumed.clear()
-        self._actor.inject(Fault("flood", to=to, count=count))
+        entry = self._record(request, FOR_SECONDS_MAX, f":{to}", count=count)
+        self._actor.inject(Fault("flood", entry, FOR_SECONDS_MAX, to, count))
         return {"count": count}
 
     def _hog(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         given = request.get("bytes")
         size = HOG_BYTES if given is None else int(given)
         if not 0 < size <= HOG_BYTES_MAX:
-            return {"error": f"a hog takes between 1 and {HOG_BYTES_MAX} bytes, not {size}"}
-        held = (size, time.monotonic() + seconds, self._release_memory)
+            raise BadFaultError(f"a hog takes between 1 and {HOG_BYTES_MAX} bytes, not {size}")
+        entry = self._record(request, seconds, bytes=size)
+        held = (size, entry.until, self._release_memory)
         threading.Thread(target=hold_memory, args=held, name="hog", daemon=True).start()
+        entry.hit()
         return {"for": seconds, "bytes": size}
 
     def _heal(self, _: dict[str, Any], __: float) -> dict[str, Any]:
         self._release_memory.set()
         self._release_memory = threading.Event()
-        self._resumed.set()
-        self._hang_until = self._slow_until = 0.0
+        self._end(*self._verbs)
         faults = self._actor.links.faults
         if faults is not None:
             faults.rules = ()
@@ -278,16 +318,14 @@ class ActorFaults:
 
     def _edge(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         links = self._actor.links
-        now = time.monotonic()
-        rule = Rule(
-            verb=request["verb"],
-            receiver=self._neighbour(request),
-            tag=_tag_of(request),
-            until=now + seconds,
-            ratio=number_of(request, "ratio", 1.0, 1.0),
-            seconds=number_of(request, "ms", 100.0, DELAY_SECONDS_MAX * 1000) / 1000,
-        )
+        receiver, tag = self._neighbour(request), _tag_of(request)
+        ratio = number_of(request, "ratio", 1.0, 1.0)
+        ms = number_of(request, "ms", 100.0, DELAY_SECONDS_MAX * 1000)
+        options = {name: request[name] for name in ("type", "ratio", "ms") if request.get(name)}
+        entry = self._record(request, seconds, f":{receiver}", **options)
+        rule = Rule(request["verb"], receiver, tag, entry.until, ratio, ms / 1000, entry.hit)
         faults = links.faults or EdgeFaults(time.monotonic, random.SystemRandom().random)
+        now = time.monotonic()
         faults.rules = (*(old for old in faults.rules if old.until > now), rule)
         links.faults = faults
         return {"for": seconds}

@@ -78,17 +78,6 @@ class TransportState(SharedState):
     mean that some member's release is unknown.
     """
 
-    faults = Slot(
-        Cell.SHARED + 4,
-        readers="raft node",
-        ordering=Ordering.NONE,
-        if_stale="An injected fault takes effect one loop iteration later.",
-        why_shared=(
-            "Polled per loop iteration; a message would need a replay after every restart."
-        ),
-    )
-    """1 while network faults are injected. All peer traffic then passes through the transport."""
-
     def peers(self) -> list[PeerStatus]:
         """Return the status of each peer.
 

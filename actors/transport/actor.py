@@ -20,9 +20,8 @@ database does not list yet announce themselves (transport/peers/membership/annou
 
 from __future__ import annotations
 
-import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -45,14 +44,15 @@ from trouped.actors.peering.admission import check_own_data
 from trouped.actors.peering.joining import has_join_info, read_join_info
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, is_marked, mark
 from trouped.actors.runtime.base import Actor, handles, run
-from trouped.actors.runtime.faults import DELAY_SECONDS_MAX, BadFaultError, number_of, seconds_of
 from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import DirectStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import PeerStatus, TransportStateWriter
+from trouped.actors.transport import link_faults
 from trouped.actors.transport.debug_service import DebugService
 from trouped.actors.transport.joins import Joins
+from trouped.base.fault_ledger import Ledger
 from trouped.base.records import replaced
 from trouped.storage.db.database import exists
 from trouped.storage.fs.failures import LostDataError
@@ -61,6 +61,7 @@ from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import Handler
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.peers.debug_relay import DebugRelay
+from trouped.transport.peers.faults import Faults
 from trouped.transport.peers.frame import Reason, pack_version
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings, Received
@@ -98,10 +99,6 @@ They are added to the transport's own totals of bytes sent, bytes received and p
 """
 
 
-class FaultsDisabledError(ValueError):
-    """A fault was requested on a member that was started without --enable-faults."""
-
-
 class Transport(Actor):
     """The actor that connects this member's other actors to its peers."""
 
@@ -134,37 +131,15 @@ class Transport(Actor):
         self._next_warning = time.monotonic() + UNHEALTHY_SECONDS
         self._round_trips = round_trips(self.shm)
         self._direct = DirectStatus(self.shm)
-        self._faults_lock = threading.Lock()
         self._published_totals = [0] * (len(_COUNTED) + len(Reason))
         self._published_names: dict[int, str] = {}
-        self._shared.active_peers = self._shared.standing = self._shared.faults = 0
+        self._shared.active_peers = self._shared.standing = 0
 
     def control_verbs(self) -> dict[str, Handler]:
         """Return the control commands: `peers` for statistics, and the link faults."""
-        return {
-            "peers": lambda _: self.stats(),
-            "cut": self._fault(
-                lambda request: {
-                    side: True
-                    for side, value in (("cut_in", "in"), ("cut_out", "out"))
-                    if request.get("direction", "both") in (value, "both")
-                }
-            ),
-            "pause": self._fault(lambda _: {"paused": True}),
-            "resume": self._fault(lambda _: {"paused": False}),
-            "delay": self._fault(
-                lambda request: {
-                    "delay_seconds": number_of(request, "seconds", 0.1, DELAY_SECONDS_MAX)
-                }
-            ),
-            "drop": self._fault(
-                lambda request: {"drop_ratio": number_of(request, "ratio", 1.0, 1.0)}
-            ),
-            "duplicate": self._fault(
-                lambda request: {"duplicate_ratio": number_of(request, "ratio", 1.0, 1.0)}
-            ),
-            "mend": self._fault(lambda _: None),
-        }
+        enabled = self.context.config.enable_faults
+        faults = link_faults.commands(lambda: self._peers, enabled=enabled)
+        return {"peers": lambda _: self.stats(), **faults}
 
     # ---- from the member to its peers ----
 
@@ -284,18 +259,6 @@ class Transport(Actor):
         if self.send("raft-node", PeerPlaces(*columns)):
             self._direct_addresses = direct_addresses
 
-    def _publish_faults(self, now: float) -> None:
-        """Publish in shared memory whether any faults are injected. Any thread may call this.
-
-        While faults are injected, the raft node avoids its direct connections and sends through the
-        transport, where the faults apply.
-        """
-        assert self._peers is not None
-        with self._faults_lock:
-            faults = self._peers.faults
-            broken = self.links.faults is not None or any(faults.of(p, now) for p in faults.table)
-            self._shared.faults = int(broken)
-
     # ---- timers ----
 
     @handles(Tick)
@@ -315,7 +278,6 @@ class Transport(Actor):
         if unreachable:
             self._report_links(unreachable, [])
         self._send_direct_addresses()
-        self._publish_faults(now)
         if now >= self._next_warning:
             self._next_warning = now + UNHEALTHY_SECONDS
             self._log_unhealthy()
@@ -446,7 +408,8 @@ class Transport(Actor):
             settings = self._settings(member_id, cluster_id, sockets)
             if config.speaks_peer_tls:
                 settings = self._with_tls(settings)
-            self._peers = Peers(settings, self.actor_inbox, self.log)
+            faults = Faults(Ledger(self.context.run_dir)) if config.enable_faults else None
+            self._peers = Peers(settings, self.actor_inbox, self.log, faults)
             self._peers.heard_directly = self._raft.heard_seconds
             run_dir, data_dir = self.context.run_dir, self.context.data_dir
             serve = DebugService(self.context, self.shm, self.log).serve
@@ -575,40 +538,6 @@ class Transport(Actor):
                 "inbound": direct[DirectMetric.INBOUND],
             }
         return stats
-
-    def _fault(self, change: Callable[[dict[str, Any]], dict[str, Any] | None]) -> Handler:
-        """Return a control handler that applies `change` to the injected faults of some links.
-
-        A request may contain `peer` (a member id, as a number or in hexadecimal, or a name; the
-        default is all peers) and `for` (the duration in seconds). If `change` returns None, the
-        faults are removed.
-        """
-
-        def handle(request: dict[str, Any]) -> dict[str, Any]:
-            if not self.context.config.enable_faults:
-                raise FaultsDisabledError("start the member with --enable-faults")
-            peers = self._peers
-            now = time.monotonic()
-            try:
-                fields = change(request)
-                if fields and any(fields.values()):
-                    fields["until"] = now + seconds_of(request)
-            except BadFaultError as error:
-                return {"error": str(error)}
-            if peers is None:
-                if fields is None:
-                    return {"peers": []}
-                raise LookupError("the transport has no peer links yet")
-            chosen = peers.find(request.get("peer"))
-            for peer in chosen:
-                if fields is None:
-                    peers.faults.mend(peer)
-                else:
-                    peers.faults.change(peer, now, **fields)
-            self._publish_faults(now)
-            return {"peers": [f"{peer:x}" for peer in chosen]}
-
-        return handle
 
     def on_stop(self) -> None:
         """Close all connections to peers. Runs on the actor's thread."""

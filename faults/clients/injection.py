@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from trouped.faults.clients.rules import Rule, Rules
 from trouped.faults.clients.spec import ClientFault
+from trouped.faults.listing import listing
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.peek import ask_actor
 from trouped.transport.local.run_directory import KEY_FILE
@@ -33,8 +34,7 @@ def inject(views: Sequence[MemberView], fault: ClientFault) -> dict[str, Any]:
     if not all((view.run_dir / KEY_FILE).exists() for view in views):
         raise ObserveError("start the member with --enable-faults")
     if fault.verb == "list":
-        rules = {rule.id: rule for view in views for rule in Rules(view.run_dir).active()}
-        return {"faults": [rule.describe() for rule in rules.values()]}
+        return _list(views)
     if fault.verb == "clear":
         return _clear(views, fault.target)
     if fault.verb == "fill-quota":
@@ -52,6 +52,15 @@ def inject(views: Sequence[MemberView], fault: ClientFault) -> dict[str, Any]:
     return found
 
 
+def _list(views: Sequence[MemberView]) -> dict[str, Any]:
+    """List the faults of all kinds. A rule that the members share is listed once."""
+    found = [listing(view) for view in views]
+    return {
+        part: list({(f["id"], f["target"]): f for one in found for f in one[part]}.values())
+        for part in ("faults", "ended")
+    }
+
+
 def _fill_quota(view: MemberView, fault: ClientFault) -> dict[str, Any]:
     rules = Rules(view.run_dir)
     rule = rules.add(fault)
@@ -60,6 +69,7 @@ def _fill_quota(view: MemberView, fault: ClientFault) -> dict[str, Any]:
     except ObserveError:
         rules.remove(rule)
         raise
+    rule.claim()  # its one hit is the alarm
     return {"id": rule.id, **fault.options()}
 
 
@@ -70,7 +80,7 @@ def _clear(views: Sequence[MemberView], wanted: str) -> dict[str, Any]:
         rules = Rules(view.run_dir)
         chosen = [rule for rule in rules.active() if wanted in ("", rule.id)]
         for rule in chosen:
-            rules.remove(rule)
+            rules.end(rule)
         if any(rule.fault.verb == "fill-quota" for rule in chosen):
             _run(view, QUOTA_GATEWAY, "disarm-alarm")
         cleared += chosen

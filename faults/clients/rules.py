@@ -15,9 +15,10 @@ import mmap
 import os
 import time
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from trouped.base.records import frozen
+from trouped.base.fault_ledger import ON_REQUEST, Ledger, Record
+from trouped.base.records import frozen, replaced
 from trouped.faults.clients.spec import ClientFault, parse
 from trouped.observe.member_view import ObserveError
 
@@ -59,11 +60,10 @@ class Rule:
         finally:
             os.close(descriptor)
 
-    def describe(self) -> dict[str, Any]:
-        """Return the rule as `troupectl fault list --json` shows it."""
-        left = round(max(0.0, self.until - time.monotonic()), 1)
-        state = {"hits": self.hits, "seconds_left": left}
-        return {"id": self.id, "verb": self.fault.verb, **self.fault.options(), **state}
+    def record(self) -> Record:
+        """Return the rule in the form in which the ledger holds other faults."""
+        description = self.id, self.fault.verb, "", self.fault.options(), self.began, 0
+        return Record(self.hits_file, self.hits, self.until, "", *description)
 
 
 class Rules:
@@ -104,7 +104,7 @@ class Rules:
         now = time.monotonic()
         for old in self._read():
             if old.until <= now:
-                self.remove(old)
+                self.end(old)
         if len(self.active()) >= RULES_MAX:
             raise ObserveError(f"{RULES_MAX} client faults are active; clear some first")
         name = twin.id if twin else os.urandom(4).hex()
@@ -119,8 +119,22 @@ class Rules:
         self._stamp[:] = os.urandom(_STAMP_BYTES)
         return rule
 
+    def records(self) -> list[Record]:
+        """Return the active rules, and the expired ones that have not moved to the ledger yet."""
+        return [rule.record() for rule in self._read()]
+
+    def end(self, rule: Rule) -> None:
+        """End a rule, and keep its hits in the ledger. Raises LedgerError."""
+        record, now = rule.record(), time.monotonic()
+        if now < rule.until:
+            record = replaced(record, until=now, reason=ON_REQUEST)
+        try:
+            Ledger(self._folder.parent).store(record)
+        finally:
+            self.remove(rule)
+
     def remove(self, rule: Rule) -> None:
-        """End a rule."""
+        """Delete a rule without a trace."""
         rule.hits_file.with_suffix(".json").unlink(missing_ok=True)
         rule.hits_file.unlink(missing_ok=True)
         self._stamp[:] = os.urandom(_STAMP_BYTES)

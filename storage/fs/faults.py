@@ -8,6 +8,7 @@ object; an absent or empty file means a healthy disk:
     {"write_errno": 28}       every write to the Raft log fails with this error (28 is ENOSPC)
     {"growth_errno": 28}      every write that extends a file fails, as on a full disk
     {"actor": "snapshotter"}  combined with the others: only this actor is affected
+    {"entry": "PATH"}         combined with the others: the ledger's entry that counts the hits
 
 As on a real full disk, allocated space can still be written, and removing a file frees its space.
 This lets the applier's ballast file work. Here the freed space is available only to the process
@@ -31,6 +32,7 @@ from typing import Any, Final
 
 import apsw
 
+from trouped.base.fault_ledger import open_entry
 from trouped.storage.fs.files import ACTOR_VARIABLE, OsFiles
 
 BLOCK_BYTES: Final = 512
@@ -50,20 +52,26 @@ class FaultyDisk:
 
     def wait(self) -> None:
         """Sleep for the injected sync delay, if there is one."""
-        if seconds := self._faults().get("sync_seconds"):
+        faults = self._faults()
+        if seconds := faults.get("sync_seconds"):
+            _hit(faults)
             time.sleep(float(seconds))
 
     def fail(self, fault: str) -> None:
         """Raise OSError if the control file sets an errno for this fault."""
-        if number := self._faults().get(fault):
+        faults = self._faults()
+        if number := faults.get(fault):
+            _hit(faults)
             raise OSError(int(number), os.strerror(int(number)))
 
     def grow(self, count: int) -> None:
         """Account for a file growing by `count` bytes. Raises OSError if the disk is full."""
-        number = self._faults().get("growth_errno")
+        faults = self._faults()
+        number = faults.get("growth_errno")
         if not number:
             return
         if count > self._freed_bytes:
+            _hit(faults)
             raise OSError(int(number), os.strerror(int(number)))
         self._freed_bytes -= count
 
@@ -89,6 +97,11 @@ class FaultyDisk:
         if version != self._control_version:
             self._control_version, self._freed_bytes = version, 0
         return faults
+
+
+def _hit(faults: dict[str, Any]) -> None:
+    if "entry" in faults and (entry := open_entry(Path(faults["entry"]))):
+        entry.hit()
 
 
 @cache

@@ -42,6 +42,7 @@ from trouped.actors.runtime.failpoints import (
     parse_terms,
 )
 from trouped.actors.runtime.faults import REFUSED, seconds_of
+from trouped.base.fault_ledger import REPLACED, Entry, Ledger, LedgerError
 from trouped.net.go_syntax import SECOND, parse_duration
 from trouped.net.urls import split_host_port
 from trouped.supervisor.config.errors import StartError
@@ -85,7 +86,8 @@ class FailpointTable:
         self._path.write_text("{}")
         self._counts = Counts(run_dir / FILE, create=True)
         self._lock = threading.Lock()
-        self._active: dict[str, tuple[str, float]] = {}
+        self._active: dict[str, tuple[str, float, Entry]] = {}
+        self._ledger = Ledger(run_dir)
         self._seconds = seconds
         self._clock = clock
 
@@ -100,9 +102,12 @@ class FailpointTable:
                 _require_known(name)
                 try:
                     parse_terms(_in_milliseconds(text))
-                except FailpointTermError as error:
+                    entry = self._ledger.add("", "failpoint", name, self._seconds, {"terms": text})
+                except (FailpointTermError, LedgerError) as error:
                     raise FailpointRefusedError(str(error)) from None
-                self._active[name] = text, self._clock() + self._seconds
+                if name in self._active:
+                    self._active[name][2].end(REPLACED)
+                self._active[name] = text, self._clock() + self._seconds, entry
                 slot = self._counts.slot(name)
                 for index in range(slot, slot + SLOT_WORDS):
                     self._counts.words[index] = 0
@@ -113,8 +118,9 @@ class FailpointTable:
         with self._lock:
             _require_known(name)
             self._forget_expired()
-            if self._active.pop(name, None) is None:
+            if name not in self._active:
                 raise FailpointRefusedError(DISABLED)
+            self._active.pop(name)[2].end()
             self._publish()
 
     def status(self, name: str) -> tuple[str, int]:
@@ -133,17 +139,19 @@ class FailpointTable:
         """Return a `name=terms` line for every failpoint."""
         with self._lock:
             self._forget_expired()
-            terms = {name: text for name, (text, _) in self._active.items()}
+            terms = {name: text for name, (text, *_) in self._active.items()}
             return "".join(f"{name}={terms.get(name, '')}\n" for name in sorted(POINTS))
 
     def _forget_expired(self) -> None:
-        """Remove expired failpoints from the table.
+        """Remove the failpoints that have expired or were healed.
 
-        The actors need not be told, because they check the expiry times themselves.
+        The actors need not be told, because they check both themselves.
         """
         now = self._clock()
         self._active = {
-            name: (text, end) for name, (text, end) in self._active.items() if now < end
+            name: (text, end, entry)
+            for name, (text, end, entry) in self._active.items()
+            if now < end and not entry.has_ended_early
         }
 
     def _publish(self) -> None:
@@ -153,7 +161,10 @@ class FailpointTable:
         the file is written, so an actor that sees the new number also finds the new file.
         """
         partial = self._path.with_suffix(".new")
-        terms = {name: (_in_milliseconds(text), end) for name, (text, end) in self._active.items()}
+        terms = {
+            name: (_in_milliseconds(text), end, str(entry.path))
+            for name, (text, end, entry) in self._active.items()
+        }
         partial.write_text(json.dumps(terms))
         partial.rename(self._path)
         self._counts.words[0] += 1

@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ from trouped.actors.runtime.faults import (
     number_of,
     seconds_of,
 )
+from trouped.base.fault_ledger import ON_REQUEST, REPLACED, Entry, Ledger, LedgerError
 from trouped.supervisor.faults import pidfd
 
 DISK_FILE: Final = "disk-faults"
@@ -34,6 +36,8 @@ SYNCING: Final = ("raft-node", "applier", "snapshotter")
 The raft node syncs the Raft log, the applier syncs when the SQLite WAL is reset, and the
 snapshotter syncs at WAL checkpoints.
 """
+Recorder = Callable[..., Entry]
+"""Adds the requested fault to the ledger, given (seconds, options, pid=…)."""
 
 
 class SupervisorFaults:
@@ -45,51 +49,72 @@ class SupervisorFaults:
     def __init__(self, run_dir: Path, pid_of: Callable[[str], int], *, enabled: bool) -> None:
         self._disk = run_dir / DISK_FILE
         self._pid_of = pid_of
-        self._enabled = enabled
-        self._disk_number = 0
-        self._crashing: dict[str, float] = {}
-        self._frozen: dict[str, tuple[int, threading.Timer]] = {}
+        self._ledger = Ledger(run_dir) if enabled else None
+        self._disk_entry: Entry | None = None
+        self._crashing: dict[str, Entry] = {}
+        self._frozen: dict[str, tuple[int, threading.Timer, Entry]] = {}
         self._lock = threading.Lock()
-        """Guards `_frozen`, which timer threads also modify."""
+        """Guards `_frozen` and the disk fault, which timer threads also modify."""
 
     def order(self, request: dict[str, Any]) -> dict[str, Any]:
         """Handle the `fault` control command: inject the fault that `request` describes.
 
         The request's keys are `verb` (the kind of fault), `actor`, `for` (the duration in seconds),
-        `ms` and `at_start`. The reply holds the `pid` that was signalled, the duration `for`, or an
-        `error`. The fsync faults may be limited to one actor, but `disk-full` always applies to the
-        whole member.
+        `ms`, `at_start` and `id`. The reply holds the `pid` that was signalled, the duration `for`,
+        or an `error`. The fsync faults may be limited to one actor, but `disk-full` always applies
+        to the whole member.
         """
-        if not self._enabled:
+        if self._ledger is None:
             return {"error": REFUSED}
         try:
             return self._inject(request.get("verb"), request, seconds_of(request))
         except BadFaultError as error:
+            return error.answer()
+        except LedgerError as error:
             return {"error": str(error)}
 
+    def exited(self, name: str, pid: int, *, was_stuck: bool) -> None:
+        """Record that the faults of a child's process have ended with it."""
+        if self._ledger is not None:
+            reason = f"the watchdog killed {name} as stuck" if was_stuck else f"{name} exited"
+            self._ledger.end(lambda found: found.pid == pid, reason)
+
     def _inject(self, verb: Any, request: dict[str, Any], seconds: float) -> dict[str, Any]:
+        assert self._ledger is not None
+        actor = str(request.get("actor") or "")
+        record = partial(self._ledger.add, request.get("id", ""), verb, actor)
         if verb in ("kill", "freeze", "resume"):
-            return self._signal(str(verb), str(request.get("actor")), seconds)
+            return self._signal(verb, actor, seconds, record)
         if verb == "crash" and request.get("at_start"):
-            return self._crash_at_start(str(request.get("actor")), seconds)
+            return self._crash_at_start(actor, seconds, record)
         if verb == "heal":
-            self._crashing.clear()
-            for actor in tuple(self._frozen):
-                self._thaw(actor)
+            self._heal()
+            return {}
+        ms = number_of(request, "ms", 100.0, FOR_SECONDS_MAX * 1000)
         disk_faults: dict[Any, dict[str, Any]] = {
-            "fsync-slow": {
-                "sync_seconds": number_of(request, "ms", 100.0, FOR_SECONDS_MAX * 1000) / 1000
-            },
+            "fsync-slow": {"sync_seconds": ms / 1000},
             "fsync-fail": {"sync_errno": errno.EIO},
             "disk-full": {"growth_errno": errno.ENOSPC},
-            "heal": {},
         }
         if verb not in disk_faults:
-            return {"error": f"no such fault: {verb!r}"}
-        actor = "" if verb == "heal" else request.get("actor") or ""
-        return self._break_disk(
-            disk_faults[verb] | self._actor_filter(str(verb), str(actor)), seconds
-        )
+            raise BadFaultError(f"no such fault: {verb!r}")
+        order = disk_faults[verb] | self._actor_filter(verb, actor)
+        self._break_disk(order, record(seconds, {"ms": ms} if verb == "fsync-slow" else {}))
+        return {"for": seconds}
+
+    def _heal(self) -> None:
+        """End every fault that no actor holds, including link faults and failpoints."""
+        assert self._ledger is not None
+        self._ledger.end(lambda found: not found.pid)
+        for actor in tuple(self._frozen):
+            self._thaw(actor)
+        self._heal_disk(self._disk_entry)
+
+    def _pid(self, actor: str) -> int:
+        try:
+            return self._pid_of(actor)
+        except KeyError:
+            raise BadFaultError(f"no actor {actor!r}") from None
 
     def _actor_filter(self, verb: str, actor: str) -> dict[str, Any]:
         """Return the fields that limit a disk fault to one actor. Raises BadFaultError."""
@@ -97,10 +122,7 @@ class SupervisorFaults:
             return {}
         if verb == "disk-full":
             raise BadFaultError("disk-full applies to the whole member, not to one actor")
-        try:
-            self._pid_of(actor)
-        except KeyError:
-            raise BadFaultError(f"no actor {actor!r}") from None
+        self._pid(actor)
         if actor not in SYNCING:
             raise BadFaultError(f"{verb} does not apply to {actor}: it syncs no file")
         return {"actor": actor}
@@ -110,47 +132,66 @@ class SupervisorFaults:
 
         Thread-safe.
         """
-        return time.monotonic() < self._crashing.get(actor, 0.0)
+        entry = self._crashing.get(actor)
+        if entry is None or time.monotonic() >= entry.until:
+            return False
+        entry.hit()
+        return True
 
-    def _crash_at_start(self, actor: str, seconds: float) -> dict[str, Any]:
+    def _crash_at_start(self, actor: str, seconds: float, record: Recorder) -> dict[str, Any]:
         """Kill an actor, and make every restart of it crash at startup for the next `seconds`."""
-        try:
-            self._pid_of(actor)
-        except KeyError:
-            return {"error": f"no actor {actor!r}"}
-        self._crashing[actor] = time.monotonic() + seconds
-        self._signal("kill", actor, seconds)  # if it is not running, it is about to start anyway
+        self._pid(actor)
+        earlier, self._crashing[actor] = (
+            self._crashing.get(actor),
+            record(seconds, {"at_start": True}),
+        )
+        if earlier is not None:
+            earlier.end(REPLACED)
+        if (process := self._open(actor)) is not None:  # or else it is about to start anyway
+            _send(process[1], signal.SIGKILL)
+            os.close(process[1])
         return {"for": seconds}
 
-    def _signal(self, verb: str, actor: str, seconds: float) -> dict[str, Any]:
-        try:
-            pid = self._pid_of(actor)
-        except KeyError:
-            return {"error": f"no actor {actor!r}"}
+    def _open(self, actor: str) -> tuple[int, int] | None:
+        """Return an actor's pid and a pidfd for it, or None if it does not run."""
+        pid = self._pid(actor)
         try:
             descriptor = pidfd.open_process(pid) if pid else -1
         except ProcessLookupError:
-            descriptor = -1
-        if descriptor < 0 or self._pid_of(actor) != pid:
+            return None
+        if descriptor >= 0 and self._pid(actor) != pid:
+            os.close(descriptor)
+            return None
+        return (pid, descriptor) if pid else None
+
+    def _signal(self, verb: str, actor: str, seconds: float, record: Recorder) -> dict[str, Any]:
+        if (process := self._open(actor)) is None:
             return {"error": f"{actor} does not run"}
-        if verb != "kill":
-            self._thaw(actor)  # cancel any earlier freeze
-        if verb == "freeze":
-            _send(descriptor, signal.SIGSTOP)
-            self._thaw_later(actor, descriptor, seconds)
-            return {"pid": pid, "for": seconds}
-        _send(descriptor, signal.SIGKILL if verb == "kill" else signal.SIGCONT)
-        os.close(descriptor)
+        pid, descriptor = process
+        try:
+            if verb == "freeze":
+                self._freeze(actor, record(seconds, pid=pid), os.dup(descriptor))
+                return {"pid": pid, "for": seconds}
+            if verb == "kill":
+                record(0.0).hit()
+            else:
+                self._thaw(actor)
+            _send(descriptor, signal.SIGKILL if verb == "kill" else signal.SIGCONT)
+        finally:
+            os.close(descriptor)
         return {"pid": pid}
 
-    def _thaw_later(self, actor: str, descriptor: int, seconds: float) -> None:
-        timer = threading.Timer(seconds, self._thaw, (actor, descriptor))
+    def _freeze(self, actor: str, entry: Entry, descriptor: int) -> None:
+        self._thaw(actor, reason=REPLACED)
+        _send(descriptor, signal.SIGSTOP)
+        entry.hit()
+        timer = threading.Timer(entry.until - time.monotonic(), self._thaw, (actor, descriptor))
         timer.daemon = True
         with self._lock:
-            self._frozen[actor] = descriptor, timer
+            self._frozen[actor] = descriptor, timer, entry
         timer.start()
 
-    def _thaw(self, actor: str, only: int | None = None) -> None:
+    def _thaw(self, actor: str, only: int | None = None, reason: str = ON_REQUEST) -> None:
         """Resume an actor that a `freeze` fault has stopped.
 
         Each freeze has its own pidfd for the actor, so the pidfd identifies the freeze. If `only`
@@ -162,24 +203,29 @@ class SupervisorFaults:
             if frozen is None or only not in (None, frozen[0]):
                 return
             del self._frozen[actor]
-            descriptor, timer = frozen
+            descriptor, timer, entry = frozen
+            entry.end(reason)
             timer.cancel()
             _send(descriptor, signal.SIGCONT)
             os.close(descriptor)
 
-    def _break_disk(self, order: dict[str, Any], seconds: float) -> dict[str, Any]:
-        partial = self._disk.with_suffix(".new")
-        partial.write_text(json.dumps(order))
-        partial.rename(self._disk)
-        self._disk_number += 1
-        timer = threading.Timer(seconds, self._heal_disk, (self._disk_number,))
+    def _break_disk(self, order: dict[str, Any], entry: Entry) -> None:
+        """Replace the current disk fault."""
+        with self._lock:
+            new = self._disk.with_suffix(".new")
+            new.write_text(json.dumps(order | {"entry": str(entry.path)}))
+            new.rename(self._disk)
+            if self._disk_entry is not None:
+                self._disk_entry.end(REPLACED)
+            self._disk_entry = entry
+        timer = threading.Timer(entry.until - time.monotonic(), self._heal_disk, (entry,))
         timer.daemon = True
         timer.start()
-        return {"for": seconds}
 
-    def _heal_disk(self, number: int) -> None:
-        if number == self._disk_number:
-            self._disk.unlink(missing_ok=True)
+    def _heal_disk(self, entry: Entry | None) -> None:
+        with self._lock:
+            if entry is self._disk_entry:
+                self._disk.unlink(missing_ok=True)
 
 
 def _send(descriptor: int, number: signal.Signals) -> None:

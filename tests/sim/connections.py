@@ -195,9 +195,8 @@ class SimHandshakes:
         """See Handshakes."""
         return self.descriptor.take()
 
-    def take_inbound(self, *, takes: bool) -> list[Inbound]:
+    def take_inbound(self) -> list[Inbound]:
         """See Handshakes."""
-        assert takes
         return self.inbox.take()
 
     def dial(self, peer_address: PeerAddress, lane: int) -> None:

@@ -29,7 +29,7 @@ class Rule:
 
     The rule matches messages to `receiver` ("" for all) with type `tag` (0 for all). It applies
     `verb` to the fraction `ratio` of those messages, and a delay lasts `seconds`. The rule expires
-    at `until` (CLOCK_MONOTONIC, in seconds).
+    at `until` (CLOCK_MONOTONIC, in seconds). `hit` counts a message that it has affected.
     """
 
     verb: Verb
@@ -38,6 +38,7 @@ class Rule:
     until: float
     ratio: float = 1.0
     seconds: float = 0.0
+    hit: Callable[[], None] = lambda: None
 
 
 @slotted
@@ -59,7 +60,6 @@ class EdgeFaults:
         self._chance = chance
         self._held: dict[str, deque[_Held]] = {}
         self.rules: tuple[Rule, ...] = ()
-        self.hit = 0
 
     @property
     def idle(self) -> bool:
@@ -82,7 +82,7 @@ class EdgeFaults:
             else:
                 transmit(frame)
             return
-        self.hit += 1
+        rule.hit()
         if rule.verb == "delay":
             self._hold(receiver, _Held(now + rule.seconds, stream, frame, transmit))
         elif rule.verb == "duplicate":

@@ -5,33 +5,27 @@ incoming ones, so a cut can be one-way. A pause holds outgoing messages in the s
 most one election timeout. Only a pause affects the DEBUG lane, so that a member that is cut off can
 still be watched and healed from the status page of another.
 
-The faults are kept in a table, keyed by the peer's member id. The table is written by the thread
-that serves control requests, such as those of troupectl, and is read by the transport actor's
-thread. Each change replaces the whole table in one assignment, so the reader never sees a partial
-update. Without faults, the only overhead is a check that the table is empty.
+The faults are entries of the ledger (base/fault_ledger.py), one for each peer. The transport
+applies them to its ZeroMQ links, and the raft node to its direct connections, so they outlast a
+restart of either. Without faults, the only overhead is a check that the table is empty.
 """
 
 from __future__ import annotations
 
+import random
 from collections.abc import Mapping
-from math import inf
-from typing import Any
+from types import MappingProxyType
+from typing import Any, Final
 
+from trouped.base.fault_ledger import REPLACED, Entry, Ledger, Record, open_entry
 from trouped.base.records import frozen
 
-FIELDS = {
-    "cut_in": "cut",
-    "cut_out": "cut",
-    "paused": "pause",
-    "delay_seconds": "delay",
-    "drop_ratio": "drop",
-    "duplicate_ratio": "duplicate",
-}
+VERBS: Final = ("cut", "pause", "delay", "drop", "duplicate")
 
 
 @frozen
 class Fault:
-    """The faults injected into the traffic with one peer."""
+    """The faults injected into the traffic with one peer. `entries` has the entry of each field."""
 
     cut_in: bool = False
     cut_out: bool = False
@@ -39,35 +33,102 @@ class Fault:
     delay_seconds: float = 0.0
     drop_ratio: float = 0.0
     duplicate_ratio: float = 0.0
+    entries: Mapping[str, Entry] = MappingProxyType({})
 
-    @property
-    def verbs(self) -> list[str]:
-        """The verbs of `troupectl fault` that inject the faults that are set."""
-        return sorted({verb for field, verb in FIELDS.items() if getattr(self, field)})
+    def copies_to_send(self) -> int:
+        """Return how often to send the next message: 0, 1 or 2 times. Counts the hits."""
+        if self._hits("cut_out", self.cut_out) or self._hits("drop_ratio", self.drop_ratio):
+            return 0
+        self._hits("paused", self.paused)
+        self._hits("delay_seconds", bool(self.delay_seconds))
+        return 2 if self._hits("duplicate_ratio", self.duplicate_ratio) else 1
+
+    def admits(self, messages: int) -> bool:
+        """Return whether incoming messages get through. Counts the hits."""
+        if self.cut_in:
+            self.entries["cut_in"].hit(messages)
+        return not self.cut_in
+
+    def _hits(self, field: str, chance: float) -> bool:
+        is_hit = random.random() < chance
+        if is_hit:
+            self.entries[field].hit()
+        return is_hit
+
+
+def _fields(record: Record) -> dict[str, Any]:
+    """Return the fields of `Fault` that an entry sets."""
+    options = record.options
+    match record.verb:
+        case "cut":
+            direction = options.get("direction", "both")
+            return {f"cut_{side}": True for side in ("in", "out") if direction in (side, "both")}
+        case "pause":
+            return {"paused": True}
+        case "delay":
+            return {"delay_seconds": options["ms"] / 1000}
+    return {f"{record.verb}_ratio": options["ratio"]}
 
 
 class Faults:
-    """The network faults injected into this member's traffic with its peers, by member id."""
+    """The network faults injected into this member's traffic with its peers.
 
-    def __init__(self) -> None:
-        self.table: Mapping[int, Mapping[str, tuple[Any, float]]] = {}
-        """By peer and field of `Fault`: its value, and when it expires (monotonic seconds)."""
+    One thread may change them while others read, because `table` is replaced in one assignment.
+    """
+
+    def __init__(self, ledger: Ledger | None = None) -> None:
+        """Without a ledger, there are no faults and none can be added."""
+        self.table: Mapping[int, list[tuple[str, dict[str, Any], Entry]]] = {}
+        """By member id, the verb, fields and entry of each fault. Some may have ended."""
+        self._ledger = ledger
+        self._version = b""
+        self.refresh()
 
     def of(self, peer: int, now: float) -> Fault | None:
         """Return the faults on the link to a peer, or None if none is active."""
-        settings = self.table.get(peer, {})
-        active = {field: value for field, (value, until) in settings.items() if now < until}
-        return Fault(**active) if active else None
+        values: dict[str, Any] = {}
+        entries: dict[str, Entry] = {}
+        for _, fields, entry in self.table.get(peer, ()):
+            if now < entry.until:
+                values |= fields
+                entries |= dict.fromkeys(fields, entry)
+        return Fault(**values, entries=entries) if values else None
 
-    def change(self, peer: int, now: float, until: float = inf, **fields: Any) -> None:
-        """Set some fields of one peer's fault. Only the control thread may call this."""
-        settings = {**self.table.get(peer, {}), **{f: (v, until) for f, v in fields.items()}}
-        active = {
-            field: (value, end) for field, (value, end) in settings.items() if value and now < end
-        }
-        others = {other: kept for other, kept in self.table.items() if other != peer}
-        self.table = others | {peer: active} if active else others
+    def verbs(self, peer: int, now: float) -> list[str]:
+        """Return the verbs of the faults that are active on the link to a peer."""
+        return sorted({verb for verb, _, entry in self.table.get(peer, ()) if now < entry.until})
 
-    def mend(self, peer: int) -> None:
-        """Remove all faults from the link to one peer. Only the control thread may call this."""
-        self.table = {other: kept for other, kept in self.table.items() if other != peer}
+    def refresh(self) -> None:
+        """Read the ledger again if a fault has been added to it."""
+        if self._ledger is None or self._ledger.version == self._version:
+            return
+        self._version = self._ledger.version
+        table: dict[int, list[tuple[str, dict[str, Any], Entry]]] = {}
+        for record in self._ledger.active():
+            if "peer" in record.options and (entry := open_entry(record.path)):
+                peer = int(record.options["peer"], 16)
+                table.setdefault(peer, []).append((record.verb, _fields(record), entry))
+        self.table = table
+
+    def add(
+        self, fault_id: str, verb: str, peer: tuple[int, str], seconds: float, **options: Any
+    ) -> None:
+        """Inject a fault into the link to a peer (id, name). Raises LedgerError.
+
+        It replaces an earlier fault of the same kind on that link.
+        """
+        assert self._ledger is not None
+        options["peer"] = hexadecimal = f"{peer[0]:x}"
+        added = self._ledger.add(fault_id, verb, peer[1] or hexadecimal, seconds, options)
+        self.refresh()
+        faults = self.table.get(peer[0], [])
+        new = next((fields for _, fields, entry in faults if entry.path == added.path), {})
+        for _, fields, entry in faults:
+            if entry.path != added.path and fields.keys() <= new.keys():
+                entry.end(REPLACED)
+
+    def mend(self, peer: int, verbs: tuple[str, ...] = VERBS) -> None:
+        """End the faults on the link to a peer."""
+        for verb, _, entry in self.table.get(peer, ()):
+            if verb in verbs:
+                entry.end()

@@ -106,10 +106,12 @@ class Peers:
     Only the owning thread may use it, except for `faults`, `find` and `stats`.
     """
 
-    def __init__(self, settings: PeerSettings, poll: Poll, log: Logger) -> None:
+    def __init__(
+        self, settings: PeerSettings, poll: Poll, log: Logger, faults: Faults | None = None
+    ) -> None:
         """Start listening on the peer URLs. Raises PeerUrlError or PeerBindError."""
         self.settings = settings
-        self.faults = Faults()
+        self.faults = faults or Faults()
         self.links: dict[int, Link] = {}
         self.received = Received([], [], [])
         self.lost: list[int] = []
@@ -359,10 +361,9 @@ class Peers:
         connection = link.connections[CONNECTION_OF_LANE[lane]]
         copies = 1
         if fault is not None and lane != Lane.DEBUG:
-            if fault.cut_out or random.random() < fault.drop_ratio:
+            copies = fault.copies_to_send()
+            if not copies:
                 return None
-            if random.random() < fault.duplicate_ratio:
-                copies = 2
             if fault.delay_seconds:
                 now += fault.delay_seconds
                 self._poll.wake_at(now)
@@ -466,7 +467,11 @@ class Peers:
             return
         link = self.links[header.sender]
         fault = self.faults.of(header.sender, now) if self.faults.table else None
-        if fault is not None and fault.cut_in and header.lane != Lane.DEBUG:
+        if (
+            fault is not None
+            and header.lane != Lane.DEBUG
+            and not fault.admits(header.payload_count)
+        ):
             return
         payloads = decode_payloads(frame, header.payload_count)
         if payloads is None:
@@ -788,7 +793,7 @@ class Peers:
         now = time.monotonic()
         return {
             "peers": [
-                link.table(now) | {"faults": (self.faults.of(member_id, now) or Fault()).verbs}
+                link.table(now) | {"faults": self.faults.verbs(member_id, now)}
                 for member_id, link in list(self.links.items())
             ],
             "dropped": self.dropped,

@@ -17,6 +17,7 @@ from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.supervisor.toys import eventually
 from tests.support.timing import TimingError, wait_in_time
 from trouped.actors.runtime.faults import HOG_BYTES_MAX, ActorFaults, hold_memory
+from trouped.base.fault_ledger import Ledger
 from trouped.faults.injector import inject
 from trouped.observe.member_view import ObserveError
 from trouped.pytest_trouped.client import CallError, Client
@@ -65,11 +66,11 @@ class Victim:
         raise AssertionError("note_progress must not be called")
 
 
-def test_heal_ends_a_hog() -> None:
+def test_heal_ends_a_hog(tmp_path: Path) -> None:
     before = set(threading.enumerate())
     victim = Victim()
     victim.links = type("Links", (), {"faults": None})()
-    faults = ActorFaults(victim, enabled=True)
+    faults = ActorFaults(victim, "lessor", Ledger(tmp_path))
 
     assert faults.order({"verb": "hog", "bytes": MEBIBYTE, "for": 60}) == {
         "for": 60.0,
@@ -82,8 +83,8 @@ def test_heal_ends_a_hog() -> None:
 
 
 @pytest.mark.parametrize("size", [0, -1, HOG_BYTES_MAX + 1])
-def test_hog_size_out_of_range_is_refused(size: int) -> None:
-    faults = ActorFaults(Victim(), enabled=True)
+def test_hog_size_out_of_range_is_refused(size: int, tmp_path: Path) -> None:
+    faults = ActorFaults(Victim(), "lessor", Ledger(tmp_path))
 
     assert "a hog takes between" in faults.order({"verb": "hog", "bytes": size})["error"]
 

@@ -295,7 +295,9 @@ def test_troupectl_injects_lists_and_clears(member, faults, client, capsys) -> N
     assert "hits 1" in listed
     assert "\x1b" not in printed + listed
     assert troupectl("clear", listed.split()[0])[0] == 0
-    assert troupectl("list") == (0, "no client fault is active\n")
+    lines = troupectl("list")[1].splitlines()
+    assert lines[0] == "no fault is active"
+    assert "hits 1, ended after" in lines[-1]
     assert troupectl("clear", "missing")[0] == 1
     assert "kill does not take prefix" in troupectl("kill", "lessor", "--prefix=a")[1]
 

@@ -19,7 +19,6 @@ from tests.support.cluster_faults.kill import CHECK_EVERY, judge, under_load
 from tests.support.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
 from tests.support.stopwatch import Stopwatch
 from trouped.pytest_trouped.cluster import Cluster
-from trouped.pytest_trouped.faults import Faults
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -108,21 +107,6 @@ def test_restarted_raft_node_is_redialled(cluster: Cluster) -> None:
     os.kill(follower.actor("raft-node"), signal.SIGKILL)
 
     cluster.wait_for(lambda: not are_joined(cluster), "the connections have ended", 10)
-    wait_joined(cluster)
-
-
-def test_injected_cut_also_applies_to_raft_nodes(cluster: Cluster) -> None:
-    """A cut also blocks direct connections, and Raft uses the transport until it is healed."""
-    wait_joined(cluster)
-    leader = cluster.leader()
-    term = cluster.term()
-
-    Faults(view(leader)).cut(seconds=60)
-    others = cluster.others(leader)
-    cluster.wait_for(lambda: cluster.status(others[0]).raftTerm > term, "another leader", 30)
-    assert all(peer["direct"] == {"outbound": 0, "inbound": 0} for peer in table(leader))
-
-    Faults(view(leader)).heal()
     wait_joined(cluster)
 
 

@@ -135,7 +135,8 @@ def test_invalid_disk_fault_is_rejected(tmp_path: Path) -> None:
     faults = SupervisorFaults(tmp_path, {"lessor": 1, "applier": 2}.__getitem__, enabled=True)
 
     assert faults.order({"verb": "fsync-fail", "actor": "lessor"}) == {
-        "error": "fsync-fail does not apply to lessor: it syncs no file"
+        "error": "fsync-fail does not apply to lessor: it syncs no file",
+        "invalid": True,
     }
     assert "no actor" in faults.order({"verb": "fsync-slow", "actor": "nobody"})["error"]
     assert "whole member" in faults.order({"verb": "disk-full", "actor": "applier"})["error"]

@@ -19,9 +19,10 @@ from tests.support.retry import run_with_retries
 from tests.support.supervisor.toys import eventually
 from tests.support.timing import check_ok, timing_checks, wait_in_time
 from trouped.actors.messages import Apply
-from trouped.actors.runtime.faults import ActorFaults, Fault, InjectedFaultError
+from trouped.actors.runtime.faults import ActorFaults, InjectedFaultError
 from trouped.actors.runtime.instrumentation import FLUSH_TAG
 from trouped.actors.wire import WIRE
+from trouped.base.fault_ledger import Ledger
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
@@ -316,9 +317,14 @@ class FakeActor:
         self.progress += 1
 
 
+@pytest.fixture
+def ledger(tmp_path: Path) -> Ledger:
+    return Ledger(tmp_path)
+
+
 def test_without_the_flag_every_fault_is_refused(tmp_path: Path) -> None:
     fake_actor = FakeActor()
-    actor = ActorFaults(fake_actor, enabled=False)
+    actor = ActorFaults(fake_actor, "raft-node", None)
     root = SupervisorFaults(tmp_path, lambda _: os.getpid(), enabled=False)
 
     for verb in injector.VERBS:
@@ -329,11 +335,11 @@ def test_without_the_flag_every_fault_is_refused(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_p99_slows_one_message_of_fifty(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_p99_slows_one_message_of_fifty(monkeypatch: pytest.MonkeyPatch, ledger: Ledger) -> None:
     slept: list[float] = []
     monkeypatch.setattr("trouped.actors.runtime.faults.time.sleep", slept.append)
     fake_actor = FakeActor()
-    faults = ActorFaults(fake_actor, enabled=True)
+    faults = ActorFaults(fake_actor, "raft-node", ledger)
 
     assert faults.order({"verb": "slow", "p99_ms": 300}) == {"for": 10.0, "p99_ms": 300.0}
     for _ in range(1000):
@@ -348,16 +354,18 @@ def test_a_p99_slows_one_message_of_fifty(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.parametrize("p99", [0, -1, 1001])
-def test_p99_that_would_trigger_the_watchdog_is_rejected(p99: float) -> None:
+def test_p99_that_would_trigger_the_watchdog_is_rejected(p99: float, ledger: Ledger) -> None:
     fake_actor = FakeActor()
 
-    assert "error" in ActorFaults(fake_actor, enabled=True).order({"verb": "slow", "p99_ms": p99})
+    assert "error" in ActorFaults(fake_actor, "raft-node", ledger).order(
+        {"verb": "slow", "p99_ms": p99}
+    )
     assert fake_actor.fault is None
 
 
-def test_a_crash_is_an_exception_on_the_actors_own_thread() -> None:
+def test_a_crash_is_an_exception_on_the_actors_own_thread(ledger: Ledger) -> None:
     fake_actor = FakeActor()
-    faults = ActorFaults(fake_actor, enabled=True)
+    faults = ActorFaults(fake_actor, "raft-node", ledger)
 
     assert "error" not in faults.order({"verb": "crash"})
     eventually(lambda: bool(fake_actor.injected), "the order has reached the actor")
@@ -366,9 +374,9 @@ def test_a_crash_is_an_exception_on_the_actors_own_thread() -> None:
         faults.run_fault(fake_actor.injected[0])
 
 
-def test_hang_with_a_type_waits_for_that_message_and_ends_on_resume() -> None:
+def test_hang_with_a_type_waits_for_that_message_and_ends_on_resume(ledger: Ledger) -> None:
     fake_actor = FakeActor()
-    faults = ActorFaults(fake_actor, enabled=True)
+    faults = ActorFaults(fake_actor, "raft-node", ledger)
     assert faults.order({"verb": "hang", "type": "Apply", "for": 60}) == {
         "for": 60.0,
         "type": "Apply",
@@ -389,9 +397,9 @@ def test_hang_with_a_type_waits_for_that_message_and_ends_on_resume() -> None:
     assert fake_actor.fault is None
 
 
-def test_flooding_actor_signals_progress() -> None:
+def test_flooding_actor_signals_progress(ledger: Ledger) -> None:
     fake_actor = FakeActor()
-    faults = ActorFaults(fake_actor, enabled=True)
+    faults = ActorFaults(fake_actor, "raft-node", ledger)
     faults.order({"verb": "flood", "to": "applier", "count": 1000})
 
     faults.run_fault(fake_actor.injected.pop())
@@ -419,10 +427,12 @@ def test_flooding_actor_signals_progress() -> None:
         ({"verb": "suspend", "for": 3601}, "not 3601 s"),
     ],
 )
-def test_out_of_range_arguments_give_a_one_line_error(order: dict[str, Any], words: str) -> None:
+def test_out_of_range_arguments_give_a_one_line_error(
+    order: dict[str, Any], words: str, ledger: Ledger
+) -> None:
     fake_actor = FakeActor()
 
-    answer = ActorFaults(fake_actor, enabled=True).order(order)
+    answer = ActorFaults(fake_actor, "raft-node", ledger).order(order)
 
     assert words in answer["error"]
     assert "\n" not in answer["error"]
@@ -442,7 +452,7 @@ def test_heal_thaws_and_an_earlier_freeze_does_not_end_a_later_one(tmp_path: Pat
         faults.order({"verb": "heal"})
         eventually(lambda: not is_stopped(sleeper.pid), "it runs")
         faults.order(order | {"for": 0.1})
-        timers = [timer for _, timer in faults._frozen.values()]  # none if that is over already
+        timers = [timer for _, timer, _ in faults._frozen.values()]  # none if that is over already
         faults.order(order | {"for": 60})
         for timer in timers:
             timer.join(60.0)
@@ -490,14 +500,15 @@ def test_heal_continues_past_an_unresponsive_actor(
     assert found["lessor"] == {}
 
 
-def test_suspended_actor_signals_progress_and_wakes_on_resume() -> None:
+def test_suspended_actor_signals_progress_and_wakes_on_resume(ledger: Ledger) -> None:
     fake_actor = FakeActor()
-    faults = ActorFaults(fake_actor, enabled=True)
-    faults.run_fault(Fault("suspend", 0.1))
-    assert fake_actor.progress > 0
+    faults = ActorFaults(fake_actor, "raft-node", ledger)
+    faults.order({"verb": "suspend", "for": 60})
+    suspended = threading.Thread(target=faults.run_fault, args=fake_actor.injected, daemon=True)
+    suspended.start()
+    eventually(lambda: fake_actor.progress > 0, "it signals progress")
 
     faults.order({"verb": "resume"})
-    began = time.monotonic()
-    faults.run_fault(Fault("suspend", 60.0))
+    suspended.join(5.0)
 
-    assert time.monotonic() - began < 5.0
+    assert not suspended.is_alive()

@@ -13,8 +13,10 @@ from typing import Any, Final, Self
 
 from tests.support.readable import readable
 from tests.support.stopwatch import Stopwatch
+from trouped.base.fault_ledger import Ledger
 from trouped.pytest_trouped.member import free_port
 from trouped.transport.local.log import Logger
+from trouped.transport.peers.faults import Faults
 from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings, Received
 from trouped.transport.peers.poll_loop import PollLoop
 from trouped.transport.peers.timing import Timing
@@ -93,7 +95,11 @@ class World:
             "keys": self._keys.get(number),
         }
         settings |= changes
-        peers = Peers(PeerSettings(**settings), self.loop, Logger(self._log_fd, "transport"))
+        run_dir = self.log_path.with_name(f"run-{number}")
+        run_dir.mkdir(exist_ok=True)
+        faults = Faults(Ledger(run_dir))
+        log = Logger(self._log_fd, "transport")
+        peers = Peers(PeerSettings(**settings), self.loop, log, faults)
         self.peers[number] = peers
         peers.set_members(self.members)
         return peers

@@ -105,12 +105,11 @@ class Handshakes:
             lambda: self._publish(Dialled(peer_address, lane, self._connect(peer_address, lane)))
         )
 
-    def take_inbound(self, *, takes: bool) -> list[Inbound]:
+    def take_inbound(self) -> list[Inbound]:
         """Receive the peer connections that the transport actor has passed to this raft node.
 
         Plaintext connections are returned at once. TLS connections are returned later by
-        `completed`, after their handshake. If `takes` is false, all received connections are closed
-        instead.
+        `completed`, after their handshake.
         """
         found: list[Inbound] = []
         for _ in range(INBOUND_HANDSHAKES_MAX):  # bounded, so that a flood cannot starve the actor
@@ -122,7 +121,7 @@ class Handshakes:
                 break
             for descriptor in descriptors:
                 accepted = socket.socket(fileno=descriptor)
-                if not (_read_greeting(accepted) and takes):
+                if not _read_greeting(accepted):
                     accepted.close()
                 elif tls_flag == b"\1":
                     self._start_inbound_tls(accepted)

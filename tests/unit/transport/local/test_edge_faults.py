@@ -21,11 +21,16 @@ class FakeEdge:
     def __init__(self) -> None:
         self.now = 0.0
         self.sent: list[bytes] = []
+        self.hits = 0
         self.faults = EdgeFaults(lambda: self.now, lambda: 0.5)
 
     def rule(self, verb: Verb, receiver: str = "", **fields: float) -> None:
         tag = int(fields.pop("tag", 0))
-        self.faults.rules = (Rule(verb, receiver, tag, fields.pop("until", 10.0), **fields),)
+        until = fields.pop("until", 10.0)
+        self.faults.rules = (Rule(verb, receiver, tag, until, hit=self._hit, **fields),)
+
+    def _hit(self) -> None:
+        self.hits += 1
 
     def send(self, *frames: bytes, receiver: str = "applier", stream: int = 1) -> None:
         for frame in frames:
@@ -108,7 +113,7 @@ def test_rules_affect_only_matching_frames(line: FakeEdge) -> None:
     line.send(b"not spared")
 
     assert len(line.sent) == 3
-    assert line.faults.hit == 1
+    assert line.hits == 1
 
 
 @pytest.fixture

@@ -83,7 +83,7 @@ def test_query_is_answered_with_no_clock_offset_on_one_machine(world: Relays) ->
 
 def test_query_crosses_an_injected_cut(world: Relays) -> None:
     for member, peer in ((1, 2), (2, 1)):
-        world[member].faults.change(peer, 0.0, cut_in=True, cut_out=True)
+        world[member].faults.add("", "cut", (peer, ""), 60)
 
     assert world.ask(2).body == b"HELLO"
 

@@ -8,20 +8,23 @@ from pathlib import Path
 import pytest
 
 from tests.support.transport.peers_world import World
+from trouped.base.fault_ledger import Ledger
 from trouped.transport.peers.faults import Faults
 from trouped.transport.peers.lanes import Lane
 
 pytestmark = pytest.mark.thorough
 
 
-def change(world: World, member_id: int, peer: int, **fields: object) -> None:
-    world[member_id].faults.change(peer, time.monotonic(), **fields)
+def inject(world: World, verb: str, **options: object) -> None:
+    """Replace the faults on member 1's link to member 2."""
+    world[1].faults.mend(2)
+    world[1].faults.add("", verb, (2, "m2"), 600, **options)
 
 
 def test_a_cut_stops_everything_both_ways_until_it_is_mended(tmp_path: Path) -> None:
     with World(tmp_path) as world:
         world.connect()
-        change(world, 1, 2, cut_in=True, cut_out=True)
+        inject(world, "cut")
         world[1].send([2], [Lane.CONTROL], [b"cut"])
         world[2].send([1], [Lane.CONTROL], [b"cut"])
         world.run(lambda: not world[1].active() and not world[2].active())
@@ -34,18 +37,18 @@ def test_a_cut_stops_everything_both_ways_until_it_is_mended(tmp_path: Path) -> 
         world[1].send([2], [Lane.CONTROL], [b"mended"])
 
         assert world.take(2, 1).payloads == [b"mended"]
-        assert world[1].faults.table == {}
+        assert world[1].faults.of(2, time.monotonic()) is None
 
 
 def test_a_one_way_cut_lets_the_other_way_through(tmp_path: Path) -> None:
     with World(tmp_path) as world:
         world.connect()
-        change(world, 1, 2, cut_out=True)
+        inject(world, "cut", direction="out")
         world[1].send([2], [Lane.APPEND], [b"cut"])
         world[2].send([1], [Lane.APPEND], [b"through"])
         assert world.take(1, 1).payloads == [b"through"]
 
-        change(world, 1, 2, cut_out=False, cut_in=True)
+        inject(world, "cut", direction="in")
         world[2].send([1], [Lane.APPEND], [b"cut"])
         world[1].send([2], [Lane.APPEND], [b"through"])
 
@@ -57,7 +60,7 @@ def test_a_one_way_cut_lets_the_other_way_through(tmp_path: Path) -> None:
 def test_a_cut_to_one_peer_leaves_the_other_alone(tmp_path: Path) -> None:
     with World(tmp_path, 3) as world:
         world.connect()
-        change(world, 1, 2, cut_in=True, cut_out=True)
+        inject(world, "cut")
 
         world[1].send([2, 3], [Lane.APPEND] * 2, [b"cut", b"through"])
 
@@ -68,13 +71,13 @@ def test_a_cut_to_one_peer_leaves_the_other_alone(tmp_path: Path) -> None:
 def test_paused_payloads_are_sent_in_order_on_resume(tmp_path: Path) -> None:
     with World(tmp_path) as world:
         world.connect()
-        change(world, 1, 2, paused=True)
+        inject(world, "pause")
         for payload in (b"a", b"b"):
             world[1].send([2], [Lane.APPEND], [payload])
         world.run_for(0.05)
         assert not world[2].received.payloads
 
-        change(world, 1, 2, paused=False)
+        world[1].faults.mend(2)
         world[1].send([2], [Lane.APPEND], [b"c"])
 
         assert world.take(2, 3).payloads == [b"a", b"b", b"c"]
@@ -83,7 +86,7 @@ def test_paused_payloads_are_sent_in_order_on_resume(tmp_path: Path) -> None:
 def test_payloads_paused_too_long_are_dropped_and_reported(tmp_path: Path) -> None:
     with World(tmp_path, election_seconds=0.2) as world:
         world.connect()
-        change(world, 1, 2, paused=True)
+        inject(world, "pause")
         world[1].send([2], [Lane.APPEND], [b"late"])
 
         world.run(lambda: world[1].dropped)
@@ -94,7 +97,7 @@ def test_payloads_paused_too_long_are_dropped_and_reported(tmp_path: Path) -> No
 def test_a_delay_delays(tmp_path: Path) -> None:
     with World(tmp_path) as world:
         world.connect()
-        change(world, 1, 2, delay_seconds=0.15)
+        inject(world, "delay", ms=150)
         began = time.monotonic()
         world[1].send([2], [Lane.APPEND], [b"late"])
 
@@ -106,9 +109,9 @@ def test_a_delay_delays(tmp_path: Path) -> None:
 def test_half_of_the_payloads_are_dropped_or_sent_twice(tmp_path: Path) -> None:
     with World(tmp_path) as world:
         world.connect()
-        change(world, 1, 2, drop_ratio=0.5)
+        inject(world, "drop", ratio=0.5)
         world[1].send([2] * 1000, [Lane.APPEND] * 1000, [b"x"] * 1000)
-        change(world, 1, 2, drop_ratio=0.0, duplicate_ratio=0.5)
+        inject(world, "duplicate", ratio=0.5)
         world[1].send([2] * 1000, [Lane.APPEND] * 1000, [b"y"] * 1000)
         world[1].send([2], [Lane.APPEND], [b"end"])
 
@@ -119,25 +122,28 @@ def test_half_of_the_payloads_are_dropped_or_sent_twice(tmp_path: Path) -> None:
         assert 1400 < payloads.count(b"y") < 1600
 
 
-def test_fault_expires_and_does_not_affect_the_next() -> None:
-    faults = Faults()
-    faults.change(2, now=10.0, cut_in=True, until=15.0)
+def test_overlapping_faults_expire_separately(tmp_path: Path) -> None:
+    faults = Faults(Ledger(tmp_path))
+    faults.add("", "cut", (2, "m2"), 800)
+    faults.add("", "delay", (2, "m2"), 200, ms=50)
+    faults.add("", "drop", (2, "m2"), 900, ratio=0.5)
+    now = time.monotonic()
 
-    assert faults.of(2, 14.9) is not None
-    assert faults.of(2, 15.0) is None
-    assert faults.of(3, 14.9) is None
-    faults.change(2, now=16.0, paused=True)
-    fault = faults.of(2, 1e9)
-    assert fault is not None
-    assert (fault.paused, fault.cut_in) == (True, False)
+    assert faults.verbs(2, now + 150) == ["cut", "delay", "drop"]
+    assert faults.verbs(2, now + 700) == ["cut", "drop"]
+    assert faults.verbs(2, now + 850) == ["drop"]
+    assert not faults.of(2, now + 850).cut_in
+    assert faults.of(2, now + 900) is None
+    assert faults.of(3, now) is None
 
 
-def test_overlapping_faults_expire_separately() -> None:
-    faults = Faults()
-    faults.change(2, now=0.0, cut_out=True, until=8.0)
-    faults.change(2, now=1.0, delay_seconds=0.05, until=2.0)
-    faults.change(2, now=1.0, drop_ratio=0.5, until=9.0)
+def test_later_fault_replaces_one_of_its_kind_and_other_processes_see_it(tmp_path: Path) -> None:
+    faults, elsewhere = Faults(Ledger(tmp_path)), Faults(Ledger(tmp_path))
+    faults.add("", "delay", (2, "m2"), 800, ms=50)
+    faults.add("", "delay", (2, "m2"), 200, ms=10)
+    elsewhere.refresh()
 
-    assert faults.of(2, 1.5).verbs == ["cut", "delay", "drop"]
-    assert faults.of(2, 7.0).verbs == ["cut", "drop"]
-    assert faults.of(2, 8.5).verbs == ["drop"]
+    assert elsewhere.of(2, time.monotonic()).delay_seconds == 0.01
+    assert elsewhere.of(2, time.monotonic() + 300) is None
+    faults.mend(2)
+    assert elsewhere.of(2, time.monotonic()) is None
