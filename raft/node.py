@@ -21,6 +21,7 @@ from trouped.raft.messages import (
     CAMPAIGN_TRANSFER,
     NONE,
     AfterAppend,
+    MsgAppResp,
     MsgPreVote,
     MsgPreVoteResp,
     MsgReadIndex,
@@ -208,6 +209,8 @@ class Raft:
                 raise InvariantError(f"term {self.term} would go back to {term}")
             self.term = term
             self.vote = NONE
+            # The new leader may replace acknowledged entries before they have been written.
+            self.responses = [one for one in self.responses if type(one) is not MsgAppResp]
         self.lead = NONE
         self.election_elapsed = self.heartbeat_elapsed = 0
         self.randomized_election_timeout = self.election_timeout + self.rng(self.election_timeout)

@@ -522,3 +522,14 @@ def test_a_quiesced_node_does_not_campaign() -> None:
 
     assert node.status().raft_state is LEADER
     assert node.raft.log.entries(1, 1) == (Entry(1, 1),)
+
+
+def test_entries_that_a_later_leader_replaces_in_the_same_batch_are_not_acknowledged() -> None:
+    node = a_node(stored(1, 2, 3, terms=(1,)))
+    node.step(MsgApp(1, 2, 2, index=1, log_term=1, entries=(Entry(2, 2), Entry(2, 3))))
+    node.step(MsgApp(1, 3, 3, index=1, log_term=1, entries=(Entry(3, 2),)))
+
+    ready = node.ready()
+
+    assert list(ready.entries) == [Entry(3, 2)]
+    assert list(ready.responses) == [MsgAppResp(3, 1, 3, 2)]
