@@ -102,6 +102,12 @@ _LOAD: Final = (
             Option("cert", "string", "", "client certificate (default: a local member's own)"),
             Option("key", "string", "", "private key of the client certificate"))),
     _inspection(
+        "doctor", "", "say what is wrong with the cluster, why, and what to do",
+        "--endpoints m1:2379,m2:2379,m3:2379", "tools.doctor:run",
+        flags=(Option("bundle", "string", "", "also save what a bug report needs to this file"),),
+        details="It needs no quorum. Name all members to see both sides of a partition.\n"
+                "Exit codes: 0 no critical finding, 1 a critical one, 2 invalid flag."),
+    _inspection(
         "top", "", "show each actor's load, live; with --endpoints, of the whole cluster",
         "--once --endpoints localhost:2379", "member_commands:show_top",
         flags=(Option("once", "bool", False, "print one table and exit"),)),

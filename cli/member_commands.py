@@ -119,12 +119,14 @@ def show_top(arguments: Arguments) -> None:
     with local_member(arguments) as view:
         if arguments.wants_json:
             return _print_json(top.once(view))
-        from trouped.cli.render.top import member_title, show_live
+        from trouped.cli.render.top import diagnoser, member_title, show_live
 
         if is_live:
             return show_live(view)
         links = peers.PeerRates(view)
-        return _draw(arguments, top.once(view), "top", title=member_title(view), links=links.rows())
+        rows, title = top.once(view), member_title(view)
+        more: dict[str, Any] = {"title": title, "links": links.rows(), "report": diagnoser(view)()}
+        return _draw(arguments, rows, "top", **more)
 
 
 def show_edges(arguments: Arguments) -> None:
@@ -233,14 +235,12 @@ def show_explanation(arguments: Arguments) -> None:
 
 def show_traces(arguments: Arguments) -> None:
     """Run `troupectl trace`."""
-    from trouped.observe.cluster.members import Members
+    from trouped.observe.cluster.members import local_members
     from trouped.observe.cluster.perfetto import to_perfetto
-    from trouped.observe.cluster.queries import MemberQueries, Privilege
     from trouped.observe.cluster.traces import traces
 
-    def read(view: MemberView) -> Any:  # the member's owner needs no credentials
-        members = Members(view, MemberQueries(view), Privilege.ROOT)
-        return traces(members, slower_than_ms=over, limit=limit)
+    def read(view: MemberView) -> Any:
+        return traces(local_members(view), slower_than_ms=over, limit=limit)
 
     over, limit = arguments.flags["over"], arguments.flags["limit"]
     if not (found := _fetch(arguments, f"traces.json?over={over:f}&limit={limit}", read)):

@@ -35,6 +35,11 @@ class Code(IntEnum):
     DATA_LOSS = 15
     UNAUTHENTICATED = 16
 
+    @property
+    def go_name(self) -> str:
+        """The code as grpc-go spells it: OK, NotFound, DeadlineExceeded."""
+        return "OK" if self is Code.OK else self.name.title().replace("_", "")
+
 
 @frozen
 class Status:

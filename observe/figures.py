@@ -1,4 +1,4 @@
-"""A member's live figures in one document: Raft status, actors, edges, peer links and events.
+"""A member's live figures in one document: Raft status, actors, edges, links, events and vitals.
 
 All counters come from one copy of shared memory, and all rates cover the same interval. The figures
 therefore agree with each other: an actor's `handled_per_second` and `sent_per_second` are the sums
@@ -11,11 +11,20 @@ import threading
 import time
 from typing import Any, Final
 
-from trouped import __version__
 from trouped.base.records import frozen
 from trouped.observe import edges, peers, top
-from trouped.observe.member_view import EdgeSample, MemberView, Sample, can_run, pss_bytes
+from trouped.observe.health.members import Member
+from trouped.observe.health.model import diagnose_member
+from trouped.observe.member_view import (
+    EdgeSample,
+    MemberView,
+    Sample,
+    can_run,
+    process_stat,
+    pss_bytes,
+)
 from trouped.observe.peek import ask_actor
+from trouped.observe.vitals import vitals
 from trouped.transport.local.run_directory import KEY_FILE
 from trouped.transport.shm.table import Cell
 
@@ -90,18 +99,24 @@ class Figures:
         faults_enabled = (view.run_dir / KEY_FILE).exists()
         links = peers.rows(peers.samples(view), peers.samples(before.view), seconds)
         figures = {
-            "version": __version__,
+            "version": view.info["version"],
+            "epoch_ns": time.time_ns() - time.monotonic_ns(),
             "seconds": round(seconds, 3),
             "supervisor": "running" if tree else "silent",
+            "supervisor_process": "" if tree else _process_state(view.info["pid"]),
             "faults_enabled": faults_enabled,
             "writes_per_second": round(writes / seconds),
-            "raft": self._raft(view, now.actors["raft-node"]),
+            "raft": self._raft(view, now.actors["raft-node"], now.taken),
             "actors": self._actor_rows(before, now, edge_rows, tree),
             "edges": edge_rows,
             "peers": self._with_faults(links) if faults_enabled and links else links,
             "events": tree.get("events", [])[-EVENTS_SHOWN:],
         }
-        return figures | {"troubles": _troubles(figures)}
+        if _has_vitals(view):
+            figures["vitals"] = vitals(self._view)
+        # The page of release 0.3 shows these. Later ones replace them (health/model.py).
+        own = Member(figures | {"id": "", "name": "", "problem": "", "role": ""})
+        return figures | {"troubles": [finding.brief for finding in diagnose_member(own)]}
 
     def _ask_supervisor(self, before: _Counters, now: _Counters) -> dict[str, Any]:
         """Return the supervisor's `children` and `events`, or {} if it does not respond."""
@@ -141,6 +156,7 @@ class Figures:
                 | {
                     "has_backlog": sample.depth >= BACKLOG_DEPTH
                     or sample.oldest_seconds >= BACKLOG_SECONDS,
+                    "process_state": _process_state(sample.pid),
                     "pss_bytes": self._memory[sample.pid],
                     "handled_per_second": total("receiver", name, "handled_per_second"),
                     "sent_per_second": total("sender", name, "sent_per_second"),
@@ -148,13 +164,14 @@ class Figures:
             )
         return rows
 
-    def _raft(self, view: MemberView, raft_node: Sample) -> dict[str, Any]:
+    def _raft(self, view: MemberView, raft_node: Sample, taken: float) -> dict[str, Any]:
         """Return the member's Raft status. On a leader, `lag` has each other member's lag.
 
         The lag is the number of committed entries that the member has not acknowledged. The leader
         knows it even for members that are down.
         """
         leader, commit = view.raft("leader"), view.raft("commit")
+        sync_since_ns = view.raft("sync_since_ns")
         role = "leader" if leader and leader == view.raft("member") else "follower"
         stats = self._ask("raft-node", "stats") if role == "leader" or not leader else {}
         if "Candidate" in stats.get("role", ""):
@@ -164,6 +181,7 @@ class Figures:
             "role": role if raft_node.state == "running" else raft_node.state,
             "leader": f"{leader:x}" if leader else "",
             "term": view.raft("term"),
+            "sync_seconds": max(0.0, round(taken - sync_since_ns / 1e9, 3)) if sync_since_ns else 0,
             "commit_index": commit,
             "applied_index": view.applier("applied_index"),
             "revision": view.applier("revision"),
@@ -188,18 +206,14 @@ class Figures:
         return {} if "error" in answer else answer
 
 
-def _troubles(figures: dict[str, Any]) -> list[str]:
-    """Describe in a few words each thing that is wrong with a member."""
-    found = [] if figures["supervisor"] == "running" else ["supervisor not responding"]
-    for actor in figures["actors"]:
-        if actor["state"] != "running":
-            found.append(f"{actor['name']} {actor['state']}")
-        elif actor["has_backlog"]:
-            found.append(f"backlog in {actor['name']}")
-    if not figures["raft"]["leader"]:
-        found.append("knows no leader")
-    silent = [peer["name"] or peer["id"] for peer in figures["peers"] if peer["state"] != "active"]
-    return [*found, f"cannot reach {' and '.join(silent)}"] if silent else found
+def _has_vitals(view: MemberView) -> bool:
+    """Return whether the member's release has vitals. troupectl may be newer than the member."""
+    return not view.info["version"].startswith("0.3.")
+
+
+def _process_state(pid: int) -> str:
+    """Return the kernel's letter for the state of a process, such as "D", or "" if it is gone."""
+    return "".join(process_stat(pid)[:1])
 
 
 def _edge_row(edge: EdgeSample, before: EdgeSample | None, seconds: float) -> dict[str, Any]:

@@ -21,6 +21,7 @@ PERIODS: Final = 6
 ENTRIES_MAX: Final = 256
 ROWS_MAX: Final = 100
 """The most rows of each list in a report."""
+RECENT_CLIENTS_MAX: Final = 50
 PREFIX_DEPTH: Final = 3
 TXN_OPERATIONS_MAX: Final = 128
 """The most operations of a txn that are examined. A nested txn is one, besides its own."""
@@ -111,9 +112,7 @@ class HotCounts:
 
     def report(self, now: float) -> Report:
         """Return the counts and rates, for `merged`. Another thread may call this."""
-        first = max(0, int((now - self._began) / PERIOD_SECONDS) - PERIODS + 1)
-        periods = [period for period in self._periods.copy() if period.number >= first]
-        seconds = max(1.0, now - self._began - first * PERIOD_SECONDS)
+        periods, seconds = self._last(PERIODS, now)
         one_in = max((max(period.weight_max.values()) for period in periods), default=1)
 
         def row(count: int, **names: Any) -> Report:
@@ -132,7 +131,7 @@ class HotCounts:
             "clients": [
                 row(
                     writers.get(client, 0) + readers.get(client, 0),
-                    user=key_text(client[0].encode(errors="backslashreplace")),
+                    user=_user_text(client[0]),
                     address=client[1],
                     writes=writers.get(client, 0),
                     reads=readers.get(client, 0),
@@ -140,6 +139,25 @@ class HotCounts:
                 for client in writers | readers
             ],
         }
+
+    def recent_clients(self, now: float) -> list[tuple[str, str, float]]:
+        """Return (user, address, requests per second) for the last 10 to 20 s. Thread-safe."""
+        periods, seconds = self._last(2, now)
+        counts = Counter(_largest(periods, "writers")) + Counter(_largest(periods, "readers"))
+        return [
+            (_user_text(user), address, count / seconds)
+            for (user, address), count in counts.most_common(RECENT_CLIENTS_MAX)
+        ]
+
+    def _last(self, count: int, now: float) -> tuple[list[_Period], float]:
+        """Return those of the last `count` periods that had requests, and the seconds of all."""
+        first = max(0, int((now - self._began) / PERIOD_SECONDS) - count + 1)
+        periods = [period for period in self._periods.copy() if period.number >= first]
+        return periods, max(1.0, now - self._began - first * PERIOD_SECONDS)
+
+
+def _user_text(name: str) -> str:
+    return key_text(name.encode(errors="backslashreplace"))
 
 
 def _largest(periods: list[_Period], table_name: str) -> _Table:

@@ -8,6 +8,8 @@ handled.
 
 from __future__ import annotations
 
+import time
+from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict
 from typing import Any, Final
 
@@ -63,3 +65,22 @@ def ask_actor(
         return None
     finally:
         client.close()
+
+
+def ask_all(view: MemberView, commands: dict[str, str], seconds: float) -> dict[str, Any]:
+    """Send each actor its control command, and return the answers that arrive in time."""
+    answers = {}
+    with ExitStack() as stack:
+        clients = {
+            name: stack.enter_context(closing(ControlClient(view.run_dir / f"{name}.ctl")))
+            for name in commands
+            if name in view.shm.names and can_run(view.shm.get(name, Cell.PID))
+        }
+        for name, client in clients.items():
+            client.tell(commands[name])
+        until = time.monotonic() + (view.answer_seconds or seconds)
+        for name, client in clients.items():
+            with suppress(ControlTimeoutError):
+                answers[name] = client.receive(commands[name], until - time.monotonic())
+    # A refusal has only an `error`, whereas the archiver's report has other fields too.
+    return {name: one for name, one in answers.items() if list(one) != ["error"]}

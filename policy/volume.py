@@ -44,14 +44,19 @@ class Volume:
         return min(RESERVE_BYTES_MAX, max(RESERVE_BYTES_MIN, self._capacity_bytes // PARTS))
 
     @property
-    def is_full(self) -> bool:
-        """Whether only the reserve is left, so that the member must refuse writes.
+    def room_bytes(self) -> int:
+        """By how much the database can grow until only the reserve is left; negative beyond that.
 
         The logs count as if they were at their usual peak. Members with equal volumes therefore
         stop at the same database size, and none is filled by writes that another still accepts.
         """
         room = self._capacity_bytes - self.database_bytes - SQLITE_WAL_BYTES_MIN
-        return min(room, self.available_bytes) < self.reserve_bytes
+        return min(room, self.available_bytes) - self.reserve_bytes
+
+    @property
+    def is_full(self) -> bool:
+        """Whether only the reserve is left, so that the member must refuse writes."""
+        return self.room_bytes < 0
 
     @property
     def sqlite_wal_limit_bytes(self) -> int:

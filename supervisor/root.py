@@ -54,6 +54,7 @@ from trouped.supervisor.startup.listen import stop_listening
 from trouped.supervisor.startup.sd_notify import InitDaemon
 from trouped.supervisor.strategy import Escalate, History, Restart, child_ended, next_backoff
 from trouped.supervisor.tree import MESSAGE_NAMES
+from trouped.supervisor.vitals import SupervisorVitals
 from trouped.supervisor.watchdog import StuckDetector
 from trouped.transport.local.address import mailbox_address
 from trouped.transport.local.control import ControlClient, ControlServer
@@ -149,6 +150,7 @@ class RootActor(pykka.ThreadingActor):
         self._early_exits: dict[int, int] = {}
         self._events: deque[dict[str, Any]] = deque(maxlen=EVENTS_MAX)
         self._load_history = LoadHistory(shm, time.monotonic())
+        self._vitals = SupervisorVitals(shm, environment.config, environment.run_dir)
         self._stopping_since: float | None = None
         self._last_stop_check = 0.0
         self._random = random.SystemRandom()
@@ -201,6 +203,8 @@ class RootActor(pykka.ThreadingActor):
                 "tree": lambda _: self.tree(),
                 "events": lambda _: {"events": list(self._events)},
                 "history": lambda request: self._load_history.since(request["seconds"]),
+                "vitals": lambda _: self._vitals.read(),
+                "settings": lambda _: self._vitals.settings(),
                 "stats": lambda _: self.stats(),
                 "fault": self._faults.order,
             },
@@ -443,6 +447,7 @@ class RootActor(pykka.ThreadingActor):
             return
         self._init_daemon.poll()
         self._load_history.tick(now)
+        self._vitals.tick(now)
         self._watchdog.begin_round(now)
         if self._environment.config.stuck_detection:
             self._check_zygote_progress(now)

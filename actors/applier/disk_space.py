@@ -12,6 +12,7 @@ from itertools import accumulate, takewhile
 from pathlib import Path
 from typing import Final, TypeAlias
 
+from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.disk_reserve import Ballast
 from trouped.actors.shared.applier_state import ApplierStateWriter
@@ -88,10 +89,13 @@ class DiskSpace:
         self._measured_wal_bytes, self.needs_measuring = store.wal_bytes(), False
         self.wal_limit_bytes = volume.sqlite_wal_limit_bytes
         self.wal_file_bytes = volume.sqlite_wal_bytes
-        if volume.is_full != self._is_full:
-            self._is_full = volume.is_full
+        room = volume.room_bytes
+        self._actor.metric(ApplierMetric.DISK_AVAILABLE_BYTES, max(0, volume.available_bytes))
+        self._actor.metric(ApplierMetric.DISK_ROOM_BYTES, max(0, room))
+        if (room < 0) != self._is_full:
+            self._is_full = room < 0
             sizes = {"available_bytes": volume.available_bytes, "database_bytes": size}
-            if volume.is_full:
+            if self._is_full:
                 self._actor.log.error(NEARLY_FULL, **sizes)
             else:
                 self._actor.log.info("the disk has space again", **sizes)

@@ -274,10 +274,13 @@ class Gateway(LoopActor):
     # --- the control mailbox ----------------------------------------------------------------------
 
     def control_verbs(self) -> dict[str, Handler]:
-        """Add the control commands `slow` (timings of slow requests), `hot` and `client-fault`."""
+        """Add the control commands `slow`, `hot`, `vitals` and `client-fault`."""
         return {
             "slow": lambda _: dict(self._resources.slow_requests.to_list()),
             "hot": lambda _: self._serving.hot.report() if self._serving else {},
+            "vitals": lambda _: (
+                self._serving.vitals.read(time.monotonic()) if self._serving else {}
+            ),
             "client-fault": self._order_client_fault,
         }
 

@@ -101,6 +101,7 @@ class Timers:
             self._next_sizes = now + SIZES_SECONDS
             self._components.refresh_metrics()
             backend.local.quota.seen(status.db_in_use_bytes)
+            self._components.vitals.sample(now)
             if backend.misses_migration():  # the next gateway process refuses clients
                 raise EtcdError(MIGRATION_NO_FLAG)
 

@@ -6,6 +6,7 @@ the chain of interceptors.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from functools import cache, partial
 from typing import TYPE_CHECKING
@@ -20,6 +21,7 @@ from trouped.actors.gateway.kv.hot_sampler import HotSampler
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.session import Session
 from trouped.actors.gateway.startup import Startup
+from trouped.actors.gateway.vitals import GatewayVitals
 from trouped.actors.gateway.watch.commit_subscription import CommitSubscription
 from trouped.actors.gateway.watch.hub import WatchHub
 from trouped.actors.gateway.watch.services import WatchServices
@@ -54,6 +56,7 @@ if TYPE_CHECKING:
     from trouped.actors.gateway.http.debug_actors import DebugRoutes
     from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
     from trouped.actors.metrics.collector import MemberCollector
+    from trouped.actors.metrics.findings import FindingsMetric
 
 
 @slotted
@@ -70,6 +73,7 @@ class Components:
     token_upkeep: TokenUpkeep | None
     call_counts: CallCounts
     hot: HotSampler
+    vitals: GatewayVitals
     client_faults: ClientFaults | None
     refresh_metrics: Callable[[], None]
     """Updates the metrics for database size and request latency, which may lag by a second."""
@@ -135,6 +139,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
         call_counts=CallCounts(actor.shm, actor.name, counted),
         client_faults=faults,
         hot=hot,
+        vitals=GatewayVitals(status, counted, watches.hub, hot, time.monotonic()),
         refresh_metrics=refresh_metrics,
     )
     endpoints = _http_endpoints(resources, components, passwords)
@@ -263,6 +268,17 @@ def _http_endpoints(
     memory = ActorMemory(actor.shm, actor.loop, keys.refresh)
 
     @cache
+    def findings() -> FindingsMetric:
+        from trouped.actors.gateway.http.debug_streams import report_failure
+        from trouped.actors.metrics.findings import FindingsMetric
+
+        return FindingsMetric(actor.context.run_dir, actor.loop, report_failure)
+
+    def measure(done: Callable[[], None]) -> None:
+        findings().refresh()
+        memory.when_fresh(lambda: findings().when_fresh(done))
+
+    @cache
     def collector() -> MemberCollector:
         from trouped.actors.metrics.collector import MemberCollector
 
@@ -272,6 +288,7 @@ def _http_endpoints(
             components.call_counts.total,
             memory.pss_bytes,
             keys=lambda: keys.keys,
+            findings=findings().families,
             gates=config.feature_gates,
             extensive=config.metrics == EXTENSIVE,
         )
@@ -290,7 +307,7 @@ def _http_endpoints(
         actor.count,
         CheckCounts(actor.shm, actor.name),
         debug,
-        memory,
+        measure,
         refresh=components.refresh_metrics,
         access=DebugAccess(
             config, resources.guard, passwords, backend.reader, backend.local.read, actor.loop

@@ -8,7 +8,7 @@ extra work for Prometheus: the actors keep their counters anyway, and those are 
 from __future__ import annotations
 
 import platform
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from math import inf
 from typing import Final
 
@@ -208,20 +208,23 @@ class MemberCollector:
         memory: Callable[[str], int] = lambda actor: -1,
         *,
         keys: Callable[[], int] = lambda: 0,
+        findings: Callable[[], Iterable[Metric]] = tuple,
         gates: Mapping[str, bool] | None = None,
         extensive: bool = False,
     ) -> None:
         """Take the sources of the values that are not plain counters.
 
         `call_counts` is CallCounts.total, the gRPC call counts of all gateways. `memory` returns an
-        actor's PSS in bytes, or -1 if unknown. `keys` returns the number of keys. `gates` are the
-        feature gates, and `extensive` is set by --metrics=extensive.
+        actor's PSS in bytes, or -1 if unknown. `keys` returns the number of keys, and `findings`
+        the health model's metrics. `gates` are the feature gates, and `extensive` is set by
+        --metrics=extensive.
         """
         self._memory = memory
         self._shm = shm
         self._status = status
         self._call_counts = call_counts
         self._keys = keys
+        self._findings = findings
         self._gates = gates or {}
         self._extensive = extensive
         self._gateway_names = [name for name in shm.names if name.startswith("gateway-")]
@@ -251,6 +254,7 @@ class MemberCollector:
 
             yield from v2_families(self._shm)
         yield placeholder_text(v2=not has_v2)
+        yield from self._findings()
         yield from self._actors()
         yield from self._edges()
 

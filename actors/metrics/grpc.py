@@ -16,12 +16,6 @@ from trouped.kv.errors import Code
 from trouped.net.grpc.connection import Kind
 
 
-def code_name(code: int) -> str:
-    """Return a gRPC code as grpc-go spells it: OK, NotFound, DeadlineExceeded."""
-    name = Code(code).name
-    return name if name == "OK" else name.title().replace("_", "")
-
-
 @cache
 def _lines(call: Call) -> tuple[str, ...]:
     """Return the metric name and labels that begin each output line of one gRPC method.
@@ -32,7 +26,7 @@ def _lines(call: Call) -> tuple[str, ...]:
     (path, kind) = call
     _, service, method = path.split("/")
     labels = f'grpc_method="{method}",grpc_service="{service}",grpc_type="{kind}"}} '
-    codes = (f'grpc_server_handled_total{{grpc_code="{code_name(code)}",{labels}' for code in Code)
+    codes = (f'grpc_server_handled_total{{grpc_code="{code.go_name}",{labels}' for code in Code)
     others = (f"grpc_server_{what}_total{{{labels}" for what in ("started", *_MESSAGES))
     return *codes, *others
 

@@ -10,6 +10,7 @@ from trouped.actors.shared.process_state import ProcessState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.auth.state import FRESH
+from trouped.kv.migration.state import NO_MIGRATION
 from trouped.storage.read.reader import Reader
 from trouped.transport.shm.table import SharedTable
 
@@ -34,6 +35,9 @@ class SharedMemberStatus:
         self.quota_bytes = quota_bytes
         self.is_learner = False  # this and the following attributes are as of the last `refresh`
         self.members: tuple[int, ...] = ()  # the IDs of all members, including this one
+        self.learners: tuple[int, ...] = ()
+        self.unstarted: tuple[int, ...] = ()  # the members that were added and have never run
+        self.migration = NO_MIGRATION
         self.alarms: tuple[tuple[int, int], ...] = ()  # (member ID, type) of each active alarm
         self.cluster_version = ""  # empty while undecided
         self._auth = FRESH
@@ -58,7 +62,10 @@ class SharedMemberStatus:
         with reader.view() as view:
             members = view.members()
             self.members = tuple(member.id for member in members)
-            self.is_learner = any(m.is_learner for m in members if m.id == own)
+            self.learners = tuple(member.id for member in members if member.is_learner)
+            self.unstarted = tuple(member.id for member in members if not member.client_urls)
+            self.is_learner = own in self.learners
+            self.migration = view.migration()
             self.alarms = tuple(view.alarms())
             self.cluster_version = view.cluster_version() or ""
             self._auth = view.auth or FRESH

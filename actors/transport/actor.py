@@ -537,7 +537,7 @@ class Transport(Actor):
                 "outbound": direct[DirectMetric.OUTBOUND],
                 "inbound": direct[DirectMetric.INBOUND],
             }
-        return stats
+        return stats | {"joiners": self._joins.waiting() if self._joins else []}
 
     def on_stop(self) -> None:
         """Close all connections to peers. Runs on the actor's thread."""

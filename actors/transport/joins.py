@@ -31,6 +31,9 @@ PENDING_SECONDS: Final = 60.0
 """How long the database is polled for a proposed change, which may have been lost."""
 LOG_SECONDS: Final = 5.0
 """The shortest interval between two log lines about joiners that are not admitted."""
+GONE_SECONDS: Final = 3.0
+"""A joiner asks several times a second, so one that is silent for this long has ended."""
+WAITING_MAX: Final = 16
 _ACTIONS: Final = {
     "remove": ("removed a member that has lost its data", TransportMetric.JOIN_REMOVED),
     "add": ("added a member as a learner", TransportMetric.JOIN_ADDED),
@@ -65,6 +68,8 @@ class Joins:
         self._pending: MemberChange | None = None
         self._retry_at = 0.0
         self._log_limit = LogLimit(LOG_SECONDS)
+        self._waiting: dict[str, tuple[float, float, str]] = {}
+        """By a joiner's name: when it first and last asked, and why it must wait."""
 
     def answer(self, asked: MemberListRequest, key: bytes) -> bytes:
         """Return the reply to a joiner that presented the CURVE key `key`. Raises ValueError."""
@@ -77,7 +82,25 @@ class Joins:
             self._propose(change, now)
         elif report.obstacle is not None:
             self._note_obstacle(request, report.obstacle, now)
+        if not request.has_data:
+            self._note_waiting(request.name, report.obstacle, now)
         return encode_report(report)
+
+    def _note_waiting(self, name: str, obstacle: Obstacle | None, now: float) -> None:
+        waiting = {who: one for who, one in self._waiting.items() if one[1] > now - GONE_SECONDS}
+        if name in waiting or len(waiting) < WAITING_MAX:
+            since = waiting[name][0] if name in waiting else now
+            waiting[name] = since, now, obstacle.reason if obstacle else ""
+        self._waiting = waiting
+
+    def waiting(self) -> list[dict[str, object]]:
+        """Describe the joiners that are asking. Only a leader knows why they wait. Thread-safe."""
+        now = time.monotonic()
+        return [
+            {"name": name, "seconds": round(last - first, 1), "reason": reason}
+            for name, (first, last, reason) in self._waiting.items()
+            if last > now - GONE_SECONDS
+        ]
 
     def tick(self, now: float) -> None:
         """Notice the outcome of a proposed change, and promote this member once it is ready."""

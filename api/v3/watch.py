@@ -186,6 +186,11 @@ class WatchStream:
         self._is_identifying = False
         self._token_error: Status | None = None  # the error from the token lookup, if any
 
+    @property
+    def client(self) -> str:
+        """The client's address, by which reports of slow watchers name it."""
+        return self.call.peer
+
     # --- requests -----------------------------------------------------------------------------
 
     def on_message(self, message: bytes) -> None:

@@ -14,8 +14,10 @@ from trouped.base.redaction import map_strings, printable
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.render import top
 from trouped.cli.render.console import console
+from trouped.cli.render.findings import STYLES, header
 from trouped.cli.render.keyboard import quits
 from trouped.cli.render.table import Column, table
+from trouped.observe.health.model import judged
 
 COLUMNS: Final = (
     Column("member"),
@@ -31,7 +33,9 @@ COLUMNS: Final = (
 
 
 def render(overview: dict[str, Any], width: int) -> RenderableType:
-    """Render the leader, a table of the members, and a table of every member's actors."""
+    """Render the leader, the verdict, a table of the members, and one of all their actors."""
+    if "verdict" not in overview:  # from a member of release 0.3
+        overview = judged(overview)
     members = overview["members"]
     leader = next((one["name"] for one in members if one["id"] == overview["leader"]), "")
     actors = [
@@ -41,6 +45,7 @@ def render(overview: dict[str, Any], width: int) -> RenderableType:
     ]
     return Group(
         Text(top.leadership(leader, overview["term"], overview["revision"]), "bold"),
+        header(overview),
         table(COLUMNS, [_cells(member) for member in members], width),
         Text(),
         table((Column("member"), *top.COLUMNS), actors, width),
@@ -79,5 +84,5 @@ def _cells(member: dict[str, Any]) -> tuple[str | Text, ...]:
         lag,
         str(max(0, raft["commit_index"] - raft["applied_index"])),
         str(member["writes_per_second"]),
-        Text(", ".join(troubles), "yellow") if troubles else Text("healthy", "green"),
+        Text(", ".join(troubles) or "healthy", STYLES[member["severity"]]),
     )

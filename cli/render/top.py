@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from rich.console import Group, RenderableType
@@ -13,10 +14,13 @@ from rich.text import Text
 from trouped.base.redaction import map_strings, printable
 from trouped.cli.render.colors import coloured
 from trouped.cli.render.console import console
+from trouped.cli.render.findings import header
 from trouped.cli.render.keyboard import quits
 from trouped.cli.render.peers import below
 from trouped.cli.render.table import Column, table
 from trouped.observe import top
+from trouped.observe.cluster.members import can_diagnose, local_members
+from trouped.observe.cluster.overview import overview
 from trouped.observe.member_view import SHM_FILE, MemberView
 from trouped.observe.peers import PeerRates, samples
 from trouped.observe.units import duration, seconds
@@ -56,12 +60,22 @@ def render(
     width: int,
     title: str = "",
     links: Sequence[dict[str, Any]] = (),
+    report: dict[str, Any] | None = None,
 ) -> RenderableType:
-    """Render a table with one line per actor, then a table of the connections to other members.
+    """Render the verdict in `report`, a table of the actors, and one of the links to peers.
 
     Columns that do not fit into `width` are omitted.
     """
-    return below(table(COLUMNS, [cells(row) for row in rows], width, title), links, width)
+    actors = table(COLUMNS, [cells(row) for row in rows], width, "" if report else title)
+    heading = [Text(title, "bold")] if title else []
+    return below(Group(*heading, header(report), actors) if report else actors, links, width)
+
+
+def diagnoser(view: MemberView) -> Callable[[], dict[str, Any] | None]:
+    """Return a function that diagnoses a local member's cluster, or returns None if it cannot."""
+    if not can_diagnose(view):
+        return lambda: None
+    return partial(overview, local_members(view))
 
 
 def show_live(view: MemberView) -> None:
@@ -71,14 +85,15 @@ def show_live(view: MemberView) -> None:
     """
     output = console()
     live = Live(console=output, auto_refresh=False, vertical_overflow="crop")
-    links = PeerRates(view)
+    links, diagnose = PeerRates(view), diagnoser(view)
     before, began, pause = top.samples(view), time.monotonic(), top.INTERVAL_SECONDS
     with quits() as wait_for_quit, live:
         while (view.run_dir / SHM_FILE).exists() and not wait_for_quit(pause):
             now, at = top.samples(view, memory=True), time.monotonic()
             rows = [top.row(now[name], before[name], at - began) for name in now]
-            rows, peers = map_strings(printable, (rows, links.rows()))
-            live.update(Group(_head(view), render(rows, output.width, links=peers)), refresh=True)
+            rows, peers, report = map_strings(printable, (rows, links.rows(), diagnose()))
+            tables = render(rows, output.width, links=peers, report=report)
+            live.update(Group(_head(view), tables), refresh=True)
             before, began, pause = now, at, SECOND
 
 

@@ -329,7 +329,7 @@ class Certificates:
 
     def reload_if_changed(self) -> None:
         """Reload the files if one of them has changed."""
-        states = [_state(path) for path in self._paths]
+        states = [file_state(path) for path in self._paths]
         if states != self._file_states:
             first, self._file_states = self._file_states is None, states
             self._load(first=first)
@@ -381,7 +381,7 @@ class Certificates:
         return common_name(tls) if self._settings.client_cert_auth else ""
 
 
-def _state(path: str) -> tuple[int, ...]:
+def file_state(path: str) -> tuple[int, ...]:
     """Return the stat fields that change when a file is replaced or written to."""
     try:
         found = os.stat(path)

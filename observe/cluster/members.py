@@ -60,11 +60,17 @@ class Members:
         self._view = view
         self._local = local
         self._privilege = privilege
-        self.local_id = f"{view.raft('member'):x}"
-        names = {one.id: one.name or one.id for one in peers.samples(view).values()}
-        names[self.local_id] = view.info["name"]
-        self.names = dict(sorted(names.items(), key=lambda pair: pair[::-1]))
+        self.local_id = ""
+        self.names: dict[str, str] = {}
         """The members' names by ID, sorted by name."""
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Read the list of members again."""
+        self.local_id = f"{self._view.raft('member'):x}"
+        names = {one.id: one.name or one.id for one in peers.samples(self._view).values()}
+        names[self.local_id] = self._view.info["name"]
+        self.names = dict(sorted(names.items(), key=lambda pair: pair[::-1]))
 
     def find(self, member: str) -> str:
         """Return the ID of the member with this ID or name. Raises UnknownMemberError."""
@@ -140,3 +146,14 @@ class Members:
             answer.clock_offset_ns,
             answer.clock_error_ns,
         )
+
+
+def local_members(view: MemberView) -> Members:
+    """Return the cluster as the owner of a member's run directory sees it, without credentials."""
+    return Members(view, MemberQueries(view), Privilege.ROOT)
+
+
+def can_diagnose(view: MemberView) -> bool:
+    """Return whether a run directory is that of a whole member, of release 0.3 or later."""
+    has_actors = {"raft-node", "applier", "transport"} <= set(view.shm.names)
+    return has_actors and "term" in view.info.get("raft", ())

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
-from trouped.observe.cluster.members import MemberAnswer, Members
+from trouped.observe.cluster.members import SLOW_ANSWER_SECONDS, MemberAnswer, Members
+from trouped.observe.health.model import judged
+
+BUNDLE_HISTORY_SECONDS: Final = 3600
+_MERGED: Final = ("id", "name", "problem", "role", "lag")
+"""The fields that `merge` puts before a member's own figures."""
 
 
 def overview(members: Members) -> dict[str, Any]:
-    """Return the cluster's leader, term and revision, and every member's figures."""
-    return {"local": members.local_id} | merge(members.ask("figures", {}))
+    """Return the cluster's findings, leader, term and revision, and every member's figures."""
+    members.refresh()
+    return judged({"local": members.local_id} | merge(members.ask("figures", {})))
 
 
 def merge(answers: Sequence[MemberAnswer]) -> dict[str, Any]:
@@ -40,16 +47,56 @@ def merge(answers: Sequence[MemberAnswer]) -> dict[str, Any]:
         "term": term,
         "revision": max((status["revision"] for status in raft.values()), default=0),
         "members": [
-            _identity(one) | {"role": role(one.id), "lag": lags.get(one.id)} | (one.found or {})
+            _identity(one)
+            | {"role": role(one.id), "lag": lags.get(one.id), "clock": _clock(one)}
+            | (one.found or {})
             for one in answers
         ],
     }
+
+
+def combine(overviews: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Merge the overviews of several members, which differ during a partition."""
+    answers: dict[str, MemberAnswer] = {}
+    for view in overviews:
+        for member in view["members"]:
+            known = answers.get(member["id"])
+            if known is None or (known.problem and not member["problem"]):
+                found = {name: value for name, value in member.items() if name not in _MERGED}
+                # Only the clocks that one member has compared with its own are comparable.
+                found["clock"] = member.get("clock") if view is overviews[0] else None
+                answers[member["id"]] = MemberAnswer(
+                    member["id"],
+                    member["name"],
+                    found if "raft" in found else None,
+                    member["problem"],
+                )
+    return {"local": overviews[0]["local"]} | merge(list(answers.values()))
+
+
+def bundle(members: Members) -> dict[str, Any]:
+    """Return every member's history, and its details for a bug report (observe/bundle.py)."""
+    answers = members.ask("details", {}, seconds=SLOW_ANSWER_SECONDS)
+    details = [_identity(one) | (one.found or {}) for one in answers]
+    return {"details": details, "history": history(members, BUNDLE_HISTORY_SECONDS)}
 
 
 def history(members: Members, seconds: float) -> list[dict[str, Any]]:
     """Return each member's samples and marks of the last `seconds` (supervisor/load_history.py)."""
     answers = members.ask("history", {"seconds": seconds})
     return [_identity(one) | (one.found or {}) for one in answers]
+
+
+def _clock(answer: MemberAnswer) -> dict[str, float] | None:
+    """Return how far a member's wall clock is ahead of the local one, if it reports that clock.
+
+    `epoch_ns` is the wall clock minus the monotonic one, so the age of the figures does not matter.
+    """
+    if "epoch_ns" not in (answer.found or ()):
+        return None
+    local_ns = time.time_ns() - time.monotonic_ns()
+    ahead_ns = answer.found["epoch_ns"] + answer.clock_offset_ns - local_ns
+    return {"ahead_seconds": round(ahead_ns / 1e9, 3), "error_seconds": answer.clock_error_ns / 1e9}
 
 
 def _identity(answer: MemberAnswer) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from enum import IntEnum
 from functools import partial
 from typing import Any, Final
 
-from trouped.observe import crash, explain, peek, recorder, state, tap
+from trouped.observe import bundle, crash, explain, peek, recorder, state, tap
 from trouped.observe.activity import Activity
 from trouped.observe.figures import Figures
 from trouped.observe.member_view import MemberView, ObserveError
@@ -40,6 +40,7 @@ class MemberQueries:
             "slowest": lambda: explain.slowest(view),
             "activity": self.activity.during,
             "crashes": lambda: crash.listing(view),
+            "details": lambda: bundle.details(view),
             **{name: partial(command, view) for name, command in commands.items()},
         }
 

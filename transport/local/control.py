@@ -107,8 +107,14 @@ class ControlClient:
         Raises ControlTimeoutError after `timeout` seconds, or as soon as `may_answer()` is false.
         """
         self.tell(cmd, **arguments)
+        return self.receive(cmd, timeout, may_answer)
+
+    def receive(
+        self, cmd: str, timeout: float, may_answer: Callable[[], bool] = lambda: True
+    ) -> dict[str, Any]:
+        """Return the response to a request that `tell` has sent. Raises as `ask` does."""
         until = time.monotonic() + timeout
-        while not self._socket.poll(int(min(POLL_SECONDS, timeout) * 1000)):
+        while not self._socket.poll(max(0, int(min(POLL_SECONDS, timeout) * 1000))):
             timeout = until - time.monotonic()
             if timeout <= 0.0 or not may_answer():
                 raise ControlTimeoutError(cmd)

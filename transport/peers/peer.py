@@ -26,6 +26,8 @@ A lower sample gets the smaller FALLING_WEIGHT, so the estimate rises faster tha
 estimate that is too low would make a Raft candidate stop waiting for votes too early.
 """
 ROUND_TRIPS_KEPT: Final = 64
+RECENT_ROUND_TRIPS: Final = 6
+"""The shortest of this many round trips shows the link's delay, without that of busy CPUs."""
 UNANSWERED_SECONDS: Final = (2.0, 6.0)
 """The range of the time after which an address that answers no ping is left for the peer's next.
 
@@ -108,6 +110,7 @@ class Link:
         self.round_trip_seconds = 0.0
         self.round_trips: deque[float] = deque(maxlen=ROUND_TRIPS_KEPT)
         """Round-trip times in seconds that have not yet been added to the metrics."""
+        self._recent_round_trips: deque[float] = deque(maxlen=RECENT_ROUND_TRIPS)
         self.version = 0
         self.cluster_version = 0
         self.release = 0
@@ -157,6 +160,7 @@ class Link:
     def answer(self, now: float, seconds: float) -> None:
         """Record a ping response with a round-trip time of `seconds`."""
         self.round_trips.append(seconds)
+        self._recent_round_trips.append(seconds)
         before = self.round_trip_seconds or seconds
         weight = RISING_WEIGHT if seconds > before else FALLING_WEIGHT
         self.round_trip_seconds = before + weight * (seconds - before)
@@ -245,6 +249,8 @@ class Link:
             "active_seconds": round(now - active, 3) if active is not None else 0.0,
             "last_seen_seconds": round(now - self.heard, 3) if self.heard else None,
             "round_trip_us": round(self.round_trip_seconds * 1e6),
+            "round_trip_min_us": round(min(self._recent_round_trips.copy(), default=0) * 1e6),
+            "error": self.last_error if active is None else "",
             "sent_bytes": self.sent_bytes,
             "received_bytes": self.received_bytes,
             "dropped": self.dropped,

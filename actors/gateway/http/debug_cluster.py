@@ -1,6 +1,7 @@
 """The debug routes that cover the whole cluster. Their data is fetched over the peer links.
 
-    /debug/actors/cluster.json               leader, term, revision and every member's figures
+    /debug/actors/cluster.json               the findings, the leader and every member's figures
+    /debug/actors/bundle.json                what `troupectl doctor --bundle` adds to those
     /debug/actors/history.json?seconds=3600  every member's load, restarts and elections
     /debug/actors/slowest.json               the slow requests that the members have captured
     /debug/actors/traces.json?over=100ms&limit=5, or ?id=REQUEST   their timelines
@@ -27,6 +28,11 @@ TRACES: Final = 5
 TRACES_MAX: Final = 20
 HISTORY_SECONDS_MAX: Final = 3600
 Work = Callable[[Members], Any]
+_WITHOUT_PARAMETERS: Final[dict[str, Work]] = {
+    "cluster": overview.overview,
+    "bundle": overview.bundle,
+    "slowest": traces.slowest,
+}
 
 
 def work_for(request: Request, kind: str, actor: str) -> Work | None:
@@ -46,7 +52,7 @@ def work_for(request: Request, kind: str, actor: str) -> Work | None:
         return partial(overview.history, seconds=seconds)
     if kind == "traces":
         return _traces(request)
-    return {"cluster": overview.overview, "slowest": traces.slowest}.get(kind)
+    return _WITHOUT_PARAMETERS.get(kind)
 
 
 def parameter(request: Request, name: str, default: str = "") -> str:

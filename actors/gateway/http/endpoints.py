@@ -18,7 +18,6 @@ from trouped.actors.gateway.http.page_files import page_or_not_found
 from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.metrics.health_counts import LIVEZ, READYZ, CheckCounts
 from trouped.actors.metrics.layout import GatewayMetric
-from trouped.actors.metrics.memory import ActorMemory
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.v3.maintenance import alarm_name
 from trouped.base.records import replaced
@@ -55,23 +54,24 @@ class MemberEndpoints:
         count: Count,
         checks: CheckCounts,
         debug: Callable[[], DebugRoutes] | None = None,
-        memory: ActorMemory | None = None,
+        measure: Callable[[Callable[[], None]], None] = lambda done: done(),
         refresh: Callable[[], None] = lambda: None,
         access: DebugAccess | None = None,
     ) -> None:
         """Take the callbacks that the HTTP endpoints need.
 
         `read(call, serve, serializable=...)` queues a database read, `count` increments a metric,
-        and `refresh()` updates the metrics before each scrape. The factories `collector` (for
-        /metrics) and `debug` (for /debug/) are called on first use, because their modules are slow
-        to import and rarely needed. `access` checks the credentials of debug requests.
+        and `refresh()` updates the metrics before each scrape, after `measure(done)` has taken the
+        slow measurements. The factories `collector` (for /metrics) and `debug` (for /debug/) are
+        called on first use, because their modules are slow to import and rarely needed. `access`
+        checks the credentials of debug requests.
         """
         self._refresh = refresh
         self.add_more: Callable[[HttpRoutes], None] = lambda routes: None
         """Registers further routes on the client URLs, such as the v2 API."""
         self.add_key_routes: Callable[[HttpRoutes, bool], None] = lambda routes, on_metrics: None
         """Registers the debug routes that name keys, given whether the URL is a metrics URL."""
-        self._memory = memory
+        self._measure = measure
         self._debug = debug
         self._access = access
         self._debug_routes: dict[bool, HttpRoutes] = {}  # by whether they are for metrics URLs
@@ -142,10 +142,7 @@ class MemberEndpoints:
             request.reply(response)
             self._count(GatewayMetric.SCRAPES)
 
-        if self._memory is None:
-            answer()
-        else:
-            self._memory.when_fresh(answer)
+        self._measure(answer)
 
     def _health(self, request: Request) -> None:
         excluded = request.query.get("exclude", [])

@@ -210,6 +210,10 @@ class HotSampler:
         """Return this gateway's counts. Any thread may call this."""
         return self._counts.report(self._loop.time())
 
+    def recent_clients(self) -> list[tuple[str, str, float]]:
+        """Return (user, address, requests per second) of the busiest. Any thread may call this."""
+        return self._counts.recent_clients(self._loop.time())
+
 
 def _parsed(message_type: Any, requests: list[bytes]) -> list[Any]:
     """Parse requests. A malformed one becomes an empty message; its handler tells the client."""

@@ -142,11 +142,10 @@ class WatchHub:
 
         It covers all cursors that are catching up, and at most BLOCKED_SAMPLED blocked clients.
         """
-        found = [
-            (cursor.next, len(cursor.index), "reading") for cursor in list(self._cursors.values())
-        ]
-        for blocked in islice(tuple(self._blocked.values()), BLOCKED_SAMPLED):
-            found.append((min(each.next for each in blocked), len(blocked), "not read"))
+        found = [(one.next, len(one.index), "reading", "") for one in list(self._cursors.values())]
+        for sink, blocked in islice(tuple(self._blocked.items()), BLOCKED_SAMPLED):
+            client = getattr(sink, "client", "")  # a consumer within the gateway has none
+            found.append((min(each.next for each in blocked), len(blocked), "not read", client))
         return [
             {
                 "next": position,
@@ -154,7 +153,8 @@ class WatchHub:
                 "watchers": watchers,
                 "why": why,
             }
-            for position, watchers, why in sorted(found)[:count]
+            | ({"client": client} if client else {})
+            for position, watchers, why, client in sorted(found)[:count]
         ]
 
     # --- watchers -----------------------------------------------------------------------------

@@ -16,7 +16,6 @@ from trouped.actors.metrics.apply import ApplyTimes
 from trouped.actors.metrics.client_versions import PAIRS_MAX as PAIRS
 from trouped.actors.metrics.client_versions import ClientRequests
 from trouped.actors.metrics.collector import MemberCollector, exposition
-from trouped.actors.metrics.grpc import code_name
 from trouped.actors.metrics.grpc_counts import PAIRS_MAX, CallCounts
 from trouped.actors.metrics.histograms import (
     compaction_pause,
@@ -358,6 +357,6 @@ def test_a_histogram_is_cumulative_in_etcds_buckets(member: Member) -> None:
 
 
 def test_code_names_match_grpc_go() -> None:
-    names = [code_name(code) for code in (Code.OK, Code.CANCELED, Code.DEADLINE_EXCEEDED)]
+    names = [code.go_name for code in (Code.OK, Code.CANCELED, Code.DEADLINE_EXCEEDED)]
 
     assert names == ["OK", "Canceled", "DeadlineExceeded"]

@@ -10,6 +10,7 @@ from tests.support.actors.shm import make_shm
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.member_status import STALL_NS, SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
+from trouped.kv.migration.state import MigrationState
 from trouped.transport.shm.table import Cell
 
 NOW = 100 * STALL_NS
@@ -21,6 +22,7 @@ def test_auth_state_comes_from_the_database_until_the_applier_has_published_it(
     shm, enabled, disabled_later = make_shm(tmp_path), 2 * 5 + 1, 2 * 6
     status = SharedMemberStatus(shm, 0)
     view = SimpleNamespace(auth=enabled, members=list, alarms=list, cluster_version=str)
+    view.migration = MigrationState
 
     status.refresh(SimpleNamespace(sizes=lambda: (0, 0), view=lambda: nullcontext(view)))
     assert status.auth_enabled

@@ -57,6 +57,7 @@ DISPLAY = (
     "actors/runtime/stub_actors.py",
     "supervisor/startup/member.py",
     "supervisor/load_history.py",
+    "supervisor/vitals.py",
     "supervisor/logs/audit_writer.py",
     "supervisor/logs/crash_file.py",
     "supervisor/isolate/",

@@ -1,0 +1,120 @@
+"""A gateway's part of its member's vitals: its calls and watchers, and facts from the database.
+
+The gateway takes a sample once a second, so a request costs nothing more. The control thread
+computes the vitals from those samples when it is asked. observe/vitals.py lists all fields.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+from trouped.actors.gateway.kv.hot_sampler import HotSampler
+from trouped.actors.gateway.watch.hub import WatchHub
+from trouped.actors.shared.member_status import SharedMemberStatus
+from trouped.api.v3.maintenance import alarm_name
+from trouped.kv.errors import Code
+from trouped.kv.migration.state import ENDED, OVERTAKEN, MigrationState
+from trouped.net.grpc.connection import Method
+
+WINDOW_SECONDS: Final = 10
+GROWTH_SECONDS: Final = 60
+
+
+class _Sample(NamedTuple):
+    taken: float
+    calls: dict[bytes, list[int]]
+    """The number of calls that have ended, by method and status code."""
+    revision: int
+    has_slow_watchers: bool
+
+
+class GatewayVitals:
+    """Samples one gateway. `sample` runs on the event loop, and `read` on another thread."""
+
+    def __init__(
+        self,
+        status: SharedMemberStatus,
+        methods: Mapping[bytes, Method],
+        hub: WatchHub,
+        hot: HotSampler,
+        now: float,
+    ) -> None:
+        self._status = status
+        # A stream usually ends with an error, because its client or the member has gone.
+        self._methods = {path: method for path, method in methods.items() if method.is_unary}
+        self._hub = hub
+        self._hot = hot
+        self._samples = deque([self._take(now)], maxlen=WINDOW_SECONDS + 1)
+        self._sizes = deque([(now, status.db_in_use_bytes)], maxlen=GROWTH_SECONDS + 1)
+
+    def sample(self, now: float) -> None:
+        """Take a sample, unless there is one of about the last second."""
+        if now >= self._samples[-1].taken + 0.9:
+            self._samples.append(self._take(now))
+            self._sizes.append((now, self._status.db_in_use_bytes))
+
+    def _take(self, now: float) -> _Sample:
+        calls = {path: list(one.handled) for path, one in self._methods.items() if one.started}
+        return _Sample(now, calls, self._hub.revision, self._hub.slow > 0)
+
+    def read(self, now: float) -> dict[str, Any]:
+        """Return the vitals."""
+        status, samples = self._status, list(self._samples)
+        since, size = self._sizes[0]
+        growth = (status.db_in_use_bytes - size) / max(1.0, now - since)
+        return {
+            "age_seconds": now - samples[-1].taken,
+            "calls": _calls(samples[0], self._take(now)),
+            "seconds": now - samples[0].taken,
+            "clients": self._hot.recent_clients(),
+            "slow_watchers": self._slow_watchers(samples, now),
+            "database": {
+                "space": {
+                    "db_bytes": status.db_bytes,
+                    "in_use_bytes": status.db_in_use_bytes,
+                    "quota_bytes": status.quota_bytes,
+                    "growth_bytes_per_second": round(growth),
+                },
+                "alarms": [
+                    {"member": f"{member:x}", "type": alarm_name(kind)}
+                    for member, kind in status.alarms
+                ],
+                "learners": [f"{member:x}" for member in status.learners],
+                "unstarted": [f"{member:x}" for member in status.unstarted],
+                "migration": _migration(status.migration),
+            },
+        }
+
+    def _slow_watchers(self, samples: list[_Sample], now: float) -> dict[str, Any] | None:
+        """Describe the watchers that lag most, and for how long they have lacked an event."""
+        if (slowest := next(iter(self._hub.slowest(1)), None)) is None:
+            return None
+        since = now
+        for sample in reversed(samples):
+            if not sample.has_slow_watchers or sample.revision < slowest["next"]:
+                break
+            since = sample.taken
+        return slowest | {"count": self._hub.slow, "seconds": round(now - since, 1)}
+
+
+def _calls(first: _Sample, last: _Sample) -> list[tuple[str, str, int]]:
+    """Return (method, status code, count) for the calls that ended between two samples."""
+    found = []
+    for path, counts in last.calls.items():
+        before = first.calls.get(path) or [0] * len(counts)
+        method = path.rpartition(b"/")[2].decode()
+        found += [
+            (method, code.go_name, counts[code] - before[code])
+            for code in Code
+            if counts[code] > before[code]
+        ]
+    return found
+
+
+def _migration(state: MigrationState) -> dict[str, Any] | None:
+    if not state.is_copy:
+        return None
+    is_final = state.problem.startswith((ENDED, OVERTAKEN))
+    return {"is_loading": state.is_loading, "problem": state.problem, "is_final": is_final}

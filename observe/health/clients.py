@@ -1,0 +1,89 @@
+"""Rules about clients: failing requests, slow watchers, and one client that dominates the load."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final
+
+from trouped.observe.health.findings import Finding, Kind, Severity
+from trouped.observe.health.members import Cluster, Member
+from trouped.observe.units import counted, seconds
+
+SERVER_CODES: Final = frozenset(
+    ("Unknown", "DeadlineExceeded", "ResourceExhausted", "Internal", "Unavailable", "DataLoss")
+)
+SERVER_FAILURES: Final = 3, 0.05
+CLIENT_FAILURES: Final = 10, 0.5
+"""The least number of failures, and their least share of a method's calls.
+
+The other codes, such as NotFound, are answers that correct clients get too.
+"""
+SLOW_WATCHER_SECONDS: Final = 5.0
+DOMINANT_SHARE: Final = 0.8
+DOMINANT_PER_SECOND: Final = 100
+
+
+def check(member: Member) -> Iterator[Finding]:
+    """Yield the findings about the clients of a member that has answered."""
+    name, requests = member.name, member.vitals.get("requests", {})
+    for failed in requests.get("failed", ()):
+        method, code, count = failed["method"], failed["code"], failed["count"]
+        is_ours = code in SERVER_CODES
+        least, share = SERVER_FAILURES if is_ours else CLIENT_FAILURES
+        if count >= max(least, share * failed["of"]):
+            yield Finding(
+                Kind.REQUESTS_FAILING,
+                Severity.WARNING if is_ours else Severity.INFO,
+                name,
+                brief=f"{method} fails",
+                effect=f"{method} requests through {name} fail",
+                cause=f"{name} answered {count} of {failed['of']} with {code} in the last "
+                f"{seconds(requests['seconds'])}",
+                remedy="Repair what the other findings name, and see `troupectl explain`."
+                if is_ours
+                else "Look up the error in the client's log. `troupectl hot` lists the clients.",
+            )
+    slow = member.vitals.get("slow_watchers")
+    if slow and slow["seconds"] >= SLOW_WATCHER_SECONDS:
+        is_unread = slow["why"] == "not read"
+        unread = f"its client at {slow.get('client', 'an unknown address')} does not read"
+        why = unread if is_unread else "it is reading old history"
+        yield Finding(
+            Kind.WATCHERS_SLOW,
+            Severity.WARNING,
+            name,
+            brief="slow watchers",
+            effect="Watchers get events late, and are cancelled if a compaction passes them",
+            cause=f"{name} has {counted(slow['count'], 'slow watcher')}; the slowest is "
+            f"{counted(slow['behind'], 'revision')} behind, because {why}",
+            remedy="Fix that client, or let it watch fewer keys."
+            if is_unread
+            else "Wait, or let clients list the keys and watch from the list's revision.",
+        )
+
+
+def check_cluster(cluster: Cluster) -> Iterator[Finding]:
+    """Yield a finding if one of several clients sends most requests."""
+    rates: Counter[tuple[str, str]] = Counter()
+    through: dict[tuple[str, str], set[str]] = {}
+    for member in cluster.answering:
+        for client in member.vitals.get("clients", ()):
+            key = client["user"], client["address"]
+            rates[key] += client["per_second"]
+            through.setdefault(key, set()).add(member.name)
+    if len(rates) < 2:
+        return
+    (((user, address), rate),) = rates.most_common(1)
+    if rate >= max(DOMINANT_PER_SECOND, DOMINANT_SHARE * rates.total()):
+        first, *others = through[user, address]
+        yield Finding(
+            Kind.CLIENT_DOMINATES,
+            Severity.INFO,
+            "" if others else first,
+            brief="one client dominates",
+            effect="Other clients may be slowed",
+            cause=f"{f'user {user}' if user else 'the client'} at {address} sends {rate:.0f} "
+            f"requests a second, {rate / rates.total():.0%} of all",
+            remedy="If that is not intended, `troupectl hot` shows its keys.",
+        )

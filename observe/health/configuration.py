@@ -1,0 +1,103 @@
+"""Rules about how members are set up: certificates, releases, flags and injected faults."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from trouped.observe.health.findings import Finding, Kind, Severity
+from trouped.observe.health.members import Cluster, Member, listed
+from trouped.observe.units import counted, seconds
+from trouped.transport.peers.debug_relay import OLDER_RELEASE
+
+EXPIRY_SECONDS: Final = 30 * 86400
+FAULTS_SHOWN: Final = 3
+
+
+def check(member: Member) -> Iterator[Finding]:
+    """Yield the findings about the certificates and faults of a member that has answered."""
+    yield from _certificates(member)
+    if faults := member.vitals.get("faults"):
+        shown = [
+            f"{fault['verb']} {fault['target']}".strip() + f" ({counted(fault['hits'], 'hit')})"
+            for fault in faults[:FAULTS_SHOWN]
+        ]
+        shown += [f"{len(faults) - FAULTS_SHOWN} more"] if len(faults) > FAULTS_SHOWN else []
+        yield Finding(
+            Kind.FAULT_INJECTED,
+            Severity.WARNING,
+            member.name,
+            brief="fault injected",
+            effect=f"Requests through {member.name} may be slow or fail",
+            cause=f"{member.name} has injected faults: {listed(shown)}",
+            remedy="Run `troupectl fault heal` there, or wait for the faults to end.",
+        )
+
+
+def _certificates(member: Member) -> Iterator[Finding]:
+    name = member.name
+    for found in member.vitals.get("certificates", ()):
+        left, file = found["seconds_left"], f"{name}'s --{found['flag']} {found['path']}"
+        connections = f"New {'peer' if found['flag'].startswith('peer') else 'client'} connections"
+        severity, effect = Severity.WARNING, f"{connections} to {name} will fail"
+        if left is not None and left <= 0:
+            severity, effect = Severity.CRITICAL, f"{connections} to {name} fail"
+            brief, cause = "certificate expired", f"{file} expired {seconds(-left)} ago"
+        elif left is not None and left < EXPIRY_SECONDS:
+            brief, cause = "certificate expires", f"{file} expires in {seconds(left)}"
+        elif found["error"]:
+            effect, brief = f"{name} will fail to restart", "certificate unusable"
+            cause = f"{file} has changed"
+        else:
+            continue
+        if found["error"]:
+            cause += f", and its replacement is unusable: {found['error']}"
+        remedy = "Overwrite the file with a valid one; no restart is needed. A certificate of "
+        remedy += "--auto-tls is renewed by deleting it and restarting the member."
+        yield Finding(Kind.CERTIFICATE, severity, name, brief, effect, cause, remedy)
+
+
+def check_cluster(cluster: Cluster) -> Iterator[Finding]:
+    """Yield a finding for mixed releases, and one for each flag on which members disagree."""
+    releases = {
+        member.name: member.figures.get("version", "0.2 or older")
+        for member in cluster.members
+        if member.problem in ("", OLDER_RELEASE)
+    }
+    if len(set(releases.values())) > 1:
+        odd, text = _disagreement(releases)
+        yield Finding(
+            Kind.RELEASES_DIFFER,
+            Severity.WARNING,
+            odd,
+            brief=f"runs {releases.get(odd)}",
+            effect="Features of the newer release may be unavailable",
+            cause=f"the members run different releases: {text}",
+            remedy="Finish the rolling upgrade.",
+        )
+    flags = {one.name: one.vitals["flags"] for one in cluster.answering if "flags" in one.vitals}
+    for flag in dict.fromkeys(flag for own in flags.values() for flag in own):
+        values = {name: str(own[flag]).lower() for name, own in flags.items() if flag in own}
+        is_obsolete = flag == "follow" and not cluster.replicated.get("migration")
+        if len(set(values.values())) > 1 and not is_obsolete:
+            odd, text = _disagreement(values)
+            yield Finding(
+                Kind.FLAGS_DIFFER,
+                Severity.WARNING,
+                odd,
+                brief=f"--{flag} differs",
+                effect="The cluster's behaviour depends on which member leads or is asked",
+                cause=f"--{flag} differs: {text}",
+                remedy="Give all members the same value, restarting one at a time.",
+            )
+
+
+def _disagreement(values: dict[str, str]) -> tuple[str, str]:
+    """Return the one member that differs from a majority, or "", and who has which value."""
+    groups = {
+        value: [name for name in values if values[name] == value] for value in values.values()
+    }
+    ranked = sorted(groups.items(), key=lambda group: len(group[1]))
+    smallest, largest = ranked[0][1], ranked[-1][1]
+    odd = smallest[0] if len(largest) == len(values) - 1 > 1 else ""
+    return odd, ", ".join(f"{value} on {listed(names)}" for value, names in ranked)

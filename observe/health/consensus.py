@@ -1,0 +1,149 @@
+"""Rules about Raft: the quorum, the leader, members that lag, and members that are joining."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from trouped.observe.health.findings import Finding, Kind, Severity
+from trouped.observe.health.members import SETTLING_SECONDS, Cluster, Member, listed
+from trouped.observe.units import counted, seconds
+
+LEADERLESS_ELECTION_TIMEOUTS: Final = 4
+"""An election that has to be repeated once is over by then."""
+ELECTIONS_MAX: Final = 2
+BEHIND_SECONDS: Final = 3.0
+JOINING_SECONDS: Final = 3.0
+"""A joiner that nothing keeps waiting is admitted within this time."""
+
+
+def check_cluster(cluster: Cluster, causes: Sequence[Finding]) -> Iterator[Finding]:
+    """Yield the findings about consensus. `causes` are those of all other rules."""
+    failed = {finding.member: finding.brief for finding in causes if finding.stops_raft}
+    disabled = {finding.member for finding in causes if finding.disables}
+    unaffected = [member for member in cluster.answering if member.name not in disabled]
+    # Raft deposes a leader that has lost its quorum, so a working leader proves that there is one.
+    if any(member.is_leader and member.name not in failed for member in cluster.members):
+        for member in unaffected:
+            yield from _left_behind(cluster, member)
+    else:
+        yield from _leaderless(cluster, failed, unaffected)
+    yield from _elections(cluster)
+    yield from _joiners(cluster)
+
+
+def _has_waited(member: Member) -> bool:
+    """Return whether a member has had no leader for longer than an election takes."""
+    limit = LEADERLESS_ELECTION_TIMEOUTS * member.election_seconds
+    waited: float = member.vitals.get("leaderless_seconds", 0)
+    return waited >= limit and (member.is_settled or waited >= SETTLING_SECONDS)
+
+
+def _leaderless(
+    cluster: Cluster, failed: dict[str, str], unaffected: list[Member]
+) -> Iterator[Finding]:
+    lost = [f"{one.name} ({failed[one.name]})" for one in cluster.voters if one.name in failed]
+    is_short = len(cluster.voters) - len(lost) < cluster.quorum
+    if is_short and len(cluster.voters) == 1:
+        return  # the member's own finding says it all
+    waited = max((one.vitals.get("leaderless_seconds", 0) for one in cluster.answering), default=0)
+    is_settled = any(member.is_settled for member in cluster.answering)
+    effect = "Writes and linearizable reads fail"
+    if is_short and is_settled:
+        cause = f"a quorum is {cluster.quorum} of {len(cluster.voters)} voters, and "
+        cause += f"{listed(lost)} {'is' if len(lost) == 1 else 'are'} missing"
+        remedy = "Bring those members back. Recover the cluster only if they are lost for good."
+        yield Finding(Kind.NO_QUORUM, Severity.CRITICAL, "", "no quorum", effect, cause, remedy)
+    elif any(map(_has_waited, cluster.answering)) and not is_short:
+        cause = f"no leader has been elected for {seconds(waited)}, although a quorum is running"
+        remedy = "Repair the links or disks that the other findings name, and read the logs."
+        yield Finding(Kind.NO_QUORUM, Severity.CRITICAL, "", "no quorum", effect, cause, remedy)
+    elif unaffected:
+        effect, cause = "Writes and linearizable reads wait", "the cluster is electing a leader"
+        remedy = "Wait a few seconds."
+        yield Finding(Kind.NO_LEADER, Severity.WARNING, "", "no leader", effect, cause, remedy)
+
+
+def _left_behind(cluster: Cluster, member: Member) -> Iterator[Finding]:
+    """Check a member of a cluster that has a leader."""
+    name, behind = member.name, member.vitals.get("behind_seconds", 0)
+    leader = next(one.name for one in cluster.members if one.is_leader)
+    if _has_waited(member):
+        silent = [link["name"] for link in member.links.values() if link["state"] != "active"]
+        waited = seconds(member.vitals["leaderless_seconds"])
+        yield Finding(
+            Kind.MEMBER_ISOLATED,
+            Severity.CRITICAL,
+            name,
+            brief="knows no leader",
+            effect=f"Writes and linearizable reads through {name} fail",
+            cause=f"{name} has known no leader for {waited}, although {leader} leads"
+            + (f"; it cannot reach {listed(silent)}" if silent else ""),
+            remedy=f"Check the network between {name} and {leader}, or stop {name}.",
+            disables=True,
+        )
+    elif not member.raft["leader"]:
+        effect, cause = f"Requests through {name} wait", f"{name} does not know that {leader} leads"
+        remedy = "Wait a few seconds."
+        yield Finding(
+            Kind.NO_LEADER, Severity.WARNING, name, "knows no leader", effect, cause, remedy, True
+        )
+    elif behind >= BEHIND_SECONDS:
+        newest = max(other.raft["commit_index"] for other in cluster.answering)
+        entries = max(1, newest - member.raft["applied_index"])
+        yield Finding(
+            Kind.MEMBER_LAGGING,
+            Severity.WARNING,
+            name,
+            brief="lags",
+            effect=f"Requests through {name} are slow, and its watchers get events late",
+            cause=f"{name} has been behind for at least {seconds(behind)}, and has "
+            f"{entries} Raft {'entry' if entries == 1 else 'entries'} to apply",
+            remedy="If it is not catching up after a restart, check its disk, CPU and network.",
+        )
+
+
+def _elections(cluster: Cluster) -> Iterator[Finding]:
+    seen = [one.vitals["elections"] for one in cluster.answering if "elections" in one.vitals]
+    most = max(seen, key=lambda elections: elections["count"], default=None)
+    if most and most["count"] > ELECTIONS_MAX:
+        yield Finding(
+            Kind.LEADER_CHANGES,
+            Severity.WARNING,
+            "",
+            brief="leader changes",
+            effect="Requests pause at each election",
+            cause=f"there were {counted(most['count'], 'leader election')} in the last "
+            f"{most['seconds']} s",
+            remedy="Unless members were restarted, look for a slow disk, link or CPU on the former "
+            "leaders, which the page's history names, or raise --election-timeout.",
+        )
+
+
+def _joiners(cluster: Cluster) -> Iterator[Finding]:
+    asking = [joiner for one in cluster.answering for joiner in one.vitals.get("joiners", ())]
+    # Only the leader knows a reason, so its report comes last and wins.
+    by_name = {one["name"]: one for one in sorted(asking, key=lambda one: bool(one["reason"]))}
+    for name, joiner in by_name.items():
+        if joiner["seconds"] >= JOINING_SECONDS:
+            yield Finding(
+                Kind.JOINER_WAITING,
+                Severity.WARNING,
+                name,
+                brief="waits to join",
+                effect=f"A process named {name} serves no clients",
+                cause=f"it has no data, and has waited {seconds(joiner['seconds'])} to join"
+                + (f": {joiner['reason']}" if joiner["reason"] else ""),
+                remedy="Remove that obstacle. The process's own log says more.",
+            )
+    for member in cluster.answering:
+        if member not in cluster.voters:
+            yield Finding(
+                Kind.LEARNER,
+                Severity.INFO,
+                member.name,
+                brief="learner",
+                effect=f"{member.name} serves only serializable reads",
+                cause=f"{member.name} is a learner, and waits for its promotion",
+                remedy=f"Run `etcdctl member promote {member.id}` once it has caught up.",
+            )

@@ -1,0 +1,113 @@
+"""What a finding consists of, and its kinds."""
+
+from __future__ import annotations
+
+from enum import Enum, StrEnum
+from typing import Any
+
+from trouped.base.records import frozen
+
+
+class Severity(StrEnum):
+    """How urgent a finding is, in descending order."""
+
+    CRITICAL = "critical"
+    """Clients' requests fail, or data is at risk."""
+    WARNING = "warning"
+    """Clients are served, but more slowly, with less redundancy, or not for much longer."""
+    INFO = "info"
+    """Worth knowing, and possibly intended."""
+
+
+class Kind(Enum):
+    """The kinds of finding, each with its section of the manual.
+
+    Findings of equal severity are listed in this order, which puts causes before their symptoms.
+    The names are labels of a metric, so never change them.
+    """
+
+    NO_ANSWER = "no-answer", "troubleshooting.md#symptoms"
+    CORRUPT = "corrupt", "maintenance.md#corruption-checks"
+    NO_QUORUM = "no-quorum", "clustering.md#recovering-from-a-lost-quorum"
+    DISK_FULL = "disk-full", "maintenance.md#running-out-of-space"
+    QUOTA_EXCEEDED = "quota-exceeded", "maintenance.md#running-out-of-space"
+    DISK_HUNG = "disk-hung", "isolation.md#what-clients-notice"
+    OUT_OF_MEMORY = "out-of-memory", "deployment.md#running-in-a-container"
+    ACTOR_FROZEN = "actor-frozen", "isolation.md#what-clients-notice"
+    ACTOR_STUCK = "actor-stuck", "isolation.md#what-clients-notice"
+    MEMBER_ISOLATED = "member-isolated", "troubleshooting.md#symptoms"
+    JOINER_WAITING = "joiner-waiting", "clustering.md#when-a-member-waits-or-refuses"
+    MEMBER_UNREACHABLE = "member-unreachable", "clustering.md#changing-the-membership"
+    MEMBER_UNSTARTED = "member-unstarted", "clustering.md#changing-the-membership"
+    MEMBER_STOPPING = "member-stopping", "troubleshooting.md#exit-codes"
+    MEMBER_STARTING = "member-starting", "troubleshooting.md#symptoms"
+    CPU_THROTTLED = "cpu-throttled", "deployment.md#running-in-a-container"
+    DISK_SLOW = "disk-slow", "observing.md#why-was-a-request-slow"
+    LINK_ONE_WAY = "link-one-way", "troubleshooting.md#symptoms"
+    LINK_DOWN = "link-down", "troubleshooting.md#symptoms"
+    LINK_SLOW = "link-slow", "flags.md#member"
+    MEMORY_LOW = "memory-low", "deployment.md#running-in-a-container"
+    DISK_FILLING = "disk-filling", "maintenance.md#running-out-of-space"
+    QUOTA_NEAR = "quota-near", "maintenance.md#running-out-of-space"
+    MIGRATION_BROKEN = "migration-broken", "migration.md#when-following-breaks"
+    MIGRATION_COPYING = "migration-copying", "migration.md#the-procedure"
+    BACKUP_FAILING = "backup-failing", "backup.md#when-the-destination-fails"
+    BACKUP_STALE = "backup-stale", "backup.md#when-the-destination-fails"
+    CERTIFICATE = "certificate", "security.md#tls-for-clients"
+    CLOCK_DIFFERS = "clock-differs", "guarantees.md#fault-model"
+    WATCHERS_SLOW = "watchers-slow", "observing.md#fields-of-troupectl-state-gateway-n"
+    ACTOR_RESTARTED = "actor-restarted", "isolation.md#what-clients-notice"
+    FAULT_INJECTED = "fault-injected", "fault-injection.md#faults-in-actors-disks-and-links"
+    ACTOR_BACKLOG = "actor-backlog", "observing.md#why-was-a-request-slow"
+    MEMBER_LAGGING = "member-lagging", "observing.md#the-whole-cluster-through-one-port"
+    NO_LEADER = "no-leader", "troubleshooting.md#symptoms"
+    REQUESTS_FAILING = "requests-failing", "troubleshooting.md#symptoms"
+    ENDPOINT_FAILS = "endpoint-fails", "clients.md#troupectl"
+    FLAGS_DIFFER = "flags-differ", "flags.md#flags"
+    RELEASES_DIFFER = "releases-differ", "upgrade.md#upgrade"
+    LEADER_CHANGES = "leader-changes", "observing.md#the-status-page"
+    FIGURES_MISSING = "figures-missing", "observing.md#the-whole-cluster-through-one-port"
+    LEARNER = "learner", "clustering.md#changing-the-membership"
+    CLIENT_DOMINATES = "client-dominates", "maintenance.md#who-is-busy"
+
+    def __init__(self, label: str, section: str) -> None:
+        self.label = label
+        self.manual = f"docs/{section}"
+
+
+@frozen
+class Finding:
+    """Something that is wrong, why, and what to do."""
+
+    kind: Kind
+    severity: Severity
+    member: str
+    """The name of the member at fault, or "" if the finding concerns the whole cluster."""
+    brief: str
+    """A few words for the member's row in a table: "applier frozen"."""
+    effect: str
+    """What clients experience: "Writes fail"."""
+    cause: str
+    """The cause with its evidence: "m2's Raft log sync has taken 14 s"."""
+    remedy: str
+    disables: bool = False
+    """Whether the member cannot serve its clients."""
+    stops_raft: bool = False
+    """Whether the member does not count towards a quorum."""
+
+    @property
+    def rank(self) -> tuple[int, int]:
+        """The key that sorts the most important finding first."""
+        return list(Severity).index(self.severity), list(Kind).index(self.kind)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the finding as the debug routes and `troupectl doctor --json` show it."""
+        return {
+            "severity": self.severity.value,
+            "kind": self.kind.label,
+            "member": self.member,
+            "effect": self.effect,
+            "cause": self.cause,
+            "remedy": self.remedy,
+            "manual": self.kind.manual,
+        }

@@ -1,0 +1,93 @@
+"""The input of the health model: the members' figures, as cluster/overview.py merges them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+SETTLING_SECONDS: Final = 10.0
+"""For how long a member that has started may lack peers or a leader without cause for alarm."""
+
+
+class Member:
+    """One member's figures. Those of a member that did not answer are empty."""
+
+    def __init__(self, figures: dict[str, Any]) -> None:
+        self.figures = figures
+        self.id: str = figures["id"]
+        self.name: str = figures["name"]
+        self.problem: str = figures["problem"]
+        """Why the figures are missing, or ""."""
+        self.is_leader: bool = figures["role"] == "leader"
+        self.raft: dict[str, Any] = figures.get("raft", {})
+        self.vitals: dict[str, Any] = figures.get("vitals", {})
+        self.actors: dict[str, dict[str, Any]] = {
+            actor["name"]: actor for actor in figures.get("actors", ())
+        }
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the member is shutting down."""
+        states = {actor["state"] for actor in self.actors.values()}
+        return bool(self.vitals.get("is_stopping") or states & {"stopping", "stopped"})
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the member has had time to find its peers, and is not shutting down."""
+        uptime: float = self.vitals.get("uptime_seconds", SETTLING_SECONDS)
+        return uptime >= SETTLING_SECONDS and not self.is_stopping
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether the member has yet to serve clients, or one of its actors has yet to run."""
+        return not self.vitals.get("is_ready", True) or any(
+            actor["state"] == "starting" and not actor["restarts"] for actor in self.actors.values()
+        )
+
+    @property
+    def election_seconds(self) -> float:
+        """The member's --election-timeout."""
+        return float(self.vitals.get("flags", {}).get("election-timeout", 1000)) / 1000
+
+    @property
+    def links(self) -> dict[str, dict[str, Any]]:
+        """The member's view of its links, by peer ID. Only a running transport has one."""
+        if self.actors.get("transport", {}).get("state") != "running" or self.is_stopping:
+            return {}
+        details = self.vitals.get("links", {})
+        return {peer["id"]: peer | details.get(peer["id"], {}) for peer in self.figures["peers"]}
+
+
+class Cluster:
+    """All members, and what only several of them can tell."""
+
+    def __init__(self, members: Iterable[dict[str, Any]]) -> None:
+        self.members = [Member(figures) for figures in members]
+        self.answering = [member for member in self.members if not member.problem]
+        # A member that is behind may lack an alarm or a membership change, or still have one.
+        informed = [member for member in self.answering if "alarms" in member.vitals]
+        latest = max(informed, key=lambda member: member.raft["applied_index"], default=None)
+        self.replicated: dict[str, Any] = latest.vitals if latest else {}
+        """The vitals from which to read alarms, learners, unstarted members and the migration."""
+        learners = self.replicated.get("learners", ())
+        self.voters = [member for member in self.members if member.id not in learners]
+        self.quorum = len(self.voters) // 2 + 1
+
+    def find(self, member_id: str) -> Member | None:
+        """Return the member with this ID."""
+        return next((member for member in self.members if member.id == member_id), None)
+
+    def is_alive(self, member: Member) -> bool:
+        """Return whether a member has sent its figures, or answers the pings of one that has."""
+        return not member.problem or any(
+            other.links.get(member.id, {}).get("state") == "active" for other in self.answering
+        )
+
+    def is_raft_heard(self, member: Member) -> bool:
+        """Return whether another member has just heard from a member's raft node."""
+        return any(member.id in other.vitals.get("raft_heard", ()) for other in self.answering)
+
+
+def listed(names: Sequence[str]) -> str:
+    """Join names as in a sentence: "m1, m2 and m3"."""
+    return f"{', '.join(names[:-1])} and {names[-1]}" if len(names) > 1 else "".join(names)

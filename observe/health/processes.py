@@ -1,0 +1,202 @@
+"""Rules about a member's processes: their start and stop, their progress, their CPU and memory."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from trouped.observe.health.findings import Finding, Kind, Severity
+from trouped.observe.health.members import Member
+from trouped.observe.units import counted, seconds, size
+
+HUNG_SECONDS: Final = 2.0
+"""How long an actor on the request path may spend in one sync, or on one message."""
+BACKGROUND_SECONDS: Final = 10.0
+"""The same for the other actors, which work in longer steps and at a lower priority."""
+BACKLOG_SECONDS: Final = 1.0
+CRASH_LOOP_EXITS: Final = 5
+THROTTLED_SHARE: Final = 0.25
+THROTTLED_PERIODS_MIN: Final = 10
+MEMORY_SHARE: Final = 0.9
+_ESSENTIAL: Final = ("raft-node", "applier")
+_EFFECTS: Final = {
+    "gateway": "Requests on some connections to {name} hang or fail",
+    "lessor": "Leases are neither renewed nor expired while {name} leads",
+    "transport": "Snapshots and lease renewals through {name} wait",
+    "compactor": "{name}'s history is not pruned",
+    "snapshotter": "{name}'s logs grow, and it cannot send or receive a snapshot",
+    "archiver": "New writes are not backed up while {name} leads",
+    "mirror": "Writes and linearizable reads wait while {name} leads",
+}
+
+
+def check(member: Member) -> Iterator[Finding]:
+    """Yield the findings about the processes of a member that has answered."""
+    yield from _limits(member)
+    if member.is_stopping:
+        yield _in_transit(member, Kind.MEMBER_STOPPING, "stopping", "Start it again.")
+        return
+    if member.figures.get("supervisor_process") in ("T", "D"):
+        yield _supervisor_frozen(member)
+    stalls = {name: _stall(member, actor) for name, actor in member.actors.items()}
+    yield from filter(None, stalls.values())
+    for name, actor in member.actors.items():
+        if actor["used"]:
+            yield _restarts(member, actor)
+        if not stalls[name] and actor["oldest_seconds"] >= _limit(name, BACKLOG_SECONDS):
+            yield _backlog(member, actor)
+    if member.is_starting:
+        remedy = "Wait. If it does not become ready, its log says why."
+        yield _in_transit(member, Kind.MEMBER_STARTING, "starting", remedy)
+
+
+def _in_transit(member: Member, kind: Kind, state: str, remedy: str) -> Finding:
+    name = member.name
+    effect = f"Clients of {name} must use another member"
+    return Finding(
+        kind, Severity.WARNING, name, state, effect, f"{name} is {state}", remedy, disables=True
+    )
+
+
+def _limit(actor: str, on_request_path: float) -> float:
+    is_on_path = actor in _ESSENTIAL or actor.startswith("gateway-")
+    return on_request_path if is_on_path else BACKGROUND_SECONDS
+
+
+def _is_essential(member: Member, actor: str) -> bool:
+    """Return whether the member serves no client without this actor."""
+    if not actor.startswith("gateway-"):
+        return actor in _ESSENTIAL
+    return not any(
+        name != actor and name.startswith("gateway-") and other["state"] == "running"
+        for name, other in member.actors.items()
+    )
+
+
+def _effect(member: Member, actor: str) -> str:
+    if _is_essential(member, actor):
+        return f"Requests through {member.name} hang or fail"
+    return _EFFECTS.get(actor.partition("-")[0], "{name} is impaired").format(name=member.name)
+
+
+def _outage(member: Member, actor: str, kind: Kind, *texts: str) -> Finding:
+    """Return a finding about an actor that does not work. `texts` are brief, cause and remedy."""
+    is_essential = _is_essential(member, actor)
+    severity = Severity.CRITICAL if is_essential else Severity.WARNING
+    brief, cause, remedy = texts
+    effect = _effect(member, actor)
+    stops_raft = actor == "raft-node"
+    return Finding(
+        kind, severity, member.name, brief, effect, cause, remedy, is_essential, stops_raft
+    )
+
+
+def _stall(member: Member, actor: dict[str, Any]) -> Finding | None:
+    name, process = actor["name"], actor.get("process_state", "")
+    whose = f"{member.name}'s {name}"
+    # A tracer stops a process for a moment at each system call, so only a signal counts as frozen.
+    if actor["state"] == "frozen" and process != "t":
+        cause = f"{whose} (pid {actor['pid']}) is frozen by a signal"
+        remedy = f"Run `kill -CONT {actor['pid']}` there, or wait for the watchdog to restart it."
+        return _outage(member, name, Kind.ACTOR_FROZEN, f"{name} frozen", cause, remedy)
+    # The start of a sync stays in shared memory until the next raft node has replayed its log.
+    is_current = actor["state"] in ("running", "frozen") or _was_stuck(member, name)
+    if name == "raft-node" and is_current and member.raft.get("sync_seconds", 0) >= HUNG_SECONDS:
+        cause = f"{member.name}'s Raft log sync has taken {seconds(member.raft['sync_seconds'])}"
+        remedy = "Check its disk with `dmesg` and `iostat -x 1`. Stop the member if the disk hangs."
+        return _outage(member, name, Kind.DISK_HUNG, "disk hangs", cause, remedy)
+    is_full = member.vitals.get("disk", {}).get("is_full")  # the actor then waits for space
+    if actor["doing_seconds"] >= _limit(name, HUNG_SECONDS) and not is_full:
+        cause = f"{whose} has spent {seconds(actor['doing_seconds'])} in {actor['doing']}"
+        cause += {"D": ", and waits for the disk", "t": ", and a tracer holds it"}.get(process, "")
+        remedy = f"See `troupectl peek {name}`, and check the member's disk with `iostat -x 1`."
+        return _outage(member, name, Kind.ACTOR_STUCK, f"{name} stuck", cause, remedy)
+    return None
+
+
+def _last_exit(member: Member, actor: str) -> dict[str, Any]:
+    """Return the actor's last `exited` event, with `stuck` if the watchdog has killed it."""
+    events = [event for event in member.figures["events"] if event["actor"] == actor]
+    exited: dict[str, Any] = next((one for one in reversed(events) if one["event"] == "exited"), {})
+    for event in events:
+        if event["event"] == "stuck" and event["incarnation"] == exited.get("incarnation"):
+            return exited | {"stuck": event}
+    return exited
+
+
+def _was_stuck(member: Member, actor: str) -> bool:
+    return "stuck" in _last_exit(member, actor)
+
+
+def _restarts(member: Member, actor: dict[str, Any]) -> Finding:
+    name, exited = actor["name"], _last_exit(member, actor["name"])
+    count = f"{counted(actor['used'], 'time')} in the last {actor['period']:g} s"
+    kind, brief, why = Kind.ACTOR_RESTARTED, f"{name} restarted", actor["last_exit"]
+    remedy = "`troupectl crash show` has the details."
+    if exited.get("out_of_memory"):
+        kind, brief = Kind.OUT_OF_MEMORY, "out of memory"
+        remedy = "Raise the container's memory limit."
+    elif stuck := exited.get("stuck"):
+        where = "frozen or stuck" if stuck["doing"] == "nothing" else f"stuck in {stuck['doing']}"
+        why = f"it was {where} for {seconds(stuck['seconds'])}"
+    cause = f"{member.name}'s {name} was restarted {count}: {why}"
+    if actor["used"] >= CRASH_LOOP_EXITS:
+        return _outage(member, name, kind, brief, cause, remedy)
+    effect = f"Requests through {member.name} may have paused or failed"
+    return Finding(kind, Severity.WARNING, member.name, brief, effect, cause, remedy)
+
+
+def _backlog(member: Member, actor: dict[str, Any]) -> Finding:
+    name = actor["name"]
+    return Finding(
+        Kind.ACTOR_BACKLOG,
+        Severity.WARNING,
+        member.name,
+        brief=f"backlog in {name}",
+        effect=f"Requests through {member.name} may be slow",
+        cause=f"{member.name}'s {name} has {counted(actor['mailbox_depth'], 'message')} in its "
+        f"mailbox, the oldest for {seconds(actor['oldest_seconds'])}",
+        remedy=f"`troupectl peek {name}` lists them, and `troupectl hot` the busiest clients.",
+    )
+
+
+def _supervisor_frozen(member: Member) -> Finding:
+    how = "is frozen" if member.figures["supervisor_process"] == "T" else "waits for a disk"
+    return Finding(
+        Kind.ACTOR_FROZEN,
+        Severity.WARNING,
+        member.name,
+        brief="supervisor not responding",
+        effect=f"{member.name}'s actors are not restarted if they fail",
+        cause=f"{member.name}'s supervisor {how}",
+        remedy="Send its main process SIGCONT, and check the disk that holds its log output.",
+    )
+
+
+def _limits(member: Member) -> Iterator[Finding]:
+    name, cgroup = member.name, member.vitals.get("cgroup")
+    if not cgroup:
+        return
+    throttled, periods = cgroup["throttled_periods"], cgroup["periods"]
+    if throttled >= max(THROTTLED_PERIODS_MIN, THROTTLED_SHARE * periods):
+        yield Finding(
+            Kind.CPU_THROTTLED,
+            Severity.WARNING,
+            name,
+            brief="CPU throttled",
+            effect=f"Requests through {name} are slow",
+            cause=f"{name} was throttled in {throttled} of the last {periods} scheduling periods, "
+            f"by its CPU limit of {cgroup['cpu_limit_cores']:g} cores",
+            remedy="Raise the container's CPU limit, or remove it.",
+        )
+    used, limit = cgroup["memory_used_bytes"], cgroup["memory_limit_bytes"]
+    if limit and used >= MEMORY_SHARE * limit:
+        yield Finding(
+            Kind.MEMORY_LOW,
+            Severity.WARNING,
+            name,
+            brief="memory low",
+            effect=f"The kernel may kill {name}'s actors, which breaks connections",
+            cause=f"{name} uses {size(used)} of its memory limit of {size(limit)}",
+            remedy="Raise the container's memory limit. `troupectl top` shows each actor's share.",
+        )

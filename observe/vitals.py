@@ -1,0 +1,78 @@
+"""Collects a member's *vitals*: the facts, beyond its load, that the health model judges.
+
+Each process reports what it knows. A part is missing if no process that has it answers in time.
+
+    from the supervisor (supervisor/vitals.py)
+      uptime_seconds, is_ready, is_stopping
+      leaderless_seconds, elections   for how long no leader is known, and the recent leader changes
+      behind_seconds                  the age of the oldest committed entry that is not applied here
+      raft_heard                      the peers whose raft nodes have just been heard
+      disk, cgroup, backup, certificates, flags, faults
+    from the gateways (actors/gateway/vitals.py)
+      requests, clients, slow_watchers
+      space, alarms, learners, unstarted, migration
+    from the transport
+      links, joiners
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any, Final
+
+from trouped.observe.member_view import MemberView
+from trouped.observe.peek import ask_all
+
+ANSWER_SECONDS: Final = 0.3
+_LINK_FIELDS: Final = ("last_seen_seconds", "round_trip_min_us", "error")
+_COMMANDS: Final = {"root": "vitals", "transport": "peers", "archiver": "stats"}
+
+
+def vitals(view: MemberView) -> dict[str, Any]:
+    """Ask the member's processes, all at once, and combine their answers."""
+    gateways = {name: "vitals" for name in view.shm.names if name.startswith("gateway-")}
+    answers = ask_all(view, _COMMANDS | gateways, ANSWER_SECONDS)
+    found: dict[str, Any] = answers.get("root", {})
+    if found.get("backup"):
+        archiver = answers.get("archiver", {})
+        found["backup"] |= {name: archiver.get(name, "") for name in ("error", "waiting_for")}
+    if transport := answers.get("transport"):
+        found["joiners"] = transport.get("joiners", [])
+        found["links"] = {
+            peer["id"]: {field: peer.get(field) for field in _LINK_FIELDS}
+            for peer in transport["peers"]
+        }
+    if reports := [answers[name] for name in gateways if answers.get(name)]:
+        found |= _of_gateways(reports)
+    return found
+
+
+def _of_gateways(reports: list[dict[str, Any]]) -> dict[str, Any]:
+    ended: Counter[tuple[str, str]] = Counter()
+    totals: Counter[str] = Counter()
+    clients: Counter[tuple[str, str]] = Counter()
+    for report in reports:
+        for method, code, count in report["calls"]:
+            ended[method, code] += count
+            totals[method] += count
+        for user, address, per_second in report["clients"]:
+            clients[user, address] += per_second
+    slow = [report["slow_watchers"] for report in reports if report["slow_watchers"]]
+    freshest = min(reports, key=lambda report: report["age_seconds"])
+    return {
+        **freshest["database"],
+        "requests": {
+            "seconds": round(max(report["seconds"] for report in reports), 1),
+            "total": totals.total(),
+            "failed": [
+                {"method": method, "code": code, "count": count, "of": totals[method]}
+                for (method, code), count in ended.most_common()
+                if code not in ("OK", "Canceled")
+            ],
+        },
+        "clients": [
+            {"user": user, "address": address, "per_second": round(per_second, 1)}
+            for (user, address), per_second in clients.most_common()
+        ],
+        "slow_watchers": max(slow, key=lambda one: one["seconds"], default=None),
+    }
