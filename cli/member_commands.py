@@ -260,6 +260,10 @@ def inject_fault(arguments: Arguments) -> None:
         lines += map(injector.describe_listed, found["ended"][-ENDED_FAULTS_SHOWN:])
     else:
         lines = [injector.describe(verb, target, found)]
+    if verb in injector.WATCHED:
+        lines.append("The watchdog may replace the actor sooner; `troupectl fault list` tells.")
+    if verb == "heal" and "warning" in found:
+        lines.append(found["warning"])
     _print(arguments, found, *lines)
     if silent := [name for name, one in found.items() if isinstance(one, dict) and "error" in one]:
         raise CommandError(f"could not heal: {', '.join(silent)}")

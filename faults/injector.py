@@ -2,19 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import os
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from trouped.base.fault_ledger import LedgerError, new_id
+from trouped.faults import audit
+from trouped.faults.audit import Origin
 from trouped.faults.clients import injection, spec
-from trouped.faults.verbs import CLIENT_OPTIONS, CLIENTS, EDGES, LINKS, PEERS, SUPERVISOR
+from trouped.faults.clients.injection import NoAnswerError, checked
+from trouped.faults.options import NUMBERS, InvalidFaultError, check_name, check_options
+from trouped.faults.verbs import CLIENTS, EDGES, LINKS, PEERS, REPAIRS, SUPERVISOR
 from trouped.faults.verbs import VERBS as VERBS
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.peek import ask_actor
 from trouped.transport.local.run_directory import KEY_FILE as KEY_FILE
+from trouped.transport.shm.table import Cell
 
 ANSWER_SECONDS: Final = 5.0
 DISK: Final = ("fsync-slow", "fsync-fail", "disk-full")
+INVALID: Final = "invalid fault: "
+"""Marks an InvalidFaultError for the member that has relayed the fault, which gets only a text."""
+WATCHED: Final = ("freeze", "hang")
+"""The faults that the watchdog may end early, by replacing the actor."""
 
 
 def key(run_dir: Path) -> str:
@@ -25,24 +37,109 @@ def key(run_dir: Path) -> str:
         return ""
 
 
-def inject(view: MemberView, verb: str, target: str, **arguments: Any) -> dict[str, Any]:
-    """Inject a fault and return the response. Raises ObserveError if it is rejected.
-
-    `target` is an actor, FROM:TO for an edge (an empty TO means all receivers), or a peer.
-    """
-    known = {key: value for key, value in arguments.items() if value is not None}
+def validate(verb: str, target: str, options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a request as the audit log shows it. Raises InvalidFaultError."""
+    if verb not in VERBS:
+        raise InvalidFaultError(f"verb must be one of {', '.join(VERBS)}")
+    check_name("target", target)
     if verb in CLIENTS:
-        return inject_for_clients([view], verb, target, known)
-    for name in CLIENT_OPTIONS:
-        if name in known:
-            raise ObserveError(f"{verb} does not take {name}; only client faults do")
+        try:
+            shown = spec.parse(verb, target, options).options()
+        except spec.ClientFaultError as error:
+            raise InvalidFaultError(str(error)) from None
+    else:
+        check_options(verb, options)
+        shown = {name: options[name] for name in (*NUMBERS, "type") if name in options}
+        shown |= {"at_start": True} if options.get("at_start") else {}
+    return {"verb": verb, "target": target, **shown}
+
+
+def inject(view: MemberView, verb: str, target: str, **arguments: Any) -> dict[str, Any]:
+    """Inject a fault from this machine, and return the response. Raises ObserveError.
+
+    `target` is an actor, FROM:TO for an edge (an empty TO means all receivers), or a peer. The `id`
+    in the response names the fault in `listing`.
+    """
+    return inject_from(audit.LOCAL, view, verb, target, arguments)
+
+
+def inject_from(
+    origin: Origin, view: MemberView, verb: str, target: str, options: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Like `inject`, for a request that has arrived from `origin`."""
+    known = {name: value for name, value in options.items() if value is not None}
+    fault = validate(verb, target, known)
+    if verb not in (*CLIENTS, *REPAIRS):
+        fault["id"] = known["id"] = new_id()
+    work = partial(_inject, view, verb, target, known)
+    is_fatal = verb in ("kill", "crash", "freeze") and target in view.shm.names
+    if is_fatal and view.shm.get(target, Cell.PID) == os.getpid():  # no line can follow it
+        audit.record(view.run_dir, origin, fault, "unknown", "the fault hits the serving process")
+        return work()
+    return audited([view], origin, fault, work)
+
+
+def inject_relayed(
+    view: MemberView, verb: str, target: str, options: dict[str, Any]
+) -> dict[str, Any]:
+    """Inject a fault that another member has relayed from its debug route."""
+    if not key(view.run_dir):
+        raise ObserveError(f"start {view.info['name']} with --enable-faults")
+    try:
+        return inject_from(audit.PEER, view, verb, target, options)
+    except InvalidFaultError as error:
+        raise ObserveError(f"{INVALID}{error}") from None
+
+
+def inject_for_clients(
+    views: Sequence[MemberView], verb: str, target: str, options: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Inject a client fault into members of one cluster. Raises ObserveError if it is rejected."""
+    if not views:
+        raise ObserveError("no member is running")
+    work = partial(_inject_for_clients, views, verb, target, options)
+    return audited(views, audit.LOCAL, validate(verb, target, options), work)
+
+
+def audited(
+    views: Sequence[MemberView],
+    origin: Origin,
+    fault: dict[str, Any],
+    work: Callable[[], dict[str, Any]],
+) -> dict[str, Any]:
+    """Return the response of `work`, and write its outcome to the members' audit logs."""
+    if fault["verb"] == "list":
+        return work()
+    try:
+        found = work()
+    except ObserveError as error:
+        result = "unknown" if isinstance(error, NoAnswerError) else "failed"
+        for view in views:
+            audit.record(view.run_dir, origin, fault, result, str(error))
+        raise
+    fault = fault | ({"id": found["id"]} if "id" in found else {})
+    for view in views:
+        if problem := audit.record(view.run_dir, origin, fault):
+            found["warning"] = problem
+    return found
+
+
+def _inject(view: MemberView, verb: str, target: str, known: dict[str, Any]) -> dict[str, Any]:
+    if verb in CLIENTS:
+        return _inject_for_clients([view], verb, target, known)
     if verb == "heal":
         return _heal(view)
+    found = _route(view, verb, target, dict(known))
+    return found if verb in REPAIRS else found | {"id": known["id"]}
+
+
+def _route(view: MemberView, verb: str, target: str, known: dict[str, Any]) -> dict[str, Any]:
+    """Pass a fault to the process that carries it out."""
     is_peer = target and ":" not in target and target not in view.shm.names
     if verb in PEERS or (verb in LINKS and is_peer):
         if "ms" in known:
             known["seconds"] = known.pop("ms") / 1000
-        return _inject_on_link(view, verb, **({"peer": target} if target else {}), **known)
+        return _inject_on_link(view, verb, known | ({"peer": target} if target else {}))
     if verb in EDGES:
         sender, _, receiver = target.partition(":")
         return _inject_in_actor(view, sender, verb, known | {"to": receiver})
@@ -56,27 +153,12 @@ def inject(view: MemberView, verb: str, target: str, **arguments: Any) -> dict[s
     return _inject_in_actor(view, to, verb, known | {"actor": target})
 
 
-def inject_remotely(
-    view: MemberView, verb: str, target: str, options: dict[str, Any]
-) -> dict[str, Any]:
-    """Inject a fault that was requested on a status page, perhaps that of another member."""
-    if not key(view.run_dir):
-        raise ObserveError(f"start {view.info['name']} with --enable-faults")
-    try:
-        return inject(view, verb, target, **options)
-    except (ValueError, TypeError) as error:
-        raise ObserveError(str(error)) from None
-
-
-def inject_for_clients(
+def _inject_for_clients(
     views: Sequence[MemberView], verb: str, target: str, options: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Inject a client fault into members of one cluster. Raises ObserveError if it is rejected."""
-    if not views:
-        raise ObserveError("no member is running")
     try:
         return injection.inject(views, spec.parse(verb, target, options))
-    except spec.ClientFaultError as error:
+    except LedgerError as error:
         raise ObserveError(str(error)) from None
     except OSError as error:
         raise ObserveError(f"cannot store the fault in the run directory: {error}") from None
@@ -88,10 +170,8 @@ def describe(verb: str, target: str, found: dict[str, Any]) -> str:
         return "healed"
     text = f"{verb} {target}".rstrip()
     if "for" in found:
-        text += f" for {found['for']:g} s"
-    if verb in CLIENTS:
-        found = {key: _plain(value) for key, value in found.items()}
-    details = [f"{key} {value}" for key, value in found.items() if key not in ("for", "in")]
+        text += f" for {'at most ' * (verb in WATCHED)}{found['for']:g} s"
+    details = [f"{key} {_plain(value)}" for key, value in found.items() if key not in ("for", "in")]
     return ", ".join([text, *details])
 
 
@@ -128,23 +208,23 @@ def _heal(view: MemberView) -> dict[str, Any]:
         try:
             found[name] = _inject_in_actor(view, name, "heal", {})
             if name == "transport":
-                _inject_on_link(view, "mend")
+                _inject_on_link(view, "mend", {})
         except ObserveError as error:
             found[name] = {"error": str(error)}
     try:
-        inject_for_clients([view], "clear", "", {})
+        _inject_for_clients([view], "clear", "", {})
     except ObserveError as error:
         found[injection.QUOTA_GATEWAY] = {"error": str(error)}
     return found
 
 
-def _unknown_actor(view: MemberView, name: str) -> ObserveError:
+def _unknown_actor(view: MemberView, name: str) -> InvalidFaultError:
     wrong = f"no actor {name!r}; there are" if name else "name an actor:"
-    return ObserveError(f"{wrong} {', '.join(view.actors())}")
+    return InvalidFaultError(f"{wrong} {', '.join(view.actors())}")
 
 
-def _inject_on_link(view: MemberView, verb: str, **known: Any) -> dict[str, Any]:
-    return _checked(ask_actor(view, "transport", verb, ANSWER_SECONDS, **known), "transport")
+def _inject_on_link(view: MemberView, verb: str, known: dict[str, Any]) -> dict[str, Any]:
+    return checked(ask_actor(view, "transport", verb, ANSWER_SECONDS, **known), "transport")
 
 
 def _inject_in_actor(
@@ -152,12 +232,4 @@ def _inject_in_actor(
 ) -> dict[str, Any]:
     if name not in view.shm.names:
         raise _unknown_actor(view, name)
-    return _checked(ask_actor(view, name, "fault", ANSWER_SECONDS, verb=verb, **known), name)
-
-
-def _checked(answer: dict[str, Any] | None, name: str) -> dict[str, Any]:
-    if answer is None:
-        raise ObserveError(f"{name} does not answer")
-    if "error" in answer:
-        raise ObserveError(answer["error"])
-    return answer
+    return checked(ask_actor(view, name, "fault", ANSWER_SECONDS, verb=verb, **known), name)

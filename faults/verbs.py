@@ -1,4 +1,4 @@
-"""The verbs of `troupectl fault`, grouped by target, with their help."""
+"""The verbs of `troupectl fault`, grouped by target, with their limits and their help."""
 
 from __future__ import annotations
 
@@ -17,6 +17,13 @@ CLIENTS: Final = (
 CLIENT_OPTIONS: Final = ("method", "prefix", "error")
 """The options that only client faults take."""
 VERBS: Final = (*CLIENTS, *SUPERVISOR, *ACTORS, *EDGES, *PEERS, "heal")
+REPAIRS: Final = ("resume", "mend", "heal", "clear")
+
+FOR_SECONDS_MAX: Final = 3600.0
+SLOW_SECONDS_MAX: Final = 1.0
+DELAY_SECONDS_MAX: Final = 60.0
+FLOOD_MAX: Final = 1_000_000
+HOG_BYTES_MAX: Final = 64 << 30
 
 VERBS_HELP: Final = """\
 faults aimed at clients:
@@ -32,7 +39,7 @@ faults aimed at clients:
   no-leader           report "no leader" and fail the calls that need one
   fill-quota          raise the NOSPACE alarm
   change-leader [MEMBER]    transfer leadership
-  list, clear [ID]    show or end the active client faults
+  clear [ID]          end one client fault, or all of them
 faults in an actor:
   kill ACTOR          send SIGKILL
   crash ACTOR         raise an exception (--at-start: at every start)
@@ -51,6 +58,7 @@ faults on the link to a peer:
   cut, pause PEER     drop all traffic; or hold it until the pause ends
   drop, duplicate, delay PEER    affect outgoing messages (--ratio, --ms)
   mend PEER           clear the link's faults
+list                  show the active and recent faults, with their hits
 heal                  clear all faults on the member
 
 The member must have been started with --enable-faults. Every fault expires

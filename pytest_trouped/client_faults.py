@@ -102,15 +102,20 @@ class ClientFaults:
         return str(self._order("change-leader", to)["to"])
 
     def active(self) -> list[dict[str, Any]]:
-        """Return the client faults that have not ended, as `troupectl fault list --json` does."""
+        """Return the faults of all kinds that are in effect, as `troupectl fault list --json`."""
         return list(self._order("list")["faults"])
 
+    def ended(self) -> list[dict[str, Any]]:
+        """Return the latest faults that have ended, with `hits`, `lasted` and an early `reason`."""
+        return list(self._order("list")["ended"])
+
     def hits(self, fault: str) -> int:
-        """Return the number of calls that an active fault has affected."""
-        for each in self.active():
-            if each["id"] == fault:
-                return int(each["hits"])
-        raise ObserveError(f"no active client fault has the ID {fault!r}")
+        """Return how often an active or recently ended fault has had an effect."""
+        listed = self._order("list")
+        found = [each for each in (*listed["faults"], *listed["ended"]) if each["id"] == fault]
+        if not found:
+            raise ObserveError(f"no active or recent fault has the ID {fault!r}")
+        return sum(each["hits"] for each in found)
 
     def clear(self, fault: str = "") -> None:
         """End one client fault, or all of them."""

@@ -1,8 +1,8 @@
 """Lets a test inject faults into a running member, with one method per `troupectl fault` verb.
 
-Every fault expires after the time given in its `seconds` argument. The methods raise
-observe.member_view.ObserveError if the fault is invalid, or if the member was started without
---enable-faults.
+Every fault expires after the time given in its `seconds` argument. A method that injects a fault
+returns its ID, which `hits` takes. The methods raise observe.member_view.ObserveError if the fault
+is invalid, or if the member was started without --enable-faults.
 """
 
 from __future__ import annotations
@@ -30,48 +30,52 @@ class Faults(ClientFaults):
 
     # --- actors -----------------------------------------------------------------------------------
 
-    def kill(self, actor: str) -> None:
+    def kill(self, actor: str) -> str:
         """SIGKILL an actor. The supervisor restarts it."""
-        self._inject("kill", actor)
+        return self._inject("kill", actor)
 
-    def crash(self, actor: str) -> None:
+    def crash(self, actor: str) -> str:
         """Raise an exception inside an actor."""
-        self._inject("crash", actor)
+        return self._inject("crash", actor)
 
-    def crash_at_start(self, actor: str, seconds: float = STORM_SECONDS) -> None:
+    def crash_at_start(self, actor: str, seconds: float = STORM_SECONDS) -> str:
         """Kill an actor and make each restart crash, so that the supervisor gives up on it."""
-        self._inject("crash", actor, seconds, at_start=True)
+        return self._inject("crash", actor, seconds, at_start=True)
 
-    def freeze(self, actor: str, seconds: float = SECONDS) -> None:
-        """SIGSTOP an actor. The supervisor may find it stuck and replace it."""
-        self._inject("freeze", actor, seconds)
+    def freeze(self, actor: str, seconds: float = SECONDS) -> str:
+        """SIGSTOP an actor for at most `seconds`.
 
-    def suspend(self, actor: str, seconds: float = SECONDS) -> None:
+        The watchdog may find it stuck and replace it sooner. `ended` then gives the real duration.
+        """
+        return self._inject("freeze", actor, seconds)
+
+    def suspend(self, actor: str, seconds: float = SECONDS) -> str:
         """Pause an actor's message handling. The supervisor does not treat it as stuck."""
-        self._inject("suspend", actor, seconds)
+        return self._inject("suspend", actor, seconds)
 
-    def hang(self, actor: str, seconds: float = SECONDS, *, message: str = "") -> None:
+    def hang(self, actor: str, seconds: float = SECONDS, *, message: str = "") -> str:
         """Make an actor get stuck in a message handler.
 
         If `message` names a message type, the actor gets stuck on the next message of that type.
+        As with `freeze`, the watchdog may end this early.
         """
-        self._inject("hang", actor, seconds, type=message)
+        return self._inject("hang", actor, seconds, type=message)
 
     def resume(self, actor: str) -> None:
         """End the effect of `freeze`, `suspend`, `hang` or `flood` on an actor."""
         self._inject("resume", actor)
 
-    def slow(self, actor: str, ms: float, seconds: float = SECONDS) -> None:
+    def slow(self, actor: str, ms: float, seconds: float = SECONDS) -> str:
         """Make an actor wait `ms` milliseconds before every message."""
-        self._inject("slow", actor, seconds, ms=ms)
+        return self._inject("slow", actor, seconds, ms=ms)
 
-    def slow_p99(self, actor: str, ms: float, seconds: float = SECONDS) -> None:
+    def slow_p99(self, actor: str, ms: float, seconds: float = SECONDS) -> str:
         """Make one message in 50 take `ms` milliseconds, which sets the actor's p99 latency."""
-        self._inject("slow", actor, seconds, p99_ms=ms)
+        return self._inject("slow", actor, seconds, p99_ms=ms)
 
-    def hog(self, actor: str, size: int, seconds: float = SECONDS) -> None:
+    def hog(self, actor: str, size: int, seconds: float = SECONDS) -> str:
         """Make an actor allocate and touch `size` bytes of memory."""
-        self._inject("hog", actor, seconds, bytes=size)
+        return self._inject("hog", actor, seconds, bytes=size)
 
     # --- messages ---------------------------------------------------------------------------------
     # These faults apply to messages from `sender` to `to`, or to all receivers if `to` is empty.
@@ -85,9 +89,9 @@ class Faults(ClientFaults):
         message: str = "",
         ratio: float = 1.0,
         seconds: float = SECONDS,
-    ) -> None:
+    ) -> str:
         """Drop messages from `sender` to `to`."""
-        self._inject("drop", f"{sender}:{to}", seconds, type=message, ratio=ratio)
+        return self._inject("drop", f"{sender}:{to}", seconds, type=message, ratio=ratio)
 
     def duplicate(
         self,
@@ -97,9 +101,9 @@ class Faults(ClientFaults):
         message: str = "",
         ratio: float = 1.0,
         seconds: float = SECONDS,
-    ) -> None:
+    ) -> str:
         """Deliver messages from `sender` to `to` twice."""
-        self._inject("duplicate", f"{sender}:{to}", seconds, type=message, ratio=ratio)
+        return self._inject("duplicate", f"{sender}:{to}", seconds, type=message, ratio=ratio)
 
     def delay(
         self,
@@ -110,9 +114,9 @@ class Faults(ClientFaults):
         message: str = "",
         ratio: float = 1.0,
         seconds: float = SECONDS,
-    ) -> None:
+    ) -> str:
         """Delay messages from `sender` to `to` by `ms` milliseconds."""
-        self._inject("delay", f"{sender}:{to}", seconds, ms=ms, type=message, ratio=ratio)
+        return self._inject("delay", f"{sender}:{to}", seconds, ms=ms, type=message, ratio=ratio)
 
     def reorder(
         self,
@@ -122,38 +126,38 @@ class Faults(ClientFaults):
         message: str = "",
         ratio: float = 1.0,
         seconds: float = SECONDS,
-    ) -> None:
+    ) -> str:
         """Reorder messages from `sender` to `to`."""
-        self._inject("reorder", f"{sender}:{to}", seconds, type=message, ratio=ratio)
+        return self._inject("reorder", f"{sender}:{to}", seconds, type=message, ratio=ratio)
 
-    def flood(self, sender: str, to: str, count: int = 1000) -> None:
+    def flood(self, sender: str, to: str, count: int = 1000) -> str:
         """Send `count` no-op messages from `sender` to `to`."""
-        self._inject("flood", f"{sender}:{to}", count=count)
+        return self._inject("flood", f"{sender}:{to}", count=count)
 
     # --- disk and peers ---------------------------------------------------------------------------
 
-    def fsync_slow(self, ms: float, seconds: float = SECONDS, *, actor: str = "") -> None:
+    def fsync_slow(self, ms: float, seconds: float = SECONDS, *, actor: str = "") -> str:
         """Add `ms` milliseconds to every fsync, or only to those of `actor`."""
-        self._inject("fsync-slow", actor, seconds, ms=ms)
+        return self._inject("fsync-slow", actor, seconds, ms=ms)
 
-    def fsync_fail(self, seconds: float = SECONDS, *, actor: str = "") -> None:
+    def fsync_fail(self, seconds: float = SECONDS, *, actor: str = "") -> str:
         """Fail every fsync, or only those of `actor`, with EIO. The member exits with code 74.
 
         The raft node syncs in every batch, the snapshotter at a checkpoint, and the applier when
         the SQLite WAL is reset. No other actor syncs, so naming one is an error.
         """
-        self._inject("fsync-fail", actor, seconds)
+        return self._inject("fsync-fail", actor, seconds)
 
-    def disk_full(self, seconds: float = SECONDS) -> None:
+    def disk_full(self, seconds: float = SECONDS) -> str:
         """Simulate a full disk: any growth of the Raft log or the database fails with ENOSPC.
 
         Writes to space that is already allocated still succeed.
         """
-        self._inject("disk-full", "", seconds)
+        return self._inject("disk-full", "", seconds)
 
-    def cut(self, peer: str = "", seconds: float = SECONDS) -> None:
+    def cut(self, peer: str = "", seconds: float = SECONDS) -> str:
         """Drop all traffic to and from `peer`, or all peers if it is empty."""
-        self._inject("cut", peer, seconds)
+        return self._inject("cut", peer, seconds)
 
     def heal(self) -> None:
         """End every injected fault, including client faults, network cuts, freezes and hangs.
@@ -185,5 +189,5 @@ class Faults(ClientFaults):
 
     def _inject(
         self, verb: str, target: str, seconds: float | None = None, **arguments: Any
-    ) -> dict[str, Any]:
-        return inject(self._view, verb, target, **{"for": seconds}, **arguments)
+    ) -> str:
+        return str(inject(self._view, verb, target, **{"for": seconds}, **arguments).get("id", ""))

@@ -13,11 +13,13 @@ from typing import Any, Final, Protocol
 from trouped.faults import injector
 from trouped.observe.member_view import ObserveError
 from trouped.scenario.plan import MEMBER_VERBS, Scenario
+from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.supervisor.local.cluster import LocalCluster, LocalClusterMember
 from trouped.supervisor.local.member import MemberError
 from trouped.supervisor.local.processes import signal_all
 
 STOP_SECONDS: Final = 5.0
+Response = dict[str, Any]
 
 
 class FaultError(Exception):
@@ -33,8 +35,13 @@ class Cluster(Protocol):
     def addresses(self) -> Mapping[str, str]:
         """The endpoint of each member, by name."""
 
-    async def inject(self, member: str, verb: str, target: str, options: dict[str, Any]) -> None:
+    async def inject(
+        self, member: str, verb: str, target: str, options: dict[str, Any]
+    ) -> Response:
         """Inject a fault, as `troupectl fault` does. Raises FaultError."""
+
+    def has_failed_disk(self, member: str) -> bool:
+        """Return whether a member is known to have exited because of a storage error."""
 
     def end(self, member: str, verb: str) -> None:
         """End a fault that does not end by itself."""
@@ -64,7 +71,9 @@ class OwnCluster(LocalCluster[LocalClusterMember]):
         """The endpoint of each member, by name."""
         return {member.name: member.endpoint for member in self.members}
 
-    async def inject(self, member: str, verb: str, target: str, options: dict[str, Any]) -> None:
+    async def inject(
+        self, member: str, verb: str, target: str, options: dict[str, Any]
+    ) -> Response:
         """Inject a fault through the member's run directory, or with a signal."""
         chosen = self._by_name[member]
         if not chosen.running:
@@ -72,10 +81,15 @@ class OwnCluster(LocalCluster[LocalClusterMember]):
         try:
             if verb in MEMBER_VERBS:
                 await asyncio.to_thread(chosen.kill if verb == "kill-member" else chosen.freeze)
-            else:
-                await asyncio.to_thread(injector.inject, chosen.view, verb, target, **options)
+                return {}
+            return await asyncio.to_thread(injector.inject, chosen.view, verb, target, **options)
         except (MemberError, ObserveError) as error:
             raise FaultError(str(error)) from None
+
+    def has_failed_disk(self, member: str) -> bool:
+        """Return whether a member has exited because of a storage error."""
+        process = self._by_name[member].process
+        return process is not None and process.poll() == STORAGE_EXIT_CODE
 
     def end(self, member: str, verb: str) -> None:
         """Restart a killed member, or resume a frozen one."""
@@ -110,7 +124,7 @@ class OwnCluster(LocalCluster[LocalClusterMember]):
             self.stop()
 
 
-Post = Callable[[str, dict[str, Any]], None]
+Post = Callable[[str, dict[str, Any]], Response]
 """Sends a fault to the named member's /debug/actors/faults. Raises FaultError."""
 
 
@@ -123,10 +137,16 @@ class GivenCluster:
         self.addresses = addresses
         self._post = post
 
-    async def inject(self, member: str, verb: str, target: str, options: dict[str, Any]) -> None:
+    async def inject(
+        self, member: str, verb: str, target: str, options: dict[str, Any]
+    ) -> Response:
         """Inject a fault through the member's debug route."""
         fault = {"verb": verb, "target": target, **options}
-        await asyncio.to_thread(self._post, member, fault)
+        return await asyncio.to_thread(self._post, member, fault)
+
+    def has_failed_disk(self, member: str) -> bool:
+        """Return False: the exit codes of these members are not known."""
+        return False
 
     def end(self, member: str, verb: str) -> None:
         """Do nothing: every fault that HTTP can inject ends by itself."""

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from trouped.scenario.plan import MIX, Load, Scenario, ScenarioError
+from trouped.scenario.plan import MIX, Expectations, Load, Scenario, ScenarioError
 from trouped.scenario.steps import Setting, read_step
 from trouped.scenario.values import FILE_BYTES_MAX, Value, read_document
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
@@ -36,7 +36,7 @@ def read_scenario(path: Path, *, owns_cluster: bool) -> Scenario:
             data = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
         raise ScenarioError(f"cannot read the file: {error.strerror}") from None
-    top = read_document(data).fields(("name", "description", "cluster", "load", "faults"))
+    top = read_document(data).fields(("name", "description", "cluster", "load", "faults", "expect"))
     cluster = top["cluster"].fields(("size", "flags")) if "cluster" in top else {}
     size = cluster["size"].whole_number(1, SIZE_MAX) if "size" in cluster else 3
     flags = _flags(cluster["flags"]) if "flags" in cluster else ()
@@ -56,6 +56,7 @@ def read_scenario(path: Path, *, owns_cluster: bool) -> Scenario:
         flags=flags,
         load=load,
         steps=tuple(sorted(steps, key=lambda step: step.at)),
+        expect=_expectations(top["expect"], load) if "expect" in top else Expectations(),
     )
 
 
@@ -104,6 +105,22 @@ def _load(value: Value) -> Load:
         text = f"rate times duration must be at most {OPERATIONS_MAX} operations; lower one of them"
         raise given.get("rate", value).error(text)
     return load
+
+
+def _expectations(value: Value, load: Load) -> Expectations:
+    given = value.fields(("min-answered", "max-write-pause", "max-read-pause"))
+    if "max-read-pause" in given and not load.mix.get("get"):
+        raise given["max-read-pause"].error("the load never reads; add get to load.mix")
+
+    def pause(name: str) -> float | None:
+        if name not in given:
+            return None
+        if (seconds := given[name].seconds(0.001, 3600)) >= load.seconds:
+            raise given[name].error(f"{name} must be shorter than the load's {load.seconds:g} s")
+        return seconds
+
+    answered = given["min-answered"].number(0.01, 1) if "min-answered" in given else None
+    return Expectations(answered, pause("max-write-pause"), pause("max-read-pause"))
 
 
 def _mix(value: Value) -> Mapping[str, float]:

@@ -42,6 +42,15 @@ class Step:
 
 
 @dataclass(frozen=True, slots=True)
+class Expectations:
+    """How well the cluster must serve the load. None means that the scenario does not say."""
+
+    answered_min: float | None = None
+    write_pause_seconds_max: float | None = None
+    read_pause_seconds_max: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class Scenario:
     """A load and its faults. `size` and `flags` apply if the scenario starts its own cluster."""
 
@@ -51,6 +60,7 @@ class Scenario:
     flags: tuple[str, ...]
     load: Load
     steps: tuple[Step, ...]
+    expect: Expectations = Expectations()
 
 
 class ScenarioError(Exception):

@@ -28,7 +28,7 @@ def render(result: Result) -> str:
         f"{answered} of {len(calls)} calls were answered."
     )
     errors = Counter(call.error for call in calls if call.answer is None)
-    faults = [(f"{each.began:.2f} s", each.describe()) for each in result.faults]
+    faults = [(f"{each.began:.2f} s", each.describe(), each.shown_hits()) for each in result.faults]
     parts = [
         '<!doctype html><html lang="en"><meta charset="utf-8">',
         '<meta name="viewport" content="width=device-width, initial-scale=1">',
@@ -41,7 +41,7 @@ def render(result: Result) -> str:
         *map(_finding, result.findings),
         "<h2>Timeline</h2>",
         Timeline(result).html(),
-        _table("Faults", ("Time", "Fault"), faults),
+        _table("Faults", ("Time", "Fault", "Hits"), faults),
         _table("Errors", ("Calls", "Error"), [(n, e) for e, n in errors.most_common(ERRORS_SHOWN)]),
         "</html>\n",
     ]

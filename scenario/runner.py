@@ -19,36 +19,19 @@ from trouped.scenario.checker import model
 from trouped.scenario.checker.calls import check_linearizability
 from trouped.scenario.checker.durability import check_durability
 from trouped.scenario.checker.history import END_KEY, Call, Finding, History, Outcome, WatchLog
+from trouped.scenario.checker.service import check_service
 from trouped.scenario.checker.watches import check_watches
 from trouped.scenario.clients import RETRY_SECONDS, LoadClient, prefix_end, watch
 from trouped.scenario.clusters import Cluster, FaultError
+from trouped.scenario.injected import Injected, check_faults
 from trouped.scenario.leaders import Leaders, Role
 from trouped.scenario.plan import Scenario, ScenarioError, Step
 
 RECOVERY_SECONDS: Final = 30.0
 """How long the cluster may take, after the faults, for each final step."""
 CALL_SECONDS: Final = 10.0
-
-
-@dataclass(slots=True)
-class Injected:
-    """A step as it happened at one member. `error` says why it could not be injected."""
-
-    step: Step
-    member: str
-    target: str = ""
-    began: float = 0.0
-    error: str = ""
-
-    def describe(self) -> str:
-        """Return the fault in words, such as `slow applier on m2 for 3 s, ms 20`."""
-        step = self.step
-        text = f"{step.verb} {self.target}".strip() + f" on {self.member}"
-        text += f" for {step.seconds:g} s" if step.seconds else ""
-        for name, value in sorted(step.options.items()):
-            shown = " ".join(value) if isinstance(value, list) else value
-            text += f", {name} {shown:g}" if isinstance(shown, float) else f", {name} {shown}"
-        return f"{text}: not injected: {self.error}" if self.error else text
+HITS_SECONDS: Final = 0.5
+"""How often the hits are read, because a member forgets them when it exits."""
 
 
 @dataclass(slots=True)
@@ -112,9 +95,9 @@ class Runner:
                 client.connection.disconnect()
         checks = (check_linearizability, check_watches, check_durability)
         result.findings = [check(history) for check in checks]
-        if failed := [fault.describe() for fault in result.faults if fault.error]:
-            text = "the scenario did not run as written"
-            result.findings.append(Finding("faults", Outcome.UNDECIDED, text, tuple(failed)))
+        result.findings += check_service(history, self._scenario.load, self._scenario.expect)
+        if self._scenario.steps:
+            result.findings.append(check_faults(self._scenario.steps, result.faults))
         return result
 
     def _check_names(self) -> None:
@@ -157,7 +140,7 @@ class Runner:
                 history.watches.append(log)
                 poll = self._leaders.poll(member, self._connect(address))
                 watcher = watch(log, history.prefix, self._connect(address), self._now)
-                tasks += map(background.create_task, (poll, watcher))
+                tasks += map(background.create_task, (poll, watcher, self._poll_hits(member)))
             async with asyncio.TaskGroup() as foreground:
                 for number in range(load.clients):
                     client = self._new_client(members[number % len(members)][0])
@@ -165,6 +148,7 @@ class Runner:
                 for step in self._scenario.steps:
                     foreground.create_task(self._run_step(step))
             await self._finish()
+            await asyncio.gather(*(self._read_hits(member) for member, _ in members))
             for task in tasks:
                 task.cancel()
 
@@ -191,13 +175,49 @@ class Runner:
             fault.began = self._now()
             if fault.target == member and step.member == "all":
                 return  # a member has no link to itself
-            await self._cluster.inject(member, step.verb, fault.target, options)
+            if step.verb == "kill-member":
+                await self._end_faults_of(member)
+            fault.accepted(await self._cluster.inject(member, step.verb, fault.target, options))
         except FaultError as error:
             fault.began, fault.error = self._now(), str(error)
         self._record(fault)
         if not fault.error:
             await asyncio.sleep(step.seconds)
             self._cluster.end(member, step.verb)
+
+    def _unsettled(self, member: str) -> list[Injected]:
+        """Return the faults of a member whose hits may still change."""
+        return [fault for fault in self._result.faults if fault.member == member and fault.id]
+
+    async def _poll_hits(self, member: str) -> None:
+        while True:
+            await asyncio.sleep(HITS_SECONDS)
+            await self._read_hits(member)
+
+    async def _read_hits(self, member: str) -> None:
+        if not (faults := self._unsettled(member)):
+            return
+        try:
+            listed = await self._cluster.inject(member, "list", "", {})
+        except FaultError:  # the hits stay as they were last read, which may be unknown
+            self._note_disk_failure(member)
+            return
+        for fault in faults:
+            fault.update(listed)
+
+    def _note_disk_failure(self, member: str) -> None:
+        """Count the hit of a failed sync, which stops its member before that can report it."""
+        if self._cluster.has_failed_disk(member):
+            for fault in self._unsettled(member):
+                if fault.step.verb == "fsync-fail":
+                    fault.hits, fault.id = fault.hits or 1, ""
+
+    async def _end_faults_of(self, member: str) -> None:
+        """Take the last hits of a member that is about to be killed."""
+        await self._read_hits(member)
+        for fault in self._unsettled(member):
+            fault.id = ""
+            fault.cut_short(self._now() - fault.began, "the member was killed")
 
     def _record(self, fault: Injected) -> None:
         self._result.faults.append(fault)
@@ -206,6 +226,8 @@ class Runner:
     async def _finish(self) -> None:
         """Read all keys from each member, then write once more and wait for every watcher."""
         history = self._history
+        for member in self._cluster.addresses:
+            self._note_disk_failure(member)
         self._result.notes += self._cluster.revive()
         clients = [self._new_client(member) for member in self._cluster.addresses]
         history.final_reads = await asyncio.gather(

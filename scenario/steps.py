@@ -6,10 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from trouped.actors.runtime import faults
 from trouped.actors.wire import NEIGHBOURS, WIRE, kind
+from trouped.faults import verbs
 from trouped.faults.clients import spec
-from trouped.faults.verbs import EDGES, LINKS
 from trouped.net.go_syntax import MILLISECOND
 from trouped.scenario.plan import MEMBER_VERBS, Load, Step
 from trouped.scenario.values import Value
@@ -52,7 +51,7 @@ _OWN_CLUSTER_ONLY: Final = {
     "compact": "it would discard the history of other clients' keys",
     "fill-quota": "it would make the cluster refuse other clients' writes",
 }
-_MS_MAX: Final = {"slow": faults.SLOW_SECONDS_MAX, "delay": faults.DELAY_SECONDS_MAX}
+_MS_MAX: Final = {"slow": verbs.SLOW_SECONDS_MAX, "delay": verbs.DELAY_SECONDS_MAX}
 _METHODS: Final = {
     "get": "Range",
     "put": "Put",
@@ -107,13 +106,13 @@ def read_step(value: Value, setting: Setting) -> Step:
 
 def _times(verb: str, given: dict[str, Value], duration: float) -> tuple[float, float]:
     """Return when a fault begins and how long it lasts: by default, until the load ends."""
-    at = given["at"].seconds(0, faults.FOR_SECONDS_MAX)
+    at = given["at"].seconds(0, verbs.FOR_SECONDS_MAX)
     ends = f"the load ends at {duration:g} s; raise load.duration"
     if at >= duration:
         raise given["at"].error(f"the fault begins at {at:g} s, but {ends}")
     if "for" not in given:
         return at, duration - at if "for" in OPTIONS[verb] else 0.0
-    seconds = given["for"].seconds(0.001, faults.FOR_SECONDS_MAX)
+    seconds = given["for"].seconds(0.001, verbs.FOR_SECONDS_MAX)
     if at + seconds > duration + 1e-9:
         raise given["for"].error(f"the fault lasts until {at + seconds:g} s, but {ends}")
     return at, seconds
@@ -133,20 +132,20 @@ def _target(verb: str, target: Value | None, step: Value, setting: Setting) -> s
     if target is None:
         if verb in _ACTOR_OPTIONS:
             raise step.error(f"{verb} needs an actor as its target, such as raft-node")
-        if verb in EDGES:
+        if verb in verbs.EDGES:
             raise step.error(f"{verb} needs a target, such as raft-node:applier")
         return ""
     if verb in _ACTOR_OPTIONS:
         return _actor(target.word(), target, setting)
     if verb.startswith("fsync"):
         return target.choice(tuple(SYNCING))
-    if verb in EDGES and ":" in target.text():
+    if verb in verbs.EDGES and ":" in target.text():
         sender, _, receiver = (part.strip("-") for part in target.word().partition(":"))
         known = NEIGHBOURS[kind(_actor(sender, target, setting))]
         if (receiver or verb == "flood") and kind(_actor(receiver, target, setting)) not in known:
             raise target.error(f"{sender} sends messages only to {', '.join(known)}")
         return f"{sender}:{receiver}"
-    if verb in EDGES and (verb not in LINKS or target.word() in setting.actors):
+    if verb in verbs.EDGES and (verb not in verbs.LINKS or target.word() in setting.actors):
         raise target.error(f"the target of {verb} must be FROM:TO, such as raft-node:applier")
     return _member(target, setting)
 
@@ -159,12 +158,12 @@ def _actor(name: str, value: Value, setting: Setting) -> str:
 
 
 def _readers(verb: str) -> dict[str, Callable[[Value], Any]]:
-    most = _MS_MAX.get(verb, faults.FOR_SECONDS_MAX)
+    most = _MS_MAX.get(verb, verbs.FOR_SECONDS_MAX)
     return {
         "ms": lambda value: round(1000 * value.seconds(1e-6, most, MILLISECOND), 6),
         "ratio": lambda value: value.number(1e-6, 1),
-        "count": lambda value: value.whole_number(1, faults.FLOOD_MAX),
-        "bytes": lambda value: value.whole_number(1, faults.HOG_BYTES_MAX),
+        "count": lambda value: value.whole_number(1, verbs.FLOOD_MAX),
+        "bytes": lambda value: value.whole_number(1, verbs.HOG_BYTES_MAX),
         "type": _message_type,
         "method": lambda value: [item.text() for item in value.items()],
         "prefix": Value.text,

@@ -9,8 +9,9 @@ from math import ceil
 from typing import Final
 
 from trouped.scenario.checker.history import Call
+from trouped.scenario.injected import Injected
 from trouped.scenario.leaders import Role
-from trouped.scenario.runner import Injected, Result
+from trouped.scenario.runner import Result
 
 BUCKETS: Final = 100
 TICKS_MAX: Final = 8
@@ -32,7 +33,7 @@ class Timeline:
 
     def __init__(self, result: Result) -> None:
         self._result = result
-        ends = (fault.began + fault.step.seconds for fault in result.faults)
+        ends = (fault.ended for fault in result.faults)
         marks = (finding.at or 0.0 for finding in result.findings)
         self._seconds = max(result.scenario.load.seconds, *ends, *marks)
         self._buckets: dict[str, list[list[Call]]] = {
@@ -92,7 +93,7 @@ class Timeline:
             if number == len(lanes):
                 lanes.append((step.verb, []))
                 free_from.append(0.0)
-            free_from[number] = ended = first.began + step.seconds
+            free_from[number] = ended = max(each.ended for each in faults)
             where = "all" if step.member == "all" else first.member
             title = "\n".join(f"{each.began:.2f} s: {each.describe()}" for each in faults)
             kind = "fault" if step.seconds else "fault instant"

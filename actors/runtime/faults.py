@@ -24,23 +24,25 @@ from trouped.actors.runtime.instrumentation import FLUSH_TAG, Observer
 from trouped.actors.wire import WIRE
 from trouped.base.fault_ledger import REPLACED, Entry, Ledger, LedgerError
 from trouped.base.records import message
+from trouped.faults.verbs import (
+    DELAY_SECONDS_MAX,
+    FLOOD_MAX,
+    FOR_SECONDS_MAX,
+    HOG_BYTES_MAX,
+    SLOW_SECONDS_MAX,
+)
 from trouped.transport.local.edge_faults import VERBS, EdgeFaults, Rule
 from trouped.transport.local.streams import Links
 
 FOR_SECONDS: Final = 10.0
-FOR_SECONDS_MAX: Final = 3600.0
 CRASH_SECONDS: Final = 0.05
 SUSPEND_POLL_SECONDS: Final = 0.005
 FLOOD_COUNT: Final = 1000
-FLOOD_MAX: Final = 1_000_000
 HOG_BYTES: Final = 256 << 20
-HOG_BYTES_MAX: Final = 64 << 30
 HOG_STEP_BYTES: Final = 4 << 20
 NOISE_BYTES: Final = 100
 FLOOD_STEP: Final = 256
 """A flooding actor signals progress to the watchdog after this many messages."""
-SLOW_SECONDS_MAX: Final = 1.0
-DELAY_SECONDS_MAX: Final = 60.0
 SLOW_ONE_IN: Final = 50
 """With --p99, one message in this many is delayed. That is 2%, enough to raise the p99.
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.base.redaction import redact_bytes
-from trouped.faults.injector import inject_remotely
+from trouped.faults.injector import inject_relayed
 from trouped.observe.cluster.queries import KEEP, MemberQueries, Privilege
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.transport.local.context import ActorContext
@@ -45,7 +45,7 @@ class DebugService:
 
     @cached_property
     def _queries(self) -> MemberQueries:
-        return MemberQueries(MemberView(self._context.run_dir, self._shm), fault=inject_remotely)
+        return MemberQueries(MemberView(self._context.run_dir, self._shm), fault=inject_relayed)
 
     def serve(self, body: bytes, reply: Reply) -> None:
         """Start to answer one query. Runs on the actor's thread, and does not block."""

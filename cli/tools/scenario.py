@@ -27,8 +27,9 @@ from trouped.scenario import report
 from trouped.scenario.checker.history import Outcome
 from trouped.scenario.clusters import Cluster, OwnCluster
 from trouped.scenario.file import read_scenario
+from trouped.scenario.injected import Injected
 from trouped.scenario.plan import Scenario, ScenarioError
-from trouped.scenario.runner import Injected, Result, Runner
+from trouped.scenario.runner import Result, Runner
 from trouped.supervisor.local.cluster import ClusterError
 
 KEY_VARIABLE: Final = "TROUPED_FAULT_KEY"
@@ -130,9 +131,18 @@ def _print_plan(scenario: Scenario) -> None:
     _say(f"{load.clients} clients on {load.keys} keys for {load.seconds:g} s: {mix}")
     for step in scenario.steps:
         _say(f"{step.at:6.1f} s  {Injected(step, step.member, step.target).describe()}")
+    expect = scenario.expect
+    if expect.answered_min is not None:
+        _say(f"Expected: at least {100 * expect.answered_min:g}% of the load is answered")
+    pauses = {"writes": expect.write_pause_seconds_max, "reads": expect.read_pause_seconds_max}
+    for kind, seconds in pauses.items():
+        if seconds is not None:
+            _say(f"Expected: {kind} pause for at most {seconds:g} s")
 
 
 def _print_findings(result: Result) -> None:
+    for fault in result.faults:
+        _say(f"Hits: {fault.shown_hits():>7}  {fault.describe()}")
     for note in result.notes:
         _say(f"Note: {note}")
     for finding in result.findings:

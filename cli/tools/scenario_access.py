@@ -96,8 +96,8 @@ class _FaultRoutes:
         self._members = members
         self._keys = dict(zip(members, keys, strict=False))
 
-    def post(self, member: str, fault: dict[str, Any]) -> None:
-        """Inject a fault into a member. Raises FaultError."""
+    def post(self, member: str, fault: dict[str, Any]) -> dict[str, Any]:
+        """Inject a fault into a member, and return the response. Raises FaultError."""
         route = "faults"
         if member not in self._keys:
             route += "?" + urlencode({"member": member})
@@ -106,6 +106,8 @@ class _FaultRoutes:
         headers = {"Fault-Key": self._keys[member], "Content-Type": "application/json"}
         try:
             with self._client.opened(endpoint, route, body, headers, FAULT_SECONDS) as response:
-                response.read(BODY_BYTES_MAX)
+                return dict(json.loads(response.read(BODY_BYTES_MAX)))
         except DebugError as error:
             raise FaultError(error.reason) from None
+        except (ValueError, TypeError):
+            raise FaultError("the response is not a JSON object") from None

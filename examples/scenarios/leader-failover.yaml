@@ -6,3 +6,5 @@ faults:
   - {at: 1s, fault: kill-member, member: leader, for: 2s}
   - {at: 6s, fault: freeze-member, member: leader, for: 3s}
   - {at: 11s, fault: change-leader}
+expect:
+  max-write-pause: 5s

@@ -13,6 +13,7 @@ from typing import Any, Final
 from trouped.faults.clients.rules import Rule, Rules
 from trouped.faults.clients.spec import ClientFault
 from trouped.faults.listing import listing
+from trouped.faults.options import InvalidFaultError
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.peek import ask_actor
 from trouped.transport.local.run_directory import KEY_FILE
@@ -23,6 +24,19 @@ QUOTA_GATEWAY: Final = "gateway-0"
 ANSWER_SECONDS: Final = 5.0
 ACTION_SECONDS: Final = 30.0
 POLL_SECONDS: Final = 0.005
+
+
+class NoAnswerError(ObserveError):
+    """A process has not answered, so the fault may or may not take effect."""
+
+
+def checked(answer: dict[str, Any] | None, name: str) -> dict[str, Any]:
+    """Return the control response of the process `name`, or raise the error that it holds."""
+    if answer is None:
+        raise NoAnswerError(f"{name} does not answer")
+    if "error" in answer:
+        raise (InvalidFaultError if answer.get("invalid") else ObserveError)(answer["error"])
+    return answer
 
 
 def inject(views: Sequence[MemberView], fault: ClientFault) -> dict[str, Any]:
@@ -85,7 +99,7 @@ def _clear(views: Sequence[MemberView], wanted: str) -> dict[str, Any]:
             _run(view, QUOTA_GATEWAY, "disarm-alarm")
         cleared += chosen
     if wanted and not cleared:
-        raise ObserveError(f"no active client fault has the ID {wanted!r:.40}")
+        raise InvalidFaultError(f"no active client fault has the ID {wanted!r:.40}")
     return {"cleared": len({rule.id for rule in cleared})}
 
 
@@ -103,14 +117,10 @@ def _run(view: MemberView, gateway: str, action: str, **arguments: Any) -> dict[
     deadline = time.monotonic() + ACTION_SECONDS
     request: dict[str, Any] = {"action": action, "arguments": arguments}
     while time.monotonic() < deadline:
-        answer = ask_actor(view, gateway, COMMAND, ANSWER_SECONDS, **request)
-        if answer is None:
-            raise ObserveError(f"{gateway} does not answer")
-        if "error" in answer:
-            raise ObserveError(answer["error"])
+        answer = checked(ask_actor(view, gateway, COMMAND, ANSWER_SECONDS, **request), gateway)
         if "result" in answer:
             return dict(answer["result"])
         if "job" in answer:  # without one, the gateway is still starting
             request = answer
         time.sleep(POLL_SECONDS)
-    raise ObserveError(f"{gateway} did not finish {action} in {ACTION_SECONDS:g} s")
+    raise NoAnswerError(f"{gateway} did not finish {action} in {ACTION_SECONDS:g} s")

@@ -11,12 +11,12 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from trouped.base.records import frozen
+from trouped.faults.verbs import FOR_SECONDS_MAX
 from trouped.kv import errors
 from trouped.kv.errors import Code, Status
 from trouped.net.grpc.rpcs import RPCS
 
 SECONDS: Final = 10.0
-SECONDS_MAX: Final = 3600.0
 DELAY_MS: Final = 100.0
 COUNT_MAX: Final = 1_000_000
 PREFIX_BYTES_MAX: Final = 4096
@@ -128,11 +128,11 @@ def parse(verb: str, target: str, options: Mapping[str, Any]) -> ClientFault:
     return ClientFault(
         verb=verb,
         target=target,
-        seconds=_number(given, "for", SECONDS, SECONDS_MAX),
+        seconds=_number(given, "for", SECONDS, FOR_SECONDS_MAX),
         methods=_methods(verb, given.get("method", ()), has_prefix=prefix is not None),
         prefix=prefix,
         error=_error(verb, given.get("error", "timeout")),
-        ms=_number(given, "ms", DELAY_MS if verb == "delay-calls" else 0.0, SECONDS_MAX * 1000),
+        ms=_number(given, "ms", DELAY_MS if verb == "delay-calls" else 0.0, FOR_SECONDS_MAX * 1000),
         ratio=_number(given, "ratio", 1.0, 1.0),
         count=int(count),
     )

@@ -43,6 +43,7 @@ from trouped.actors.runtime.failpoints import (
 )
 from trouped.actors.runtime.faults import REFUSED, seconds_of
 from trouped.base.fault_ledger import REPLACED, Entry, Ledger, LedgerError
+from trouped.faults import audit
 from trouped.net.go_syntax import SECOND, parse_duration
 from trouped.net.urls import split_host_port
 from trouped.supervisor.config.errors import StartError
@@ -88,10 +89,13 @@ class FailpointTable:
         self._lock = threading.Lock()
         self._active: dict[str, tuple[str, float, Entry]] = {}
         self._ledger = Ledger(run_dir)
+        self._run_dir = run_dir
+        self.warn: Callable[[str], None] = lambda _: None
+        """Reports that a change could not be written to the audit log."""
         self._seconds = seconds
         self._clock = clock
 
-    def enable(self, wanted: Mapping[str, str]) -> None:
+    def enable(self, wanted: Mapping[str, str], origin: audit.Origin = audit.LOCAL) -> None:
         """Enable the failpoints in `wanted`, and reset their trigger counts.
 
         `wanted` maps each failpoint's name to its action in gofail's syntax, such as `sleep(100)`.
@@ -111,9 +115,10 @@ class FailpointTable:
                 slot = self._counts.slot(name)
                 for index in range(slot, slot + SLOT_WORDS):
                     self._counts.words[index] = 0
+                self._audit(origin, name, text)  # first, because the failpoint may stop the member
                 self._publish()
 
-    def disable(self, name: str) -> None:
+    def disable(self, name: str, origin: audit.Origin = audit.LOCAL) -> None:
         """Disable a failpoint. Raises FailpointRefusedError."""
         with self._lock:
             _require_known(name)
@@ -121,6 +126,7 @@ class FailpointTable:
             if name not in self._active:
                 raise FailpointRefusedError(DISABLED)
             self._active.pop(name)[2].end()
+            self._audit(origin, name, "off")
             self._publish()
 
     def status(self, name: str) -> tuple[str, int]:
@@ -141,6 +147,11 @@ class FailpointTable:
             self._forget_expired()
             terms = {name: text for name, (text, *_) in self._active.items()}
             return "".join(f"{name}={terms.get(name, '')}\n" for name in sorted(POINTS))
+
+    def _audit(self, origin: audit.Origin, name: str, terms: str) -> None:
+        fault = {"verb": "failpoint", "target": name, "terms": terms}
+        if problem := audit.record(self._run_dir, origin, fault):
+            self.warn(problem)
 
     def _forget_expired(self) -> None:
         """Remove the failpoints that have expired or were healed.
@@ -236,7 +247,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._answer(400, f"fail to parse failpoint: {error}\n")
             return
         try:
-            self.table.enable(wanted)
+            self.table.enable(wanted, self._origin())
         except FailpointRefusedError as error:
             self._answer(400, f"fail to set failpoint: {error}\n")
         else:
@@ -245,7 +256,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_DELETE(self) -> None:
         """Disable a failpoint."""
         try:
-            self.table.disable(self.path[1:])
+            self.table.disable(self.path[1:], self._origin())
         except FailpointRefusedError as error:
             self._answer(400, f"failed to delete failpoint {error}\n")
         else:
@@ -255,6 +266,9 @@ class _Handler(BaseHTTPRequestHandler):
         """Reject the request, as gofail does."""
         self.close_connection = True
         self._answer(405, "Method not allowed\n")
+
+    def _origin(self) -> audit.Origin:
+        return audit.Origin("gofail", address="{}:{}".format(*self.client_address[:2]))
 
     def _answer(self, code: int, text: str) -> None:
         data = text.encode()
@@ -290,6 +304,7 @@ class Gofail:
             sink.log("error", NOT_ARMED + REFUSED)
             return
         self.table = FailpointTable(run_dir, _seconds(environ.get(SECONDS_VARIABLE, "")))
+        self.table.warn = lambda text: sink.log("warn", text)
         try:
             self.table.enable(parse_failpoints(wanted))
         except FailpointRefusedError as error:

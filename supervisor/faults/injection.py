@@ -18,14 +18,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from trouped.actors.runtime.faults import (
-    FOR_SECONDS_MAX,
-    REFUSED,
-    BadFaultError,
-    number_of,
-    seconds_of,
-)
+from trouped.actors.runtime.faults import REFUSED, BadFaultError, number_of, seconds_of
 from trouped.base.fault_ledger import ON_REQUEST, REPLACED, Entry, Ledger, LedgerError
+from trouped.faults.verbs import FOR_SECONDS_MAX
 from trouped.supervisor.faults import pidfd
 
 DISK_FILE: Final = "disk-faults"

@@ -1,9 +1,11 @@
 """Writes the audit log (--audit-log), on a thread of the supervisor.
 
-Each gateway connects to a Unix socket in the run directory and sends complete lines. Only this
-thread waits for the disk. It never drops a line: after an error it retries the same write, so a
-full disk leaves no torn line. Meanwhile the gateways' backlogs fill up, and the gateways drop and
-count what does not fit (actors/gateway/audit/sender.py).
+Each gateway connects to a Unix socket in the run directory and sends complete lines, and so does a
+process that injects a fault (faults/audit.py).
+
+Only this thread waits for the disk. It never drops a line: after an error it retries the same
+write, so a full disk leaves no torn line. Meanwhile the gateways' backlogs fill up, and the
+gateways drop and count what does not fit (actors/gateway/audit/sender.py).
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from trouped.actors.metrics.layout import GatewayMetric
+from trouped.faults.audit import OPERATION
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.logs.outlet import BUFFER_BYTES_MAX, Outlet
 from trouped.supervisor.logs.rotation import RotatingOutlet, Rotation
@@ -30,6 +33,7 @@ PAUSE_SECONDS: Final = 0.02
 """The pause once everything is written. It saves the gateways from waking this thread per line."""
 RETRY_SECONDS: Final = 0.2
 CLOSE_SECONDS: Final = 1.0
+_FAULT: Final = f'"operation":"{OPERATION}"'.encode()
 
 
 def _open(path: str, *, rotates: bool) -> int:
@@ -98,6 +102,7 @@ class AuditWriter:
             self._outlet.chunk_bytes = BUFFER_BYTES_MAX
         self._is_torn = is_file and _ends_in_mid_line(path)
         self._closing = False
+        self._fault_lines = 0  # no gateway counts them
         self._thread = threading.Thread(target=self._run, name="audit log", daemon=True)
 
     def start(self, address: Path, log: Logger) -> None:
@@ -121,7 +126,7 @@ class AuditWriter:
             if name.startswith("gateway-")
             for metric in (GatewayMetric.AUDIT_SENT, GatewayMetric.AUDIT_QUEUED)
         )
-        return max(0, accepted - self._outlet.lines_written)
+        return max(0, accepted + self._fault_lines - self._outlet.lines_written)
 
     def _run(self) -> None:
         if self._is_torn:
@@ -161,6 +166,7 @@ class AuditWriter:
             return False
         received += data
         end = received.rfind(b"\n") + 1
+        self._fault_lines += received.count(_FAULT, 0, end)
         self._outlet.put(bytes(received[:end]))
         del received[:end]
         return len(data) == READ_BYTES

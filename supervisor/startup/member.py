@@ -93,12 +93,12 @@ def serve(
         os.environ.setdefault(FAULT_VARIABLE, str(run_dir / DISK_FILE))
         make_key(run_dir)
     root = RootActor(specs, environment, shm, sink)
+    if audit is not None:  # only now, because the zygote cannot be forked beside a thread
+        audit.start(run_dir / AUDIT_SOCKET, Logger(log_write_fd, "root"))
     if GOFAIL & os.environ.keys():
         from trouped.supervisor.faults.gofail import Gofail
 
         Gofail(run_dir, os.environ, sink, enabled=config.enable_faults)
-    if audit is not None:  # only now, because the zygote cannot be forked beside a thread
-        audit.start(run_dir / AUDIT_SOCKET, Logger(log_write_fd, "root"))
     root.serve()
     if audit is not None and (unwritten := audit.close(shm)):
         sink.log("warn", "dropped lines of the audit log", lines=unwritten)
@@ -168,7 +168,7 @@ def make_key(run_dir: Path) -> None:
 
     The secret is stored in the member's private run directory, next to its sockets. A request to
     inject a fault uses the secret to prove that its sender can read that directory. See
-    observe.injector.
+    actors.gateway.http.debug_faults.
     """
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     descriptor = os.open(run_dir / KEY_FILE, flags, 0o600)

@@ -6,7 +6,9 @@ tokens are never named, so they cannot reach the log.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
@@ -178,6 +180,11 @@ def _downgrade(entry: Entry, request: Any, response: bytes | None) -> None:
     entry.details = {"action": _enum_name(request, "action"), "version": request.version}
 
 
+def _promotion(entry: Entry, request: Any, response: bytes | None) -> None:
+    with suppress(ValueError, AttributeError, RecursionError):  # the call then fails as malformed
+        entry.details = {"force": json.loads(request.value).get("force") is True}
+
+
 def _enum_name(message: Any, name: str) -> str:
     number = getattr(message, name)
     value = message.DESCRIPTOR.fields_by_name[name].enum_type.values_by_number.get(number)
@@ -218,6 +225,7 @@ DETAILS: Final[dict[str, Describe]] = {
     "Maintenance/MoveLeader": _move_leader,
     "Maintenance/Alarm": _alarm,
     "Maintenance/Downgrade": _downgrade,
+    "Follow/Promote": _promotion,
 }
 """The RPCs whose lines say more than which keys the request names."""
 

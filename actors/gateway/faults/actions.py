@@ -33,6 +33,10 @@ class ActionError(Exception):
     """A fault cannot be injected. The text gives the reason."""
 
 
+class UnknownTargetError(ActionError):
+    """The lease or member that a fault names does not exist."""
+
+
 class Actions:
     """Carries out the faults that need Raft."""
 
@@ -75,7 +79,7 @@ class Actions:
         if leases is None:
             raise ActionError(f"there are more than {LEASES_MAX} leases; name one by its ID")
         if not leases:
-            raise ActionError(
+            raise UnknownTargetError(
                 LEASE_NOT_FOUND.text if target else "no key with that prefix has a lease"
             )
         await asyncio.gather(*map(self._expire, leases))
@@ -134,7 +138,8 @@ class Actions:
             others = [each for each in others if target in (voters[each], f"{each:x}")]
             if not others:
                 names = ", ".join(sorted(name for each, name in voters.items() if each != old))
-                raise ActionError(f"{target!r:.40} is not among the voting followers ({names})")
+                text = f"{target!r:.40} is not among the voting followers ({names})"
+                raise UnknownTargetError(text)
         active = self._status.peers.active_since()
         others = [each for each in others if each == own or active.get(each)]
         if not others:

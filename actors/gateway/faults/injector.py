@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from typing import Any, Final
 
 from trouped.actors.gateway.backend import GatewayBackend
-from trouped.actors.gateway.faults.actions import ActionError, Actions
+from trouped.actors.gateway.faults.actions import ActionError, Actions, UnknownTargetError
 from trouped.actors.gateway.faults.calls import CallFaults
 from trouped.actors.gateway.faults.watches import WatchFaults
 from trouped.actors.gateway.resources import Resources
@@ -67,7 +67,7 @@ class ClientFaults:
             result = await self._by_name[action](**arguments)
         except (ActionError, EtcdError, OSError) as error:
             self._actor.log.warning("client fault failed", action=action, error=str(error))
-            return {"error": str(error)}
+            return {"error": str(error), "invalid": isinstance(error, UnknownTargetError)}
         except Exception as error:  # noqa: BLE001
             contain(error)
             return {"error": "internal error; see the member's log"}

@@ -135,7 +135,7 @@ class DebugAccess:
 
         def admitted() -> None:
             if not request.closed:
-                request.privilege = self._privilege(client)
+                request.privilege, request.user = self._privilege(client), self._user(client)
                 handle(request)
                 self._loop.call_later(RECHECK_SECONDS, self._recheck, client)
 
@@ -206,6 +206,14 @@ class DebugAccess:
         return (
             Privilege.CERTIFICATE if is_verified and not client.on_metrics_url else Privilege.NONE
         )
+
+    def _user(self, client: _Client) -> str:
+        """Return the user that an admitted client has proved to be, if any."""
+        if client.is_root and client.login is not None:
+            return client.login[0]
+        if client.is_root and client.identity is not None:
+            return client.identity.caller[0]
+        return client.certificate_name if client.is_root or self._needs_certificate else ""
 
     def _needs_user(self, client: _Client) -> bool:
         is_open = client.on_metrics_url or is_page_file(client.request.path)

@@ -41,7 +41,7 @@ from trouped.actors.gateway.http import debug_cluster, debug_demo, debug_faults,
 from trouped.actors.gateway.http.debug_streams import EventStreams, report_failure
 from trouped.actors.gateway.http.debug_vars import expvars
 from trouped.base.redaction import map_strings, redact_urls
-from trouped.faults.injector import inject_remotely
+from trouped.faults.injector import audited, inject_from
 from trouped.net.durations import milliseconds
 from trouped.net.http.messages import NOT_FOUND, Request, Response
 from trouped.net.http.routes import HttpRoutes
@@ -194,7 +194,7 @@ class DebugRoutes:
             view = self._view()
         except ObserveError as error:
             return _failed(str(error))
-        self._queries = queries = self._queries or MemberQueries(view, fault=inject_remotely)
+        self._queries = queries = self._queries or MemberQueries(view)
         privilege = Privilege(request.privilege)
         return self._on_thread(request, lambda: work(Members(view, queries, privilege)))
 
@@ -237,17 +237,22 @@ class DebugRoutes:
             return _failed(str(error), 403)
         except debug_faults.InvalidFaultError as error:
             return _failed(str(error), 400)
+        origin = debug_faults.origin_of(request)
         if member := debug_cluster.parameter(request, "member"):
-            fault = dict(zip(("verb", "target", "options"), order, strict=True))
-            return self._in_cluster(request, lambda found: found.ask_one(member, "fault", **fault))
-        return self._on_thread(request, lambda: debug_faults.inject(self._view(), order))
+            return self._in_cluster(
+                request,
+                lambda found: debug_faults.inject_into(member, found, self._view(), origin, order),
+            )
+        return self._on_thread(request, lambda: inject_from(origin, self._view(), *order))
 
     def _demo(self, request: Request) -> Response:
         if request.method == "GET":
             return _json(debug_demo.members())
         try:
             debug_faults.check_owner(self._run_dir, request)
-            return _json(debug_demo.switch(request.body, self._view().info["name"]))
+            found = debug_demo.switch(request.body, self._view().info["name"])
+            origin = debug_faults.origin_of(request)
+            return _json(audited([self._view()], origin, json.loads(request.body), lambda: found))
         except debug_faults.FaultRefusedError as error:
             return _failed(str(error), 403)
         except debug_faults.InvalidFaultError as error:
@@ -282,6 +287,8 @@ class DebugRoutes:
             return found if isinstance(found, Response) else _json(found)
         except UnknownMemberError as error:
             return _failed(str(error), 404)
+        except debug_faults.InvalidFaultError as error:
+            return _failed(str(error), 400)
         except (ObserveError, ControlTimeoutError) as error:
             return _failed(str(error) or "no answer")
         # The handler changes no state, so the gateway can keep serving.

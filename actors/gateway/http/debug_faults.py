@@ -2,6 +2,7 @@
 
 The body is JSON, such as {"verb": "suspend", "target": "applier", "for": 5}. It may also have the
 options of `troupectl fault`: ms, p99_ms, type, ratio, count, bytes, method, prefix and error.
+An invalid option or an unknown target gets the status 400.
 
 Only the owner of the member's run directory (which holds its sockets and shared memory) may inject
 faults. The client proves ownership by sending a secret key from that directory as `Authorization:
@@ -19,12 +20,18 @@ from typing import Any, Final
 
 from trouped.actors.runtime.faults import REFUSED
 from trouped.faults import injector
-from trouped.faults.clients import spec
+from trouped.faults.audit import Origin
+from trouped.faults.clients.injection import NoAnswerError
+from trouped.faults.options import NUMBERS
+from trouped.faults.options import InvalidFaultError as InvalidFaultError
 from trouped.faults.verbs import CLIENTS
 from trouped.net.http.messages import Request
+from trouped.observe.cluster.members import SLOW_ANSWER_SECONDS, Members
 from trouped.observe.member_view import MemberView, ObserveError
+from trouped.transport.peers.debug_relay import NO_ANSWER
 
-NUMBERS: Final = ("for", "ms", "p99_ms", "ratio", "count", "bytes")
+Fault = tuple[str, str, dict[str, Any]]
+"""A verb, its target and its options."""
 BUTTONS: Final = ("suspend", "resume", "freeze", "kill", "crash", "hang", "slow")
 """The faults for which the web page shows a button on each actor."""
 NOT_OWNER: Final = (
@@ -35,10 +42,6 @@ NOT_OWNER: Final = (
 
 class FaultRefusedError(Exception):
     """Fault injection is disabled, or this client is not allowed to use it (status 403)."""
-
-
-class InvalidFaultError(Exception):
-    """The body is not a valid fault request (status 400)."""
 
 
 def check_owner(run_dir: Path, request: Request) -> None:
@@ -52,42 +55,52 @@ def check_owner(run_dir: Path, request: Request) -> None:
         raise FaultRefusedError(NOT_OWNER)
 
 
-def parse_fault(body: bytes) -> tuple[str, str, dict[str, Any]]:
-    """Parse a request body into verb, target and arguments. Raises InvalidFaultError."""
+def parse_fault(body: bytes) -> Fault:
+    """Parse and validate a request body. Raises InvalidFaultError."""
     try:
-        fault = json.loads(body)
+        options = json.loads(body)
     except (ValueError, RecursionError):
         raise InvalidFaultError("the body is not valid JSON") from None
-    if not isinstance(fault, dict) or fault.get("verb") not in injector.VERBS:
-        raise InvalidFaultError(f"verb must be one of {', '.join(injector.VERBS)}")
-    target = fault.get("target", "")
-    if not isinstance(target, str):
-        raise InvalidFaultError("target must be a string")
-    if fault["verb"] in CLIENTS:
-        options = {name: fault[name] for name in fault.keys() - {"verb", "target"}}
-        try:
-            spec.parse(fault["verb"], target, options)
-        except spec.ClientFaultError as error:
-            raise InvalidFaultError(str(error)) from None
-        return fault["verb"], target, options
-    arguments = {name: fault[name] for name in (*NUMBERS, "type") if name in fault}
-    unknown = fault.keys() - {"verb", "target", *NUMBERS, "type"}
-    if unknown:
-        raise InvalidFaultError(f"unknown: {', '.join(sorted(unknown))}")
-    for name, value in arguments.items():
-        wanted = str if name == "type" else int | float
-        if isinstance(value, bool) or not isinstance(value, wanted):
-            raise InvalidFaultError(f"{name} must be a {'string' if name == 'type' else 'number'}")
-    return fault["verb"], target, arguments
-
-
-def inject(view: MemberView, fault: tuple[str, str, dict[str, Any]]) -> dict[str, Any]:
-    """Inject a fault and return the target's response. Raises ObserveError."""
-    verb, target, arguments = fault
+    if not isinstance(options, dict):
+        raise InvalidFaultError("the body must be a JSON object with a verb")
+    verb, target = options.pop("verb", ""), options.pop("target", "")
     try:
-        return injector.inject(view, verb, target, **arguments)
-    except (ValueError, TypeError) as error:
-        raise ObserveError(str(error)) from None
+        injector.validate(verb, target, options)
+    except RecursionError:  # the error's text quotes the value
+        raise InvalidFaultError("an option is nested too deeply") from None
+    if verb not in CLIENTS and (unknown := options.keys() - {*NUMBERS, "type"}):
+        raise InvalidFaultError(f"unknown: {', '.join(sorted(unknown)):.200}")
+    return verb, target, options
+
+
+def origin_of(request: Request) -> Origin:
+    """Return the client of a request, for the audit log."""
+    return Origin("debug", request.user, request.peer)
+
+
+def inject_into(
+    member: str, members: Members, view: MemberView, origin: Origin, fault: Fault
+) -> dict[str, Any]:
+    """Inject a fault into the member with this name or ID. Raises ObserveError."""
+    member_id = members.find(member)
+    if member_id == members.local_id:
+        return injector.inject_from(origin, view, *fault)
+
+    def relay() -> dict[str, Any]:
+        arguments = dict(zip(("verb", "target", "options"), fault, strict=True))
+        try:
+            (answer,) = members.ask("fault", arguments, [member_id], SLOW_ANSWER_SECONDS)
+        except ObserveError as error:  # the request is too long
+            raise InvalidFaultError(str(error)) from None
+        if answer.problem.startswith(injector.INVALID):
+            raise InvalidFaultError(f"{answer.name}: {answer.problem[len(injector.INVALID) :]}")
+        if answer.problem:
+            kind = NoAnswerError if answer.problem == NO_ANSWER else ObserveError
+            raise kind(f"{answer.name}: {answer.problem}")
+        return dict(answer.found)
+
+    logged = injector.validate(*fault) | {"member": members.names[member_id]}
+    return injector.audited([view], origin, logged, relay)
 
 
 def offered(run_dir: Path) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.etcdpb import election_pb2, lock_pb2
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.faults import injector
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, free_port
 from trouped.transport.shm.table import Cell
@@ -207,6 +208,7 @@ def test_a_write_whose_client_has_gone_is_logged(audited: Audited) -> None:
     eventually(lambda: not in_flight(), "earlier writes are answered")
     audited.member.faults.suspend("applier", 60)
     try:
+        audited.expect({"operation": "Fault", "api": "local"})
         for before, (line, text) in enumerate(requests):
             with socket.create_connection(("127.0.0.1", audited.member.client_port)) as raw:
                 head = f"{line} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(text)}\r\n\r\n"
@@ -219,6 +221,7 @@ def test_a_write_whose_client_has_gone_is_logged(audited: Audited) -> None:
             assert "disconnected" in entry["error"]
     finally:
         audited.member.faults.resume("applier")
+    audited.expect({"fault": {"verb": "resume", "target": "applier"}})
 
 
 def enable_auth(audited: Audited) -> None:
@@ -243,7 +246,7 @@ def enable_auth(audited: Audited) -> None:
 
 
 def test_logins_and_denials(tmp_path: Path) -> None:
-    with start(tmp_path, "--enable-v2", "--bcrypt-cost=4") as member:
+    with start(tmp_path, "--enable-v2", "--bcrypt-cost=4", "--enable-faults") as member:
         audited = Audited(member, tmp_path / "audit.log")
         enable_auth(audited)
         audited.call("Auth/Authenticate", pb.AuthenticateRequest(name="root", password=SECRET * 2))
@@ -281,8 +284,15 @@ def test_logins_and_denials(tmp_path: Path) -> None:
             {"api": "debug", "path": "/debug/vars", "user": "root", "result": "denied"},
             {"api": "debug", "user": "", "result": "denied"},
         )
+        key, root = injector.key(member.view.run_dir), audited.login("root")
+        audited.expect({"operation": "Authenticate"})
+        for login in (root, "Basic " + b64encode(f"root:{SECRET}".encode()).decode()):
+            headers = {"Authorization": login, "Fault-Key": key}
+            audited.http("POST", "/debug/actors/faults", '{"verb": "clear"}', headers)
+            audited.expect({"operation": "Fault", "user": "root", "result": "ok"})
         audited.channel.close()
     assert token.partition(".")[0] not in audited.path.read_text()
+    assert key not in audited.path.read_text()
 
 
 @pytest.mark.long

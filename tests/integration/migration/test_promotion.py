@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -36,7 +37,11 @@ def check(source, target, load, report):
 
 
 def test_promotion_resumes_after_crashes_of_the_mirror(tmp_path):
-    with etcd_cluster(tmp_path) as source, Load(source, target := Target(tmp_path, source)) as load:
+    audit = tmp_path / "audit.log"
+    with (
+        etcd_cluster(tmp_path) as source,
+        Load(source, target := Target(tmp_path, source, flags=[f"--audit-log={audit}"])) as load,
+    ):
         fill(source.client(source.members[0]), 1000)
         with target:
             load.move()
@@ -45,6 +50,11 @@ def test_promotion_resumes_after_crashes_of_the_mirror(tmp_path):
 
             check(source, target, load, target.report("promote"))
             assert target.has_hit(target.members[0], "followBeforeTakeOver")
+    lines = map(json.loads, audit.read_text().splitlines())
+    promotions = [
+        (line["result"], line["force"]) for line in lines if line["operation"] == "Promote"
+    ]
+    assert ("ok", False) in promotions
 
 
 @pytest.mark.slow

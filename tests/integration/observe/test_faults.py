@@ -12,6 +12,7 @@ import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
@@ -269,7 +270,7 @@ def test_troupectl_injects_a_fault_and_describes_it(
     view: MemberView, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["fault", "slow", "lessor", "--ms=5", f"--run-dir={view.run_dir}", "--json"]) == 0
-    assert json.loads(capsys.readouterr().out) == {"for": 10.0, "ms": 5.0}
+    assert json.loads(capsys.readouterr().out) == {"for": 10.0, "ms": 5.0, "id": ANY}
 
     assert run(["fault", "crash", "nobody", f"--run-dir={view.run_dir}"]) == 1
     assert "no actor 'nobody'" in capsys.readouterr().err
@@ -281,7 +282,7 @@ def test_troupectl_injects_a_fault_and_describes_it(
         ("kill", "nobody", "no actor"),
         ("drop", "applier:raft-node", "no such message"),
         ("flood", "applier:transport", "no neighbour"),
-        ("slow", "applier", "a fault lasts between"),
+        ("slow", "applier", "for must be a number above 0"),
     ],
 )
 @pytest.mark.e2e

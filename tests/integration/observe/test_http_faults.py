@@ -10,6 +10,7 @@ import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
@@ -59,7 +60,7 @@ def post(member: Member, order: Any, key: str | None) -> tuple[int, dict[str, An
 def test_the_owner_suspends_an_actor(member: Member, view: MemberView) -> None:
     order = {"verb": "suspend", "target": "compactor", "for": 30}
 
-    assert post(member, order, injector.key(view.run_dir)) == (200, {"for": 30})
+    assert post(member, order, injector.key(view.run_dir)) == (200, {"for": 30, "id": ANY})
     eventually(lambda: view.sample("compactor").doing == "local message", "it is suspended")
     assert post(member, order | {"verb": "resume"}, injector.key(view.run_dir))[0] == 200
     eventually(lambda: not view.sample("compactor").doing, "it goes on")
@@ -84,8 +85,8 @@ def test_fault_without_the_right_key_is_rejected(
     ("order", "code", "words"),
     [
         ({"verb": "boom"}, 400, "verb must be one of lose-response"),
-        ({"verb": "kill", "target": "nobody"}, 503, "no actor 'nobody'"),
-        ({"verb": "slow", "target": "lessor", "p99_ms": 2000}, 503, "at most 1000"),
+        ({"verb": "kill", "target": "nobody"}, 400, "no actor 'nobody'"),
+        ({"verb": "slow", "target": "lessor", "p99_ms": 2000}, 400, "at most 1000"),
     ],
 )
 def test_invalid_fault_is_rejected_with_a_reason(

@@ -270,6 +270,51 @@ def test_killed_member_is_restarted_and_passes(tmp_path: Path) -> None:
     assert "passed</span></h1>" in (tmp_path / "out.html").read_text()
 
 
+@pytest.mark.long
+def test_fault_that_hits_nothing_is_undecided(member, tmp_path: Path) -> None:
+    text = (
+        SHORT
+        + """faults:
+      - {at: 0, fault: drop, target: "raft-node:applier", type: Propose}
+      - {at: 0, fault: fail-calls, count: 2}
+    """
+    )
+
+    code, printed = run(tmp_path, text, *given(member))
+
+    assert code == 3, printed
+    assert "line 4: drop raft-node:applier on m1 for 1 s, type Propose had no hit" in printed
+    assert "Hits:       2  fail-calls on m1" in printed
+    assert "count 2</td><td>2</td>" in (tmp_path / "test.html").read_text()
+
+
+@pytest.mark.long
+def test_run_whose_only_member_is_mostly_dead_is_undecided(tmp_path: Path) -> None:
+    text = "cluster: {size: 1}\nload: {duration: 3s}\nfaults: [{at: 0.2s, fault: kill-member}]\n"
+
+    code, printed = run(tmp_path, text)
+
+    assert (code, "undecided  answered calls" in printed) == (3, True), printed
+
+
+@pytest.mark.long
+def test_pause_that_is_longer_than_expected_is_a_violation(member, tmp_path: Path) -> None:
+    text = SHORT + "faults: [{at: 0.2s, fault: suspend, target: applier, for: 0.5s}]\n"
+
+    code, printed = run(tmp_path, text + "expect: {max-write-pause: 300ms}\n", *given(member))
+
+    assert (code, "violated   write pause" in printed) == (1, True), printed
+
+
+@pytest.mark.long
+def test_failed_sync_counts_as_a_hit_although_it_stops_the_member(tmp_path: Path) -> None:
+    text = SHORT + "faults: [{at: 0.5s, fault: fsync-fail}]\n"
+
+    _, printed = run(tmp_path, text)
+
+    assert "passed     faults" in printed, printed
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)
 def test_example_has_its_verdict(path: Path, tmp_path: Path) -> None:

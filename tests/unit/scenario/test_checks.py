@@ -13,9 +13,10 @@ from trouped.scenario.checker.calls import check_linearizability
 from trouped.scenario.checker.durability import check_durability
 from trouped.scenario.checker.history import Call, Event, Finding, History, Outcome, WatchLog
 from trouped.scenario.checker.watches import check_watches
+from trouped.scenario.injected import Injected
 from trouped.scenario.leaders import Role
 from trouped.scenario.plan import Load, Scenario, Step
-from trouped.scenario.runner import Injected, Result
+from trouped.scenario.runner import Result
 
 PASSED, VIOLATED, UNDECIDED = Outcome
 START = 5_000_000_000
