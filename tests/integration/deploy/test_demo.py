@@ -10,10 +10,13 @@ import socket
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
-from urllib.request import urlopen
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
 
 import pytest
 
+from tests.support.observe.chromium import Browser, chromium
+from tests.support.observe.page import shows
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
@@ -86,6 +89,37 @@ def test_the_demo_serves_etcdctl_while_the_leaders_disk_hangs(
     eventually(lambda: not run(follower, "get", "lock"), "the lease expires")
     lease = run(follower, "lease", "grant", "600").split()[1]
     assert "TTL(600)" in run(follower, "lease", "keep-alive", "--once", lease)
+
+
+@pytest.mark.long
+@pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
+def test_the_page_stops_and_starts_a_member_with_the_fault_key(
+    demo: subprocess.Popen[bytes], tmp_path: Path
+) -> None:
+    output = tmp_path / "output"
+    ((page, key),) = re.findall(r"Status page: +(\S+)#key=(\w+)", output.read_text())
+    for body, given, status in (
+        (b'{"verb": "stop", "target": "m3"}', "wrong", 403),
+        (b'{"verb": "stop", "target": "m1"}', key, 400),
+        (b'{"verb": "stop", "target": "../m3"}', key, 400),
+        (b'{"verb": "stop", "target": ["m3"]}', key, 400),
+        (b'{"verb": "kill", "target": "m3"}', key, 400),
+        (b"[", key, 400),
+    ):
+        with pytest.raises(HTTPError) as refusal:
+            urlopen(Request(f"{page}/demo", body, {"Fault-Key": given}), timeout=60)
+        assert refusal.value.code == status
+
+    with Browser() as browser:
+        browser.begin()
+        browser.open(f"{page}#key={key}")
+        browser.click("#chips [title^=m2]")
+        for verb, serving in (("stop", 2), ("start", 3)):
+            browser.click(f"[data-verb={verb}]")
+            browser.until(shows("#outcome", f"{verb} m2: done"))
+            browser.until(shows("#facts", f"{serving} of 3"))
+
+    assert re.findall(r"(m\d) has stopped", output.read_text()) == ["m2"]
 
 
 @pytest.mark.long

@@ -5,17 +5,20 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
 from tests.support.observe.chromium import Browser, chromium
 from tests.support.observe.cluster import enable_auth, fault, is_whole, overview_when, writing
+from tests.support.observe.page import count, fill, open_section, shows
+from trouped.base.redaction import escaped
 from trouped.faults import injector
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.member import Member
 
 pytestmark = [
     pytest.mark.e2e,
@@ -23,17 +26,20 @@ pytestmark = [
     pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine"),
 ]
 IMAGES = Path(__file__).parents[3] / "docs" / "images"
-MARKUP = "<u>m3</u>&lt;"
+MARKUP = "<u>m3</u>&lt;\u202e"
 FACTS = "document.getElementById('facts').textContent"
+ALARMING = """[...document.querySelectorAll("body *")].filter(one => {
+    const style = getComputedStyle(one);
+    const used = [style.color, style.background, style.borderColor, style.fill, style.stroke];
+    const isOfLostPeer = one.closest('.mark.lost, .if-lost, [data-kind="peer lost"]');
+    return one.checkVisibility() && !isOfLostPeer && used
+        .flatMap(colours => [...colours.matchAll(/rgba?\\((\\d+), (\\d+), (\\d+)/g)])
+        .some(([, red, green, blue]) => red - blue > 25 && red - green > -15);
+}).map(one => one.outerHTML.slice(0, 100))"""
+"""JavaScript that lists the visible elements with a red, orange or amber colour.
 
-
-def count(selector: str) -> str:
-    return f"document.querySelectorAll({json.dumps(selector)}).length"
-
-
-def shows(selector: str, text: str) -> str:
-    found = f"[...document.querySelectorAll({json.dumps(selector)})]"
-    return f"{found}.some(one => one.textContent.includes({json.dumps(text)}))"
+It skips the marks of a lost peer, which a start on a busy machine can leave in the history.
+"""
 
 
 def actor_box(member_id: str, actor: str) -> str:
@@ -44,7 +50,7 @@ def actor_box(member_id: str, actor: str) -> str:
 def cluster(
     tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest
 ) -> Iterator[Cluster]:
-    """Three members with faults enabled. The name of the third is HTML, except in screenshots."""
+    """Three members with faults enabled. The third has a hostile name, except in screenshots."""
     made = Cluster(tmp_path_factory.mktemp("page"), flags=["--enable-faults", "--bcrypt-cost=4"])
     if not request.config.getoption("--rewrite"):
         made.members[2].name = MARKUP
@@ -60,20 +66,35 @@ def open_page(browser: Browser, member: ClusterMember) -> dict[str, str]:
     return {one["name"]: one["id"] for one in overview["members"]}
 
 
+def test_a_healthy_cluster_shows_no_red_or_amber(cluster: Cluster, browser: Browser) -> None:
+    """Runs first, because the history keeps the marks of later faults."""
+    with writing(cluster.members[0]):
+        for dark in (False, True):
+            browser.begin(dark=dark)
+            open_page(browser, cluster.members[0])
+            open_section(browser, "space")
+            browser.until(" && ".join(map(count, ("#treemap .tile", ".lane", ".chart path"))))
+
+            browser.until(shows("#verdict .good", "Healthy"))
+            browser.until(f"{ALARMING}.length === 0")
+
+
 def test_all_members_appear_through_one_port_and_names_stay_text(
     cluster: Cluster, browser: Browser
 ) -> None:
     m1, _, m3 = cluster.members
+    name = escaped(m3.name)
     with writing(m3):
         ids = open_page(browser, m1)
-        browser.until(shows("#timeline h4", f"Meanwhile on {m3.name}"))
+        browser.until(shows("#timeline h4", f"Meanwhile on {name}"))
         browser.click(actor_box(ids[m3.name], "applier"))
         browser.until(shows("#inside", "applied_index"))
         browser.click("[data-view=tap]")
         browser.until(shows("#tap", "Apply #"))
 
     for part in ("#member-rows", "#diagrams h3", "#events", "#slow", "#h-detail", "#member-tabs"):
-        browser.until(shows(part, m3.name))
+        browser.until(shows(part, name))
+    assert "\u202e" not in browser.evaluate("document.documentElement.outerHTML")
     browser.until(f"/leader .+term \\d+.*revision \\d+.*3 of 3/.test({FACTS})")
     browser.evaluate("HTMLAnchorElement.prototype.click = function () { self.saved = this }, 0")
     browser.click("#export")
@@ -116,7 +137,7 @@ def test_click_kills_the_leaders_raft_node_and_the_election_shows(
     browser.until(shows("#outcome", "kill raft-node: done"))
     browser.until(f"Number(/term (\\d+)/.exec({FACTS})[1]) > {term}")
     browser.until(count(f"{box} .badge"))
-    browser.until(shows("#events", f"raft-node of {leader.name} exited"))
+    browser.until(shows("#events", f"raft-node of {escaped(leader.name)} exited"))
     elections = "[...document.querySelectorAll('#charts .mark.election title')]"
     browser.until(f"{elections}.some(one => Number(/\\d+$/.exec(one.textContent)) > {term})")
     assert leader.actor("raft-node") != pid
@@ -128,7 +149,7 @@ def test_backlog_and_cut_link_are_marked_and_can_be_healed(
 ) -> None:
     m1, m2, _ = cluster.members
     ids = open_page(browser, m1)
-    browser.evaluate("document.getElementById('seconds').value = 600")
+    fill(browser, "seconds", "600")
 
     with writing(m1, 0.02):
         browser.click(actor_box(ids[m2.name], "applier"))
@@ -146,6 +167,66 @@ def test_backlog_and_cut_link_are_marked_and_can_be_healed(
     browser.check_no_problems()
 
 
+def test_a_client_fault_gives_a_verdict_that_stays_in_view(
+    cluster: Cluster, browser: Browser
+) -> None:
+    m1 = cluster.members[0]
+    open_page(browser, m1)
+    fill(browser, "seconds", "600")
+
+    with writing(m1, 0.02):
+        browser.click("#open-faults")
+        browser.click("[data-verb=fill-quota]:enabled")
+        browser.until(shows("#verdict .bad", "Writes fail"))
+        browser.until(shows("#vital-failures.warn", "Put ResourceExhausted"))
+        browser.until(f"{count('#vital-space.bad')} && {shows('#active-faults', 'fill-quota')}")
+    assert browser.evaluate(shows("#vital-backup", "off"))
+    manual, _, anchor = browser.evaluate("document.querySelector('#findings a').href").partition(
+        "#"
+    )
+    with urlopen(manual, timeout=60) as response:
+        assert f'id="{anchor}"' in response.read().decode()
+    for width in (1440, 360):
+        browser.resize(width, 700)
+        for section in ("processes", "history", "slowest", "space", "member", "keys", "overview"):
+            open_section(browser, section)
+            browser.evaluate("scrollTo(0, 1e5)")
+            for part in ("verdict", "chips", "sections"):
+                top = browser.evaluate(f"document.getElementById('{part}').getClientRects()[0].top")
+                assert 0 <= top < 200
+            assert browser.evaluate("document.documentElement.scrollWidth") <= width
+            assert width > 700 or browser.evaluate("cluster.offsetHeight") < 2500
+    browser.click("[data-verb=heal]")
+
+    browser.until(f"{count('#verdict .bad')} === 0")
+    browser.check_no_problems()
+
+
+@pytest.mark.parametrize(("name", "actor"), [("m2", "compactor"), ("m1", "gateway-0")])
+def test_a_freeze_says_when_the_watchdog_ended_it(
+    cluster: Cluster, browser: Browser, name: str, actor: str
+) -> None:
+    """The second actor serves the page, so the fault's own response may be lost."""
+    ids = open_page(browser, cluster.members[0])
+    fill(browser, "seconds", "600")
+
+    browser.click(actor_box(ids[name], actor))
+    browser.click("[data-verb=freeze]:enabled")
+
+    browser.until(shows("#outcome", f"freeze {actor}: the watchdog ended it early"))
+
+
+def test_the_backups_age_shows_and_a_silent_member_is_not_healthy(
+    browser: Browser, tmp_path: Path
+) -> None:
+    (tmp_path / "backup").mkdir()
+    with Member(tmp_path, flags=[f"--backup-url=file://{tmp_path}/backup"]) as member:
+        browser.open(member.url)
+        browser.until(f"{shows('#vital-backup', 'last snapshot')} && {count('#verdict .good')}")
+
+    browser.until(shows("#verdict .bad", "state is unknown"))
+
+
 def test_screenshots(cluster: Cluster, browser: Browser, request: pytest.FixtureRequest) -> None:
     if not request.config.getoption("--rewrite"):
         pytest.skip("takes the screenshots for the manual; run with --rewrite")
@@ -155,10 +236,10 @@ def test_screenshots(cluster: Cluster, browser: Browser, request: pytest.Fixture
             browser.begin(width, 900, dark=dark)
             open_page(browser, m1)
             time.sleep(0 if dark else 40)  # the graphs show a minute
-            fault(m1, m2.name, verb="suspend", target="applier", **{"for": 3})
-            browser.until(count("#diagrams .edge.backlog"))
+            fault(m1, m2.name, verb="suspend", target="applier", **{"for": 5})
+            browser.until(f"{count('#diagrams .edge.backlog')} && {shows('#verdict', 'applier')}")
             browser.until(count("#timeline .lane"))
-            last = "#diagrams article" if dark else "#requests"  # the image ends below it
+            last = "#ring" if dark else "#requests"  # the image ends below it
             bottom = f"document.querySelector('{last}').getBoundingClientRect().bottom"
             browser.resize(width, round(browser.evaluate(bottom)) + (6 if dark else 20))
             browser.screenshot(IMAGES / f"actors-{width}{'-dark' if dark else ''}.png")
@@ -177,6 +258,7 @@ def test_page_stays_usable_with_a_member_down(
             browser.open(f"{m1.url}/debug/actors")
             browser.until(shows("#member-rows", "not connected"))
             browser.until(f"{count('#ring .edge.broken')} === 2 && {count('#ring .leads')} === 1")
+            open_section(browser, "processes")
             browser.click(actor_box(ids[m3.name], "raft-node"))
             browser.until(shows("#inside", "last_index"))
             browser.screenshot(tmp_path / f"down-{width}-{'dark' if dark else 'light'}.png")

@@ -18,6 +18,7 @@ import pytest
 
 from tests.support.certificates import Authority, Pair
 from tests.support.observe.chromium import Browser, chromium
+from tests.support.observe.page import sign_in
 from trouped import __version__
 from trouped.actors.runtime.tap import TAPS_MAX
 from trouped.faults import injector
@@ -300,13 +301,6 @@ def test_certificates_count_over_http2_too(tmp_path: Path) -> None:
         assert (curl(secure), curl(secure, "alice")) == ("2 200", "2 401")
 
 
-def sign_in(browser: Browser, **fields: str) -> None:
-    for name, value in fields.items():
-        browser.evaluate(f"document.getElementById('{name}').value = {json.dumps(value)}")
-    browser.evaluate("document.getElementById('password').focus()")
-    browser.press("Enter")
-
-
 @pytest.mark.long
 @pytest.mark.skipif(chromium() is None, reason="needs Chromium")
 def test_page_asks_for_credentials(site: Site, browser: Browser) -> None:
@@ -320,8 +314,9 @@ def test_page_asks_for_credentials(site: Site, browser: Browser) -> None:
     sign_in(browser, user="bob", password="wrong")
     browser.until(refusal("authentication failed"))
     sign_in(browser, user="alice", password="secret")
-    browser.until(refusal("permission denied"))
+    browser.until("!document.getElementById('keys-only').hidden")
     assert browser.evaluate(rows) == 0
+    browser.click("#sign-out")
 
     sign_in(browser, user="bob", password="sécret")
     browser.until(f"{rows} >= 7")

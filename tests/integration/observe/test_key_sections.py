@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.observe.chromium import Browser, chromium
+from tests.support.observe.page import open_section
 from tests.support.space import ODD, ODD_TEXT
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, free_port
@@ -35,7 +36,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 def show(browser: Browser, url: str) -> None:
     browser.open(f"{url}/debug/actors")
     browser.until("document.querySelector('#rows tr') !== null")
-    browser.evaluate("document.getElementById('space').scrollIntoView()")
+    open_section(browser, "space")
 
 
 def text(name: str) -> str:

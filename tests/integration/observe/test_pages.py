@@ -278,7 +278,7 @@ BUSY = """document.querySelectorAll("#rows td:last-child").forEach(one => {
 @pytest.mark.e2e
 @browser_needed
 def test_page_fits_any_window(member: Member, browser: Browser) -> None:
-    browser.open(f"{member.url}/debug/actors")
+    browser.open(f"{member.url}/debug/actors#member")
     browser.until("document.querySelectorAll('#rows path.line').length > 0")
     browser.until("document.querySelectorAll('#edges td').length > 0")
 

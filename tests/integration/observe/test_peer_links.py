@@ -94,7 +94,7 @@ def test_metrics_have_a_histogram_of_round_trips_for_each_peer(cluster: Cluster)
 def test_page_lists_peers_and_marks_unresponsive_ones(cluster: Cluster, browser: Browser) -> None:
     member, other = cluster.followers()
     eventually(lambda: are_up(cluster, member), "all links are up")
-    browser.open(f"http://{member.endpoint}/debug/actors")
+    browser.open(f"http://{member.endpoint}/debug/actors#member")
     rows = "[...document.querySelectorAll('#peers tr')].map(row => row.textContent).join()"
 
     browser.until(f"/{other.name}active.*[mµ]s/.test({rows})")

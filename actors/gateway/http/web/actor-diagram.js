@@ -74,7 +74,7 @@ function box(member, actor, [x, y, width]) {
     svg("title", {}, label), svg("rect", { x: left, y: top, width, height: BOX_HEIGHT, rx: 7 }),
     svg("rect", { x: left + 5, y: -top - 4, width: (width - 10) * Math.min(1, actor.busy), height: 2.5, class: "busy" }),
     svg("text", { y: -3, class: "name" }, isNarrow ? actor.name.replace("gateway", "gw") : actor.name), svg("text", { y: 11, class: "detail" }, detail),
-    actor.restarts > 0 && svg("g", { class: "badge", transform: `translate(${-left - 6} ${top + 4})` }, [
+    actor.restarts > 0 && svg("g", { class: classes("badge", (isNew || actor.used > 0) && "recent"), transform: `translate(${-left - 6} ${top + 4})` }, [
       svg("circle", { r: 8 }), svg("text", { y: 3.5 }, actor.restarts > 99 ? "99+" : actor.restarts)]),
   ]);
 }

@@ -5,28 +5,29 @@ const base = location.pathname + "/";
 // A timeout may mean a stuck gateway. Abort the request: a new connection reaches a healthy gateway.
 export const TIMEOUT_MAX_MS = 5000;
 const TIMEOUT_MS = 1200, STREAM_IDLE_MS = 1500, timedOut = new Error("request timed out");
-// Credentials live in this variable alone: reloading the page signs out.
+// Credentials live only in memory: reloading the page signs out.
 let credentials = {};
-export const session = { locked: false, failing: 0 };
+// A user without the root role may not use the debug routes, and gets only the key browser (`keysOnly`).
+export const session = { locked: false, keysOnly: false, failing: 0 };
 
 const signOutListeners = [], signInListeners = [];
 // Signing out empties the elements marked data-private. A listener removes any other data.
 export const onSignOut = listener => signOutListeners.push(listener);
 export const onSignIn = listener => signInListeners.push(listener);
 export function signOut(reason) {
-  credentials = {}; session.locked = true;
+  credentials = {}; session.locked = true; session.keysOnly = false;
   for (const node of document.querySelectorAll("[data-private]")) node.replaceChildren();
   for (const listener of signOutListeners) listener(reason);
 }
-export function signIn(headers) {
-  credentials = headers; session.locked = false;
-  for (const listener of signInListeners) listener();
+export function signIn(headers, login, keysOnly) {
+  credentials = headers; session.locked = false; session.keysOnly = keysOnly;
+  for (const listener of signInListeners) listener(login);
 }
 
 async function request(path, { headers, ...options }) {
   const used = credentials;
   const answer = await fetch(base + path, { cache: "no-store", ...options, headers: { ...used, ...headers } });
-  const refused = answer.status === 401 || (answer.status === 403 && !path.startsWith("faults"));
+  const refused = answer.status === 401 || (answer.status === 403 && !/^(faults|demo)/.test(path));
   if (refused && used === credentials && !session.locked) {
     const signedIn = Object.keys(used).length > 0;
     signOut(signedIn ? "These credentials are no longer accepted." : "");
@@ -41,8 +42,8 @@ export const fetchJson = async (path, options, milliseconds) => {
   try {
     const answer = await request(path, { signal: controller.signal, ...options });
     const found = await answer.text().then(parseJson).catch(error => { if (controller.signal.aborted || answer.ok) throw error; return {}; });
-    if (!answer.ok) throw new Error(found.error || answer.statusText);
-    if (session.locked && !options.headers?.Authorization) throw new Error("signed out");
+    if (!answer.ok) throw Object.assign(new Error(found.error || answer.statusText), { status: answer.status });
+    if ((session.locked || session.keysOnly) && !options.headers?.Authorization) throw new Error("signed out");
     return found;
   } catch (error) {
     throw controller.signal.aborted ? timedOut : error;
@@ -89,10 +90,10 @@ export function subscribe(path, listeners) {
   return stream;
 }
 
-// Runs `work` repeatedly, but only while the page is visible and signed in.
+// Runs `work` repeatedly, but only while the page is visible and may use the debug routes.
 export async function every(milliseconds, work) {
   for (;;) {
-    const failed = document.hidden || session.locked ? null : await work().catch(error => error);
+    const failed = document.hidden || session.locked || session.keysOnly ? null : await work().catch(error => error);
     if (failed !== timedOut) await sleep(milliseconds);
   }
 }

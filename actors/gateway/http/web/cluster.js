@@ -8,6 +8,7 @@ const POLL_MS = 900, PAST_MAX = 60, RESTART_SHOWN_MS = 10000;
 export const cluster = {
   overview: null,  // cluster.json. A member with a `problem` keeps its last figures, if it had any.
   error: "",       // why the last poll failed
+  answeredAt: 0,   // when the last poll succeeded
   shown: "",       // the ID of the member whose tables are shown
   selected: null,  // { subject: "member" | "actor" | "edge" | "link", member, target }
 };
@@ -60,10 +61,10 @@ every(POLL_MS, async () => {
       for (const actor of member.actors) remember(member, actor);
       return { ...member, seenAt: Date.now() / 1000 };
     });
-    Object.assign(cluster, { overview, error: "" });
+    Object.assign(cluster, { overview, error: "", answeredAt: Date.now() / 1000 });
     session.failing = 0;
   } catch (error) {
-    if (!session.locked && ++session.failing > 1) { cluster.error = error.message; notify(); }
+    if (!session.locked && !session.keysOnly && ++session.failing > 1) { cluster.error = error.message; notify(); }
     throw error;
   }
   notify();

@@ -2,9 +2,15 @@
 
 export const $ = id => document.getElementById(id);
 
+// Bidirectional controls, such as U+202E, would reorder the text after them. They are shown as escapes.
+export const visible = text => text.replace(/\p{Bidi_Control}/gu, char => `\\u${char.charCodeAt(0).toString(16).padStart(4, "0")}`);
+const TEXT_ATTRIBUTES = ["title", "aria-label"];
+
 function fill(node, content, attributes) {
-  node.append(...[content].flat(Infinity).filter(one => one !== undefined && one !== null && one !== false));
-  for (const [name, value] of Object.entries(attributes)) if (value !== undefined) node.setAttribute(name, value);
+  const parts = [content].flat(Infinity).filter(one => one !== undefined && one !== null && one !== false);
+  node.append(...parts.map(one => typeof one === "string" ? visible(one) : one));
+  for (const [name, value] of Object.entries(attributes))
+    if (value !== undefined) node.setAttribute(name, TEXT_ATTRIBUTES.includes(name) ? visible(String(value)) : value);
   return node;
 }
 // `content` is text, a node, or a list of these.
@@ -32,6 +38,13 @@ export function update(parent, content) {
       update(old, [...node.childNodes]);
     }
   });
+}
+
+// Saves text or bytes as a file.
+export function download(content, name) {
+  const url = URL.createObjectURL(new Blob([content], { type: "application/octet-stream" }));
+  make("a", null, { href: url, download: name }).click();
+  URL.revokeObjectURL(url);
 }
 
 // Calls `handle` with the data attributes of a clicked element that matches `selector`.

@@ -10,7 +10,7 @@ const EVENTS_MAX = 150, SELF_EXPLAINING = ["reason", "decision"];
 
 function supervisorEvent(member, { ts, event, actor, ...rest }) {
   const details = Object.entries(rest).filter(([, value]) => value !== "").map(([name, value]) => SELF_EXPLAINING.includes(name) ? value : `${name} ${value}`);
-  return { ts, words: `${actor} of ${member.name} ${event}`, details: details.join(", "), kind: event };
+  return { ts, words: `${actor} of ${member.name} ${event === "stuck" ? "was stuck, so the watchdog killed it" : event}`, details: details.join(", "), kind: event };
 }
 
 function showEvents() {

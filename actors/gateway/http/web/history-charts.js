@@ -12,7 +12,7 @@ const CHARTS = [
   { column: "wait_p99_ns", title: "Longest wait", help: "p99 of the time in a mailbox, for the worst actor", format: duration, least: 1e6 },
   { column: "busy", title: "Busiest actor", help: "its share of time at work", format: share, least: 0.1 },
 ];
-const MARK_CLASSES = { election: "election", restart: "restart", start: "restart", "peer lost": "lost" };
+const MARK_CLASSES = { election: "election", restart: "restart", start: "start", "peer lost": "lost" };
 let chosenRange = 0, pointer = null;  // the pointer's position in the charts, from 0 to 1
 
 function line(samples, column, position, most) {

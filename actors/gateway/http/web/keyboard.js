@@ -37,7 +37,7 @@ function actionFor(key, focused) {
 }
 
 addEventListener("keydown", event => {
-  const isOurs = !(session.locked || event.ctrlKey || event.metaKey || event.altKey);
+  const isOurs = !(session.locked || session.keysOnly || event.ctrlKey || event.metaKey || event.altKey);
   const action = isOurs && actionFor(event.key, document.activeElement ?? document.body);
   if (action) { action(); event.preventDefault(); }
 });

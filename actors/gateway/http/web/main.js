@@ -1,6 +1,9 @@
 // The status page. Each imported module runs one part of it; cluster.js holds their shared state.
 
 import "./sign-in.js";
+import "./sections.js";
+import "./findings.js";
+import "./vitals.js";
 import "./summary.js";
 import "./member-ring.js";
 import "./actor-diagram.js";
@@ -9,6 +12,7 @@ import "./history-charts.js";
 import "./events.js";
 import "./requests.js";
 import "./space.js";
+import "./key-browser.js";
 import "./detail.js";
 import "./faults.js";
 import "./keyboard.js";

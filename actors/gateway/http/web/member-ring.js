@@ -1,7 +1,7 @@
 // The diagram of the members and the links between them.
 
 import { colourOf, members, onChange, selects } from "./cluster.js";
-import { $, classes, svg, update } from "./dom.js";
+import { $, classes, svg, update, visible } from "./dom.js";
 import { health } from "./summary.js";
 import { duration, shortened } from "./units.js";
 
@@ -45,7 +45,7 @@ function node(member, [x, y], radius) {
   return svg("g", { class: classes("node", colourOf(member.id), member.role === "leader" && "leads", health(member)), transform: `translate(${x} ${y})`,
     role: "button", tabindex: 0, "aria-label": label, ...selects("member", member.id) }, [
     svg("title", {}, label), svg("circle", { r: radius }),
-    svg("text", { y: -1, class: "name" }, shortened(member.name, radius / 4)), svg("text", { y: 13, class: "detail" }, state),
+    svg("text", { y: -1, class: "name" }, shortened(visible(member.name), radius / 4)), svg("text", { y: 13, class: "detail" }, state),
   ]);
 }
 

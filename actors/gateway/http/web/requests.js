@@ -1,7 +1,7 @@
 // The list of the cluster's slowest requests. Selecting one shows its timeline.
 
 import { TIMEOUT_MAX_MS, ask, every, onSignOut } from "./api.js";
-import { $, make, onClick, soft, svg, update } from "./dom.js";
+import { $, download, make, onClick, soft, svg, update } from "./dom.js";
 import { bar, stageClass, timeline } from "./timeline.js";
 import { when } from "./units.js";
 
@@ -34,11 +34,9 @@ async function choose(id) {
   if (chosen === id) update($("timeline"), content);
 }
 
-async function download() {
+async function exportTraces() {
   const trace = await ask("traces.json?perfetto&limit=10", 4 * TIMEOUT_MAX_MS);
-  const url = URL.createObjectURL(new Blob([JSON.stringify(trace)], { type: "application/json" }));
-  make("a", null, { href: url, download: "trouped-trace.json" }).click();
-  URL.revokeObjectURL(url);
+  download(JSON.stringify(trace), "trouped-trace.json");
 }
 
 every(5000, async () => {
@@ -47,5 +45,5 @@ every(5000, async () => {
   if (first && followsSlowest && (first.id !== chosen || !first.finished)) await choose(first.id);
 });
 onClick("[data-request]", ({ request }) => { followsSlowest = false; choose(request); });
-$("export").onclick = () => download().catch(error => update($("timeline"), make("p", error.message, { class: "bad" })));
+$("export").onclick = () => exportTraces().catch(error => update($("timeline"), make("p", error.message, { class: "bad" })));
 onSignOut(() => { requests = []; chosen = ""; followsSlowest = true; });

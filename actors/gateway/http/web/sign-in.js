@@ -1,28 +1,29 @@
 // The sign-in form, which replaces the page while the member refuses its requests.
 
 import { fetchJson, onSignOut, signIn, signOut } from "./api.js";
-import { $ } from "./dom.js";
+import { fromText } from "./bytes.js";
+import { $, update } from "./dom.js";
 
 const SIGN_IN_TIMEOUT_MS = 30000;
 
 function showForm(locked) {
   $("sign-in").hidden = !locked;
-  document.querySelector("main").hidden = $("sign-out").hidden = locked;
+  $("sign-out").hidden = locked;
 }
 onSignOut(reason => {
   showForm(true);
-  $("refusal").textContent = reason; $("status").textContent = "signed out";
+  update($("refusal"), reason); update($("status"), "signed out");
   $("unencrypted").hidden = isSecureContext; $("password").focus();
 });
 $("sign-out").onclick = () => signOut("");
 $("sign-in").onsubmit = async event => {
   event.preventDefault();
-  const login = new TextEncoder().encode(`${$("user").value}:${$("password").value}`), token = $("token").value.trim();
-  const headers = { Authorization: token ? "Bearer " + token : "Basic " + btoa(String.fromCharCode(...login)) };
+  const login = { name: $("user").value, password: $("password").value, token: $("token").value.trim() };
+  const headers = { Authorization: login.token ? "Bearer " + login.token : "Basic " + btoa(fromText(`${login.name}:${login.password}`)) };
   $("refusal").textContent = $("password").value = $("token").value = "";
-  try {
-    await fetchJson("faults", { headers }, SIGN_IN_TIMEOUT_MS);
-  } catch (error) { $("refusal").textContent = error.message; return; }
-  showForm(false); $("status").textContent = "connecting";
-  signIn(headers);
+  const refusal = await fetchJson("faults", { headers }, SIGN_IN_TIMEOUT_MS).then(() => null, error => error);
+  const keysOnly = refusal?.status === 403;  // the credentials are right, but the user lacks the root role
+  if (refusal && !keysOnly) { update($("refusal"), refusal.message); return; }
+  showForm(false); update($("status"), keysOnly ? "signed in" : "connecting");
+  signIn(headers, login, keysOnly);
 };

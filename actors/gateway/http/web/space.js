@@ -78,7 +78,7 @@ function draw() {
 
 function endMeasurement(text) {
   measuring?.close(); measuring = null;
-  $("space-progress").hidden = true; $("measure").disabled = false; $("space-summary").textContent = text;
+  $("space-progress").hidden = true; $("measure").disabled = false; update($("space-summary"), text);
 }
 
 function measured(report) {

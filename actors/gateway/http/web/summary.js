@@ -1,18 +1,21 @@
-// The header's summary of the cluster, and the table of its members.
+// The header's figures of the cluster, the members' names in the bar, and the table of members.
 
 import { cluster, colourOf, memberOf, members, nameOf, onChange, selects } from "./cluster.js";
 import { $, classes, make, soft, update } from "./dom.js";
+import { SEVERITY_CLASSES, severityMark } from "./findings.js";
 import { explainedTable } from "./table.js";
-import { clock, number } from "./units.js";
+import { bytes, clock, number, share } from "./units.js";
+import { failedOf, quotaShare } from "./vitals.js";
 
 const live = figure => member => member.problem ? "–" : number(figure(member));
-export const health = member => member.problem ? "bad" : ["leader", "follower"].includes(member.role) ? "" : "warn";
-export const roleOf = member => make("span", member.role, { class: classes("role", member.role === "leader" && "leads", health(member)) });
+const vital = describe => member => member.problem || !member.vitals ? "–" : describe(member.vitals);
+const isInTrouble = member => ["warning", "critical"].includes(member.severity);
+export const health = member => isInTrouble(member) ? SEVERITY_CLASSES[member.severity] : "";
+export const roleOf = member => make("span", member.role, { class: classes("role", member.role === "leader" && "leads") });
 
 function condition(member) {
-  if (member.problem) return make("span", member.problem + (member.seenAt ? ` since ${clock(member.seenAt)}` : ""), { class: "bad" });
-  const { troubles } = member;
-  return make("span", troubles.join(", ") || "healthy", { class: troubles.length ? "warn" : "good" });
+  const text = member.problem ? member.problem + (member.seenAt ? ` since ${clock(member.seenAt)}` : "") : member.troubles.join(", ") || "healthy";
+  return make("span", text, { class: SEVERITY_CLASSES[member.severity] });
 }
 
 const showMembers = explainedTable($("members"), "member-rows", [
@@ -27,24 +30,32 @@ const showMembers = explainedTable($("members"), "member-rows", [
   { head: "unapplied", kind: "n", cell: live(member => Math.max(0, member.raft.commit_index - member.raft.applied_index)),
     help: "Entries that the member knows to be committed, but that its applier has not applied yet." },
   { head: "writes/s", kind: "n", help: "Requests that the member's applier executes per second.", cell: live(member => member.writes_per_second) },
-  { head: "condition", kind: "text", help: "Actors that are not running or have a backlog, peers that do not answer, or why the member's figures are missing.", cell: condition },
+  { head: "failed", kind: "n", help: "Requests to the member that ended with an error in the last seconds.", cell: vital(vitals => number(failedOf(vitals))) },
+  { head: "size", kind: "n", help: "The size of the member's database, and its share of the quota.",
+    cell: vital(vitals => [bytes(vitals.space.db_bytes), vitals.space.quota_bytes > 0 && soft(` (${share(quotaShare(vitals))})`)]) },
+  { head: "condition", kind: "text", help: "The findings about the member in a few words, or why its figures are missing.", cell: condition },
 ]);
 
 const fact = (label, value, kind) => make("span", [soft(label), " ", make("b", value, { class: kind })]);
 
+const chip = member => make("button", [
+  isInTrouble(member) ? severityMark(member.severity) : make("i", null, { class: `swatch ${colourOf(member.id)}` }),
+  make("span", member.name), member.role === "leader" && make("small", "leader"),
+], { class: health(member), title: `${member.name}: ${member.problem || member.role}`, ...selects("member", member.id) });
+
 onChange(() => {
   const { overview, error } = cluster;
-  document.querySelector("main").classList.toggle("stale", Boolean(error));
+  document.body.classList.toggle("unanswered", Boolean(error));
   if (error) update($("status"), make("b", `no response: ${error}`, { class: "bad" }));
-  document.title = overview ? `trouped: ${nameOf(overview.local)}` : "trouped";
   if (!overview || error) return;
-  const answering = members().filter(member => !member.problem).length, local = memberOf(overview.local);
+  const { serving } = overview, local = memberOf(overview.local);
   update($("facts"), [
     overview.leader ? fact("leader", nameOf(overview.leader)) : fact("leader", "none", "bad"),
     fact("term", number(overview.term)), fact("revision", number(overview.revision)),
-    fact("members", `${answering} of ${members().length}`, answering < members().length ? "bad" : undefined),
+    fact("members", `${serving} of ${members().length}`, serving === members().length ? undefined : 2 * serving > members().length ? "warn" : "bad"),
   ]);
   update($("version"), `trouped ${local.version}`);
   update($("status"), `through ${local.name} · ${clock(Date.now() / 1000)}`);
+  update($("chips"), members().map(chip));
   showMembers(members());
 });

@@ -2,7 +2,7 @@
 
 import { TIMEOUT_MAX_MS, ask, parseJson, sleep, subscribe } from "./api.js";
 import { at } from "./cluster.js";
-import { make, soft } from "./dom.js";
+import { make, soft, update } from "./dom.js";
 import { clock, counted } from "./units.js";
 
 const LINES_MAX = 300, SHOW_MS = 200;
@@ -41,14 +41,14 @@ export function openTap(container, member, actor) {
   const show = () => {
     due = 0;
     if (box.scrollTop + box.clientHeight < box.scrollHeight - 8) return;  // the user is reading older lines
-    box.textContent = lines.join("\n");
+    update(box, lines.join("\n"));
     box.scrollTop = box.scrollHeight;
   };
   const add = messages => {
     lines = [...lines, ...messages.map(line)].slice(-LINES_MAX);
     if (lines.length) due ||= setTimeout(show, SHOW_MS);
   };
-  const note = text => { remark.textContent = text; };
+  const note = text => update(remark, text);
   container.replaceChildren(box, remark);
   return at(member) ? sample(member, actor, add, note) : stream(actor, add, note);
 }
