@@ -261,7 +261,7 @@ def inject_fault(arguments: Arguments) -> None:
     else:
         lines = [injector.describe(verb, target, found)]
     if verb in injector.WATCHED:
-        lines.append("The watchdog may replace the actor sooner; `troupectl fault list` tells.")
+        lines.append("The watchdog may end this early; see troupectl fault list.")
     if verb == "heal" and "warning" in found:
         lines.append(found["warning"])
     _print(arguments, found, *lines)

@@ -7,7 +7,7 @@ from typing import Any
 
 from trouped.base import fault_ledger
 from trouped.faults.clients.rules import Rules
-from trouped.observe.member_view import MemberView
+from trouped.observe.member_view import MemberView, ObserveError
 from trouped.transport.local.run_directory import KEY_FILE
 
 
@@ -24,12 +24,16 @@ def listing(view: MemberView) -> dict[str, list[dict[str, Any]]]:
     """Return the active `faults`, and those that have `ended` most recently.
 
     An ended fault has the seconds for which it `lasted`, and a `reason` if it ended early.
+    Raises ObserveError.
     """
     found: dict[str, list[dict[str, Any]]] = {"faults": [], "ended": []}
     if not (view.run_dir / KEY_FILE).exists():
         return found
-    rules = Rules(view.run_dir).records()  # first, because an ended rule moves to the ledger
-    records = fault_ledger.read(view.run_dir)
+    try:
+        rules = Rules(view.run_dir).records()  # first, because an ended rule moves to the ledger
+        records = fault_ledger.read(view.run_dir)
+    except OSError as error:
+        raise ObserveError(f"cannot read the member's faults: {error}") from None
     known = {record.id for record in records}
     records += [rule for rule in rules if rule.id not in known]
     now = time.monotonic()

@@ -64,6 +64,7 @@ class OwnCluster(LocalCluster[LocalClusterMember]):
         }
         for member in self._by_name.values():
             member.dies_with_parent = True
+        self._revived: set[str] = set()
         super().__init__(folder, list(self._by_name.values()))
 
     @property
@@ -99,13 +100,19 @@ class OwnCluster(LocalCluster[LocalClusterMember]):
             self._by_name[member].thaw()
 
     def revive(self) -> list[str]:
-        """Restart the members that have exited by themselves, and return a note about each."""
+        """Restart the members that have exited by themselves, and return a note about each.
+
+        It restarts a member only once, so that one that cannot start stays down.
+        """
+        exited = [each for each in self.members if not (each.running or each.name in self._revived)]
         notes = [
             f"{member.name} exited with code {member.process.returncode} and was restarted"
-            for member in self.members
-            if member.process is not None and not member.running
+            for member in exited
+            if member.process is not None
         ]
-        self.spawn()
+        self._revived |= {member.name for member in exited}
+        if exited:
+            self.spawn(exited)
         return notes
 
     def close(self) -> None:

@@ -226,9 +226,7 @@ class Runner:
     async def _finish(self) -> None:
         """Read all keys from each member, then write once more and wait for every watcher."""
         history = self._history
-        for member in self._cluster.addresses:
-            self._note_disk_failure(member)
-        self._result.notes += self._cluster.revive()
+        self._revive()
         clients = [self._new_client(member) for member in self._cluster.addresses]
         history.final_reads = await asyncio.gather(
             *(self._persist(client, self._all_keys) for client in clients)
@@ -244,6 +242,11 @@ class Runner:
                 break
             await asyncio.sleep(RETRY_SECONDS)
 
+    def _revive(self) -> None:
+        for member in self._cluster.addresses:
+            self._note_disk_failure(member)
+        self._result.notes += self._cluster.revive()
+
     async def _write_end(self, client: LoadClient) -> Call:
         key = self._history.prefix + END_KEY
         return await self._persist(client, lambda: model.Put(key, client.unique_value()))
@@ -254,6 +257,7 @@ class Runner:
         while (call := await client.call(request(), CALL_SECONDS)).answer is None:
             if self._now() > deadline:
                 break
+            self._revive()  # a member may still have been stopping when the load ended
             await asyncio.sleep(RETRY_SECONDS)
         return call
 

@@ -60,7 +60,7 @@ def _carry_out(peers: Peers | None, verb: str, request: dict[str, Any]) -> list[
 
 def _options(verb: str, request: dict[str, Any]) -> dict[str, Any]:
     if verb == "delay":
-        return {"ms": 1000 * number_of(request, "seconds", 0.1, DELAY_SECONDS_MAX)}
+        return {"ms": round(1000 * number_of(request, "seconds", 0.1, DELAY_SECONDS_MAX), 6)}
     if verb in ("drop", "duplicate"):
         return {"ratio": number_of(request, "ratio", 1.0, 1.0)}
     if verb == "cut" and request.get("direction") in ("in", "out"):

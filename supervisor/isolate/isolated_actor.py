@@ -254,6 +254,7 @@ class IsolatedActor(Running):
             self.process.send_signal(signal.SIGCONT)
             self.process.kill()
             self.process.wait()
+            self._faults.exited(self.name, self.process.pid, was_stuck=False)
 
     def wait_exit(self, timeout: float = EXPECT_SECONDS) -> str:
         """Wait for the actor to exit by itself, and return a description like "exit code 70".

@@ -308,11 +308,11 @@ def test_pause_that_is_longer_than_expected_is_a_violation(member, tmp_path: Pat
 
 @pytest.mark.long
 def test_failed_sync_counts_as_a_hit_although_it_stops_the_member(tmp_path: Path) -> None:
-    text = SHORT + "faults: [{at: 0.5s, fault: fsync-fail}]\n"
+    text = SHORT + "faults: [{at: 0.7s, fault: fsync-fail}]\n"
 
-    _, printed = run(tmp_path, text)
+    code, printed = run(tmp_path, text)
 
-    assert "passed     faults" in printed, printed
+    assert (code, "m1 exited with code 74" in printed) == (0, True), printed
 
 
 @pytest.mark.slow
