@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from functools import cache
-from html import escape
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
@@ -45,6 +44,8 @@ def pages() -> dict[str, Traversable]:
 
 def to_html(text: str) -> str:
     """Render a page of the manual. This takes tens of milliseconds, so call it on a thread."""
+    from html import escape
+
     from markdown_it import MarkdownIt
 
     parser = MarkdownIt("commonmark", {"html": False}).enable("table")

@@ -1,12 +1,13 @@
 // The header's figures of the cluster, the members' names in the bar, and the table of members.
 
 import { cluster, colourOf, memberOf, members, nameOf, onChange, selects } from "./cluster.js";
-import { $, classes, make, soft, update } from "./dom.js";
+import { $, classes, make, soft, update, visible } from "./dom.js";
 import { SEVERITY_CLASSES, severityMark } from "./findings.js";
 import { explainedTable } from "./table.js";
-import { bytes, clock, number, share } from "./units.js";
+import { bytes, clock, number, share, shortened } from "./units.js";
 import { failedOf, quotaShare } from "./vitals.js";
 
+const CHIP_CHARACTERS = 16;
 const live = figure => member => member.problem ? "–" : number(figure(member));
 const vital = describe => member => member.problem || !member.vitals ? "–" : describe(member.vitals);
 const isInTrouble = member => ["warning", "critical"].includes(member.severity);
@@ -40,7 +41,7 @@ const fact = (label, value, kind) => make("span", [soft(label), " ", make("b", v
 
 const chip = member => make("button", [
   isInTrouble(member) ? severityMark(member.severity) : make("i", null, { class: `swatch ${colourOf(member.id)}` }),
-  make("span", member.name), member.role === "leader" && make("small", "leader"),
+  make("span", shortened(visible(member.name), CHIP_CHARACTERS)), member.role === "leader" && make("small", "leader"),
 ], { class: health(member), title: `${member.name}: ${member.problem || member.role}`, ...selects("member", member.id) });
 
 onChange(() => {
