@@ -34,7 +34,12 @@ if TYPE_CHECKING:
 
 FRAMES_PER_POLL: Final = 256
 BYTES_PER_POLL: Final = 16 << 20
-RECEIVE_HWM: Final = 32
+RECEIVE_HWM: Final = 256
+"""More frames than the pings that pile up on one connection while this member is frozen.
+
+libzmq 4.3.5 can abort if a connection with heartbeats closes while its queue is full
+(zeromq/libzmq#4364). The senders' own windows bound the memory that entries and snapshots take.
+"""
 FRAME_BYTES_MAX: Final = 512 << 20
 """The largest frame accepted: the same fixed limit as between etcd's peers.
 
