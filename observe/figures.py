@@ -30,6 +30,12 @@ from trouped.transport.shm.table import Cell
 
 REUSE_SECONDS: Final = 0.4
 """How long figures are reused, which bounds their cost however many clients poll."""
+LATE_SECONDS: Final = 0.7
+LATE_REUSE_SECONDS: Final = 2.0
+"""Figures that took too long for a peer to wait are kept for its next query.
+
+A member that is short of CPU could otherwise never say so.
+"""
 INTERVAL_SECONDS_MAX: Final = 5.0
 FIRST_INTERVAL_SECONDS: Final = 0.2
 """The interval that rates cover if there is no sample newer than INTERVAL_SECONDS_MAX."""
@@ -63,6 +69,7 @@ class Figures:
         self._lock = threading.Lock()
         self._counters: _Counters | None = None
         self._figures: dict[str, Any] = {}
+        self._reused_until = 0.0
         self._memory: dict[int, int] = {}  # by pid
         self._memory_expires = 0.0
         self._supervisor: dict[str, Any] = {}
@@ -71,16 +78,20 @@ class Figures:
     def read(self) -> dict[str, Any]:
         """Return the current figures, with rates since the previous call. Do not modify them."""
         with self._lock:
-            before = self._counters
-            age = time.monotonic() - before.taken if before else INTERVAL_SECONDS_MAX
-            if age < REUSE_SECONDS:
+            before, began = self._counters, time.monotonic()
+            if began < self._reused_until:
                 return self._figures
+            age = began - before.taken if before else INTERVAL_SECONDS_MAX
             if before is None or age >= INTERVAL_SECONDS_MAX:
                 before = self._take()
                 time.sleep(FIRST_INTERVAL_SECONDS)
             now = self._take()
             self._figures = self._between(before, now)
-            self._counters = now
+            self._counters, ended = now, time.monotonic()
+            is_late = ended - began > LATE_SECONDS
+            self._reused_until = (
+                ended + LATE_REUSE_SECONDS if is_late else now.taken + REUSE_SECONDS
+            )
             return self._figures
 
     def _take(self) -> _Counters:
@@ -103,7 +114,7 @@ class Figures:
             "epoch_ns": time.time_ns() - time.monotonic_ns(),
             "seconds": round(seconds, 3),
             "supervisor": "running" if tree else "silent",
-            "supervisor_process": "" if tree else _process_state(view.info["pid"]),
+            "supervisor_process": _process_state(view.info["pid"]),
             "faults_enabled": faults_enabled,
             "writes_per_second": round(writes / seconds),
             "raft": self._raft(view, now.actors["raft-node"], now.taken),

@@ -23,8 +23,10 @@ from typing import Any, Final
 from trouped.observe.member_view import MemberView
 from trouped.observe.peek import ask_all
 
-ANSWER_SECONDS: Final = 0.3
+ANSWER_SECONDS: Final = 1.0
+"""Only a process that can run is awaited, so this matters only if it is short of CPU."""
 _LINK_FIELDS: Final = ("last_seen_seconds", "round_trip_min_us", "error")
+_BACKUP_FIELDS: Final = ("failure", "error", "waiting_for")
 _COMMANDS: Final = {"root": "vitals", "transport": "peers", "archiver": "stats"}
 
 
@@ -35,7 +37,7 @@ def vitals(view: MemberView) -> dict[str, Any]:
     found: dict[str, Any] = answers.get("root", {})
     if found.get("backup"):
         archiver = answers.get("archiver", {})
-        found["backup"] |= {name: archiver.get(name, "") for name in ("error", "waiting_for")}
+        found["backup"] |= {name: archiver.get(name, "") for name in _BACKUP_FIELDS}
     if transport := answers.get("transport"):
         found["joiners"] = transport.get("joiners", [])
         found["links"] = {

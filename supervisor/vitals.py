@@ -22,7 +22,6 @@ from trouped.base.actor_config import ActorConfig
 from trouped.base.redaction import HIDDEN, redact_flag
 from trouped.base.settings import SETTINGS
 from trouped.observe.cgroup import Cgroup, CgroupUsage
-from trouped.observe.member_view import MemberView
 from trouped.transport.shm.table import Cell, SharedTable, State
 
 if TYPE_CHECKING:
@@ -209,6 +208,7 @@ class SupervisorVitals:
         if not self._config.enable_faults:
             return []
         from trouped.faults.listing import active
+        from trouped.observe.member_view import MemberView
 
         return [
             {field: fault[field] for field in ("verb", "target", "hits", "seconds_left")}

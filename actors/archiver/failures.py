@@ -20,7 +20,7 @@ class Failures:
     def __init__(self, actor: Actor, clock: Clock) -> None:
         self._actor = actor
         self._clock = clock
-        self.reason = ""
+        self.message = self.reason = ""
         self._changes, self._repeats = LogLimit(CHANGED_SECONDS), LogLimit(REPEAT_SECONDS)
 
     def add(self, message: str, reason: str) -> None:
@@ -30,7 +30,7 @@ class Failures:
         is_due = self._changes.allows(now) and self._repeats.allows(now, reason)
         if is_due or not self.reason:
             self._actor.log.warning(message, error=reason)
-        self.reason = reason
+        self.message, self.reason = message, reason
 
     def clear(self) -> bool:
         """Note a success, and return whether it follows a failure."""

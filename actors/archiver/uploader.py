@@ -74,13 +74,15 @@ class Uploader:
         """Return the end of the archive, and why it does not advance. Thread-safe."""
         writer = self._writer
         head = writer.head if writer is not None else None
+        failures = self._failures if self._failures.reason else self._snapshots.failures
         return {
             "chain": head.chain if head else None,
             "segment": head.sequence if head else None,
             "archived_revision": head.end.revision if head else None,
             "makes_snapshot": self._snapshots.running,
             "waiting_for": self._waiting,
-            "error": self._failures.reason or self._snapshots.failures.reason,
+            "failure": failures.message if failures.reason else "",
+            "error": failures.reason,
         }
 
     def step(self) -> None:

@@ -57,24 +57,21 @@ class FindingsMetric:
             done()
 
     def families(self) -> Iterator[Metric]:
-        """Yield the metrics. Before the first diagnosis they have no series, rather than zeros."""
-        each = GaugeMetricFamily(
-            "trouped_finding",
-            "The cluster's findings of one kind about one member; see troupectl doctor.",
+        """Yield the metrics. Before the first diagnosis they have no series."""
+        found = GaugeMetricFamily(
+            "trouped_findings",
+            "The findings of troupectl doctor about the whole cluster.",
             labels=("kind", "member", "severity"),
         )
-        total = GaugeMetricFamily(
-            "trouped_findings", "The cluster's findings of one severity.", labels=("severity",)
-        )
         age = GaugeMetricFamily("trouped_findings_age_seconds", "The age of these findings.")
-        if (findings := self._findings) is not None:
-            counts = Counter((one["kind"], one["member"], one["severity"]) for one in findings)
+        if self._findings is not None:
+            # A healthy cluster has zeros, which tells it from one that has not been diagnosed.
+            counts = Counter({("", "", severity.value): 0 for severity in Severity})
+            counts.update((one["kind"], one["member"], one["severity"]) for one in self._findings)
             for labels, count in counts.items():
-                each.add_metric(labels, count)
-            for severity in Severity:
-                total.add_metric((severity,), sum(one["severity"] == severity for one in findings))
+                found.add_metric(labels, count)
             age.add_metric((), round(time.monotonic() - self._found_at, 1))
-        yield from (each, total, age)
+        yield from (found, age)
 
     def _finish(self, findings: list[dict[str, Any]] | None) -> None:
         self._findings, self._found_at, self._is_running = findings, time.monotonic(), False

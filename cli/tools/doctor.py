@@ -31,9 +31,10 @@ from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.model import judged
 from trouped.observe.member_view import ObserveError
 from trouped.transport.local.run_directory import RunDirectoryError
+from trouped.transport.peers.debug_relay import NO_ANSWER
 
-ATTEMPTS: Final = 2
-"""Figures that came too late the first time are asked for again."""
+ATTEMPTS: Final = 3
+"""Figures that came too late are asked for again."""
 THREADS_MAX: Final = 16
 Report = dict[str, Any]
 _NOTHING: Final[Report] = {"members": []}
@@ -69,7 +70,9 @@ def _created(path: str) -> IO[str]:
 def _repeated(diagnose: Callable[[], Report]) -> Report:
     for _ in range(ATTEMPTS):
         report = diagnose()
-        if all(finding["kind"] != Kind.FIGURES_MISSING.label for finding in report["findings"]):
+        kinds = {finding["kind"] for finding in report["findings"]}
+        is_late = any(member["problem"] == NO_ANSWER for member in report["members"])
+        if not is_late and Kind.FIGURES_MISSING.label not in kinds:
             break
     return report
 

@@ -2,6 +2,29 @@
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
+  - name: two members report the same findings
+    interval: 1m
+    input_series:
+      - {series: 'trouped_findings{job="trouped", instance="m1", kind="disk-hung", member="m3", severity="critical"}', values: 1x20}
+      - {series: 'trouped_findings{job="trouped", instance="m2", kind="disk-hung", member="m3", severity="critical"}', values: 1x20}
+      - {series: 'trouped_findings{job="trouped", instance="m1", kind="certificate", member="m2", severity="warning"}', values: 1x20}
+    alert_rule_test:
+      - alertname: TroupedFindingCritical
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: trouped, kind: disk-hung, member: m3}
+            exp_annotations:
+              summary: Requests fail or data is at risk; `troupectl doctor` says why, and what to do.
+              description: "trouped: disk-hung m3"
+      - {alertname: TroupedFindingWarning, eval_time: 9m}
+      - alertname: TroupedFindingWarning
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trouped, kind: certificate, member: m2}
+            exp_annotations:
+              summary: The cluster is degraded; `troupectl doctor` says why, and what to do.
+              description: "trouped: certificate m2"
+
   - name: one of three members goes down after 10 minutes, a second after 20
     interval: 1m
     input_series:

@@ -2,6 +2,26 @@
 # `pod` identify a member; all other labels identify its cluster. After a change, run:
 # promtool test rules alerts.test.yaml
 groups:
+  # The findings of `troupectl doctor`. Every member reports those of the whole cluster. The groups
+  # below overlap with them, but also cover longer periods and members of release 0.3.
+  - name: trouped-findings
+    rules:
+      - alert: TroupedFindingCritical
+        expr: max without (instance, pod) (trouped_findings{severity="critical"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Requests fail or data is at risk; `troupectl doctor` says why, and what to do.
+          description: "{{ $labels.job }}: {{ $labels.kind }} {{ $labels.member }}"
+
+      - alert: TroupedFindingWarning
+        expr: max without (instance, pod) (trouped_findings{severity="warning"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster is degraded; `troupectl doctor` says why, and what to do.
+          description: "{{ $labels.job }}: {{ $labels.kind }} {{ $labels.member }}"
+
   - name: trouped-cluster
     rules:
       - alert: TroupedMemberDown

@@ -2,7 +2,7 @@
 
 `model.diagnose` runs the rules. Each module of rules covers one subject, and yields findings of the
 kinds that findings.py declares. The status page, `troupectl top`, `troupectl doctor` and the metric
-`trouped_finding` all show the same result.
+`trouped_findings` all show the same result.
 
 The rules have no clock and no memory. Whatever takes time to observe, such as the mean duration of
 a sync, is measured by the members (observe/vitals.py). A member of release 0.3 has no vitals, and

@@ -21,7 +21,7 @@ The other codes, such as NotFound, are answers that correct clients get too.
 """
 SLOW_WATCHER_SECONDS: Final = 5.0
 DOMINANT_SHARE: Final = 0.8
-DOMINANT_PER_SECOND: Final = 100
+DOMINANT_PER_SECOND: Final = 50
 
 
 def check(member: Member) -> Iterator[Finding]:

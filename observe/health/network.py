@@ -49,12 +49,17 @@ def _missing(cluster: Cluster, member: Member) -> Iterator[Finding]:
     kind, cause = Kind.MEMBER_UNREACHABLE, _silence(member, observers)
     effect = f"Clients of {name} must use another member"
     remedy = f"Start {name}, or check its host and network. If it is lost, replace it."
-    if is_heard := cluster.is_raft_heard(member):
+    # A member that has just died was also heard a moment ago, but so was its transport.
+    is_heard = cluster.is_raft_heard(member) and not any(
+        _hears(one, member, 1) for one in observers
+    )
+    if is_heard:
         effect = f"Snapshots and lease renewals through {name} wait"
         cause = f"{name}'s transport does not answer, although its raft node does"
         remedy = f"Run `troupectl doctor` with {name}'s endpoint."
     elif member.id in cluster.replicated.get("unstarted", ()):
         kind, cause = Kind.MEMBER_UNSTARTED, f"{name} was added, but has never started"
+        effect = "The cluster has less redundancy than its size suggests"
         remedy = f"Start it, or run `etcdctl member remove {member.id}`."
     is_out = not is_heard
     if is_out and sum(map(cluster.is_alive, cluster.voters)) == cluster.quorum:
@@ -91,9 +96,9 @@ def _is_broken(one: Member, other: Member) -> bool:
     return has_transports and any(view["state"] != "active" for view in _views(one, other))
 
 
-def _hears(listener: Member, speaker: Member) -> bool:
+def _hears(listener: Member, speaker: Member, within_seconds: float = HEARD_SECONDS) -> bool:
     heard = listener.links.get(speaker.id, {}).get("last_seen_seconds")
-    return heard is not None and heard < HEARD_SECONDS
+    return heard is not None and heard < within_seconds
 
 
 def _broken_link(one: Member, other: Member) -> Iterator[Finding]:

@@ -36,7 +36,8 @@ def check(member: Member) -> Iterator[Finding]:
     if member.is_stopping:
         yield _in_transit(member, Kind.MEMBER_STOPPING, "stopping", "Start it again.")
         return
-    if member.figures.get("supervisor_process") in ("T", "D"):
+    supervisor = member.figures.get("supervisor_process")
+    if supervisor == "T" or (supervisor == "D" and "disk" not in member.vitals):
         yield _supervisor_frozen(member)
     stalls = {name: _stall(member, actor) for name, actor in member.actors.items()}
     yield from filter(None, stalls.values())
@@ -130,7 +131,8 @@ def _was_stuck(member: Member, actor: str) -> bool:
 
 def _restarts(member: Member, actor: dict[str, Any]) -> Finding:
     name, exited = actor["name"], _last_exit(member, actor["name"])
-    count = f"{counted(actor['used'], 'time')} in the last {actor['period']:g} s"
+    count = "once" if actor["used"] == 1 else f"{actor['used']} times"
+    count += f" in the last {actor['period']:g} s"
     kind, brief, why = Kind.ACTOR_RESTARTED, f"{name} restarted", actor["last_exit"]
     remedy = "`troupectl crash show` has the details."
     if exited.get("out_of_memory"):

@@ -161,7 +161,7 @@ def _backup(member: Member) -> Iterator[Finding]:
     if lag < allowed:
         effect = "The backup is at risk"
     if backup.get("error"):
-        cause = f"{name} cannot use the backup's destination: {backup['error']}"
+        cause = f'{name}\'s archiver reports "{backup["failure"]}": {backup["error"]}'
         yield Finding(Kind.BACKUP_FAILING, severity, name, "backup fails", effect, cause, remedy)
     elif lag >= allowed:
         cause = f"{name}'s backup was last up to date {seconds(lag)} ago"

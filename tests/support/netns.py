@@ -15,6 +15,7 @@ import os
 import random
 import shutil
 import subprocess
+from collections.abc import Sequence
 from types import TracebackType
 from typing import Final, Self
 
@@ -83,9 +84,11 @@ class Network:
         """Return the command prefix that runs a program in a namespace, without forking."""
         return [_program("ip") or "ip", "netns", "exec", self._namespaces[number]]
 
-    def drop(self, receiver: int, sender: int, probability: float = 1.0) -> None:
-        """Drop packets from `sender` to `receiver` with the given probability."""
-        rule = ["-s", self.address(sender)]
+    def drop(
+        self, receiver: int, sender: int, probability: float = 1.0, matching: Sequence[str] = ()
+    ) -> None:
+        """Drop packets from `sender` to `receiver`: with a probability, or by an iptables match."""
+        rule = ["-s", self.address(sender), *matching]
         if probability < 1.0:
             rule += ["-m", "statistic", "--mode", "random", "--probability", str(probability)]
         self._iptables(receiver, "-A", "INPUT", *rule, "-j", "DROP")

@@ -1,0 +1,65 @@
+"""For each of many faults, the first finding names its member and cause, and clears afterwards."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests.compat.upgrade.releases import install
+from tests.support.diagnosis import table
+from tests.support.diagnosis.cases import CASES
+from tests.support.diagnosis.lab import Lab, Report, watch
+from tests.support.timing import TimingError
+
+FOUND_SECONDS: Final = 15.0
+IN_CI: Final = ("two_killed", "frozen_applier", "hung_disk", "quota_exceeded", "wrong_clock")
+"""The others wait for up to a minute each, mostly for their finding to clear."""
+
+
+@pytest.fixture(autouse=True)
+def relaxed_timeouts() -> None:
+    """Keep the real timeouts, because this test is about actors that do not answer."""
+
+
+def marked(name: str) -> object:
+    return pytest.param(name, marks=pytest.mark.long if name in IN_CI else pytest.mark.slow)
+
+
+@pytest.mark.e2e
+@pytest.mark.parametrize("name", [marked(name) for name in CASES])
+def test_first_finding_names_the_fault(
+    tmp_path: Path, request: pytest.FixtureRequest, name: str
+) -> None:
+    case = CASES[name]
+    with Lab(tmp_path, lambda version: install(version, tmp_path / "release")) as lab:
+        steps = case.steps(lab)
+        lab.callback(steps.close)
+        member, words = next(steps)
+
+        def is_right(report: Report) -> bool:
+            return any(
+                (first["kind"], first["severity"], first["member"])
+                == (case.kind.label, case.severity, member)
+                and words in first["cause"]
+                for first in report["findings"][:1]
+            )
+
+        report, found_after = watch(lab.examine, is_right, FOUND_SECONDS)
+        if found_after is None:
+            raise TimingError(f"no {case.kind.label} of {member} in time: {report['findings']}")
+        sys.stdout.write(f"{report['verdict']['text']}\n")  # shown by `pytest -rP`
+        assert next(steps, None) is None
+        clear_after = lab.wait_until_healthy()
+
+    if request.config.getoption("--rewrite"):
+        table.write_row(case, report["findings"][0], found_after, clear_after)
+
+
+def test_manual_has_a_row_for_each_fault() -> None:
+    """If not, run the test above with `-m 'slow or long' --rewrite`."""
+    starts = [" |".join(row.split(" |")[:2]) + " |" for row in table.rows(table.PAGE.read_text())]
+
+    assert starts == list(map(table.start_of_row, CASES.values()))

@@ -1,0 +1,167 @@
+"""`troupectl doctor`, the header of `top` and the metric of findings, with real members."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import re
+import stat
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.support.diagnosis.lab import doctor, watch
+from tests.support.diagnosis.load import mixed_load
+from tests.support.member.scrapes import scrape
+from tests.support.observe.cluster import KEY, VALUE, enable_auth, writing
+from tests.support.supervisor.toys import eventually
+from tests.support.timing import timing_checks
+from trouped.cli.troupectl import run
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.faults import injector
+from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.cluster import Cluster
+from trouped.pytest_trouped.member import Member, free_port
+
+pytestmark = pytest.mark.e2e
+Captured = pytest.CaptureFixture[str]
+ODD_NAME = "m\x1b[31m\u202e[bold]"
+HEALTHY_MINUTES = float(os.environ.get("TROUPED_TEST_HEALTHY_MINUTES", "20"))
+
+
+@pytest.fixture(scope="module")
+def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
+    flags = ["--enable-faults", "--initial-cluster-token=secret-token"]
+    flags += ["--audit-log=audit", f"--audit-log-prefix={KEY.decode()}"]
+    with Member(tmp_path_factory.mktemp("doctor"), flags=flags, name=ODD_NAME) as running:
+        yield running
+
+
+def test_alarm_is_named_everywhere_and_health_keeps_its_meaning(
+    member: Member, capsys: Captured
+) -> None:
+    places = f"--endpoints={member.endpoint}", f"--run-dir={member.view.run_dir}"
+    eventually(lambda: not doctor(places[0])["findings"], "healthy")
+    with Client(member.endpoint) as client:
+        member_id = client.call(pb.StatusRequest(), pb.StatusResponse).header.member_id
+        alarm = pb.AlarmRequest(action="ACTIVATE", memberID=member_id, alarm=pb.NOSPACE)
+        client.call(alarm, pb.AlarmResponse)
+        for place in places:
+            eventually(lambda at=place: doctor(at)["verdict"]["severity"] == "critical", "critical")
+            assert (run(["doctor", place]), run(["top", "--once", place])) == (1, 0)
+            output = capsys.readouterr().out
+            assert output.count("CRITICAL  Writes fail") == 2
+            assert "etcdctl alarm disarm" in output
+            assert "docs/maintenance.md#running-out-of-space" in output
+            assert r"NOSPACE alarm of m\x1b[31m\u202e[bold]" in output
+            assert not {"\x1b", "\u202e"} & set(output)
+            assert "healthy" not in output.lower()
+        metrics = scrape(member)
+        alarm.action = pb.AlarmRequest.DEACTIVATE
+        client.call(alarm, pb.AlarmResponse)
+
+    with timing_checks():  # a slow diagnosis appears in the next scrape
+        assert re.search(r'^trouped_findings{kind="quota-exceeded",.*"critical"} 1', metrics, re.M)
+
+
+def test_bundle_has_details_but_no_keys_values_or_secrets(member: Member, tmp_path: Path) -> None:
+    with Client(member.endpoint) as client:
+        client.put(KEY, VALUE)
+    member.faults.crash("compactor")
+    injector.inject(member.view, "delay-calls", "", ms=1, prefix=KEY.decode())
+    eventually(lambda: any(member.data_dir.glob("member/crash/*.json")), "a crash report")
+
+    for place in (f"--endpoints={member.endpoint}", f"--run-dir={member.view.run_dir}"):
+        doctor(place, f"--bundle={tmp_path / 'bundle'}")
+        text = (tmp_path / "bundle").read_text()
+        (details,) = json.loads(text)["details"]
+
+        assert details["settings"]["flags"]["enable-faults"] == "True"
+        assert details["crashes"][0]["actor"] == "compactor"
+        assert details["recorders"]["applier"]
+        assert "delay-calls" in text
+        for secret in (
+            KEY,
+            VALUE,
+            b"secret-token",
+            (member.view.run_dir / "faults.key").read_bytes(),
+        ):
+            for form in (secret.decode(), secret.hex(), base64.b64encode(secret).decode()):
+                assert form not in text
+        assert stat.S_IMODE((tmp_path / "bundle").stat().st_mode) == 0o600
+    member.faults.heal()
+
+
+def test_no_answer_is_critical(tmp_path: Path) -> None:
+    for place in (f"--endpoints=127.0.0.1:{free_port()}", f"--data-dir={tmp_path}"):
+        (finding,) = doctor(place)["findings"]
+
+        assert (finding["severity"], finding["kind"]) == ("critical", "no-answer")
+
+
+@pytest.mark.long
+def test_doctor_signs_in_without_a_quorum(tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster:
+        survivor = cluster.members[0]
+        enable_auth(survivor, "secret")
+        for member in cluster.others(survivor):
+            member.kill()
+        remote = f"--endpoints={survivor.endpoint}"
+
+        assert "pass --user" in doctor(remote)["verdict"]["text"]
+        for place in ([remote, "--user=root:secret"], [f"--run-dir={survivor.view.run_dir}"]):
+            eventually(lambda at=place: "a quorum is 2" in doctor(*at)["verdict"]["text"], "found")
+
+
+@pytest.mark.long
+def test_no_actor_crashes_when_a_frozen_member_resumes(tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster, writing(cluster.members[0]):
+        leader = cluster.leader()
+        with cluster.frozen(leader):
+            time.sleep(5)  # its peers close their connections, on which their pings have piled up
+        eventually(leader.serves, "it serves again")
+        eventually(lambda: doctor(f"--endpoints={leader.endpoint}")["findings"] == [], "healthy")
+
+        assert "SIGABRT" not in leader.log
+
+
+@pytest.mark.long
+def test_rolling_restart_has_no_critical_finding(tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster, writing(cluster.members[0]), ThreadPoolExecutor() as threads:
+        time.sleep(10)  # members that have just started are judged more leniently
+
+        def restart_all() -> None:
+            for member in cluster.members:
+                member.terminate()
+                member.start()
+
+        restarting, seen = threads.submit(restart_all), []
+        while not restarting.done():
+            seen += doctor(f"--endpoints={','.join(cluster.endpoints)}")["findings"]
+            for endpoint in cluster.endpoints:  # as each member's page shows it
+                found = doctor(f"--endpoints={endpoint}")["findings"]
+                seen += [finding for finding in found if finding["kind"] != "no-answer"]
+        restarting.result()
+
+    assert "member-unreachable" in {finding["kind"] for finding in seen}
+    with timing_checks():
+        assert [finding for finding in seen if finding["severity"] == "critical"] == []
+
+
+@pytest.mark.slow
+def test_healthy_mixed_load_has_no_warning(tmp_path: Path) -> None:
+    flags = [f"--backup-url=file://{tmp_path}/backup", "--backup-snapshot-interval=5m"]
+    with Cluster(tmp_path, flags=flags) as cluster:
+        place, reports = f"--endpoints={','.join(cluster.endpoints)}", []
+        eventually(lambda: not doctor(place)["findings"], "healthy")
+        with mixed_load(cluster.endpoints) as done:
+            watch(lambda: reports.append(doctor(place)) or {}, bool, 60 * HEALTHY_MINUTES)
+
+    findings = [finding for report in reports for finding in report["findings"]]
+    sys.stdout.write(f"{len(reports)} diagnoses, {len(findings)} findings, {dict(done)}\n")
+    assert [finding for finding in findings if finding["severity"] != "info"] == []

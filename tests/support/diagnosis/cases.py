@@ -1,0 +1,500 @@
+"""The faults of the diagnosis test.
+
+A case is a generator. It starts a cluster, causes the fault, and yields the name of the member that
+the first finding must blame ("" for the whole cluster) and words that its cause must have. When it
+is resumed, it repairs the fault.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
+from typing import Final, NamedTuple
+
+from tests.support import volumes
+from tests.support.certificates import Authority
+from tests.support.cgroups import new_cgroup
+from tests.support.diagnosis.lab import Lab, delayed
+from tests.support.migration.clusters import Target
+from tests.support.supervisor.toys import eventually
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.faults import injector
+from trouped.observe.cgroup import Cgroup
+from trouped.observe.health.findings import Kind
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.member import free_port, freeze_all, signal_all
+
+MIB: Final = 1 << 20
+SYNCS: Final = "fsync,fdatasync"
+Steps = Iterator[tuple[str, str]]
+
+
+class Case(NamedTuple):
+    """A fault, and the finding that it must cause."""
+
+    fault: str
+    kind: Kind
+    severity: str
+    steps: Callable[[Lab], Steps]
+
+
+CASES: Final[dict[str, Case]] = {}
+
+
+def case(fault: str, kind: Kind, severity: str = "warning") -> Callable[..., None]:
+    def register(steps: Callable[[Lab], Steps]) -> None:
+        CASES[steps.__name__] = Case(fault, kind, severity, steps)
+
+    return register
+
+
+@contextmanager
+def repeating(action: Callable[[], object], pause_seconds: float = 0.0) -> Iterator[None]:
+    stop = threading.Event()
+
+    def repeat() -> None:
+        while not stop.wait(pause_seconds):
+            action()
+
+    thread = threading.Thread(target=repeat)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
+
+
+def member_id(cluster: Cluster, member: ClusterMember) -> int:
+    return int(cluster.status(member).header.member_id)
+
+
+def alarm(cluster: Cluster, member: ClusterMember, kind: int, action: int) -> None:
+    request = pb.AlarmRequest(action=action, memberID=member_id(cluster, member), alarm=kind)
+    cluster.client(member).call(request, pb.AlarmResponse)
+
+
+def fill(cluster: Cluster, size: int) -> None:
+    """Put that many bytes, as far as they are accepted."""
+    for number in range(size // 100_000):
+        request = pb.PutRequest(key=b"/filler/%d" % number, value=bytes(100_000))
+        cluster.client(cluster.members[0]).answer(request)
+
+
+def empty(cluster: Cluster) -> None:
+    client = cluster.client(cluster.members[0])
+    request = pb.DeleteRangeRequest(key=b"/filler/", range_end=b"/filler0")
+    revision = client.call(request, pb.DeleteRangeResponse).header.revision
+    client.call(pb.CompactionRequest(revision=revision, physical=True), pb.CompactionResponse, 60)
+
+
+# --- members and actors ---------------------------------------------------------------------------
+
+
+@case("`kill -9` of a follower", Kind.MEMBER_UNREACHABLE)
+def killed_follower(lab: Lab) -> Steps:
+    victim = lab.cluster().followers()[0]
+    victim.kill()
+    yield victim.name, "does not answer"
+    victim.start()
+
+
+@case("`SIGSTOP` of all the leader's processes", Kind.MEMBER_UNREACHABLE)
+def frozen_leader(lab: Lab) -> Steps:
+    cluster = lab.cluster()
+    with cluster.frozen(victim := cluster.leader()):
+        yield victim.name, "does not answer"
+
+
+@case("`kill -9` of two members", Kind.NO_QUORUM, "critical")
+def two_killed(lab: Lab) -> Steps:
+    cluster = lab.cluster()
+    for member in cluster.members[1:]:
+        member.kill()
+    yield "", "m2 (unreachable) and m3 (unreachable)"
+    cluster.spawn()
+
+
+def frozen_actor(actor: str, severity: str, *, of_leader: bool) -> None:
+    def steps(lab: Lab) -> Steps:
+        cluster = lab.cluster()
+        victim = cluster.leader() if of_leader else cluster.followers()[0]
+        with cluster.frozen(victim, actor):
+            yield victim.name, actor
+
+    steps.__name__ = f"frozen_{actor.replace('-', '_')}"
+    whose = "the leader's" if of_leader else "a follower's"
+    case(f"`SIGSTOP` of {whose} {actor}", Kind.ACTOR_FROZEN, severity)(steps)
+
+
+frozen_actor("applier", "critical", of_leader=True)
+frozen_actor("raft-node", "critical", of_leader=False)
+frozen_actor("lessor", "warning", of_leader=True)
+frozen_actor("transport", "warning", of_leader=False)
+
+
+@case("`SIGSTOP` of a member's only gateway", Kind.ACTOR_FROZEN, "critical")
+def frozen_gateway(lab: Lab) -> Steps:
+    cluster = lab.cluster(flags=["--gateways=1"])
+    lab.endpoints = cluster.endpoints[:1]
+    with cluster.frozen(cluster.members[2], "gateway-0"):
+        yield "m3", "gateway-0"
+
+
+@case("`SIGSTOP` of a supervisor", Kind.ACTOR_FROZEN)
+def frozen_supervisor(lab: Lab) -> Steps:
+    victim = lab.cluster().members[1]
+    freeze_all([victim.pid])
+    yield "m2", "supervisor"
+    signal_all([victim.pid], signal.SIGCONT)
+
+
+@case("`kill -9` of a compactor every second", Kind.ACTOR_RESTARTED)
+def restarting_actor(lab: Lab) -> Steps:
+    cluster = lab.cluster()
+    with repeating(lambda: cluster.kill_actor(cluster.members[2], "compactor"), 1.0):
+        yield "m3", "compactor"
+
+
+@case("the applier's writes hang (strace)", Kind.ACTOR_STUCK, "critical")
+def hung_applier(lab: Lab) -> Steps:
+    victim = lab.cluster().followers()[0]
+    with delayed(victim.actor("applier"), "pwrite64", 60):
+        yield victim.name, "applier"
+
+
+@case("the applier's polls take 1.25 s (strace)", Kind.ACTOR_BACKLOG)
+def backlog(lab: Lab) -> Steps:
+    victim = lab.cluster(1).members[0]
+    with delayed(victim.actor("applier"), "poll,epoll_wait", 1.25):
+        yield "m1", "applier"
+
+
+@case("a CPU limit of 0.1 cores", Kind.CPU_THROTTLED)
+def throttled(lab: Lab) -> Steps:
+    group = lab.enter_context(new_cgroup(cores=2.0))
+    victim = lab.cluster().followers()[0]
+    group.adopt(victim.pid)
+    group.limit_cpu(0.1)
+    yield victim.name, "CPU limit"
+    group.limit_cpu(0)
+
+
+@case("a memory limit 8 % above what a member uses", Kind.MEMORY_LOW)
+def little_memory(lab: Lab) -> Steps:
+    group = lab.enter_context(new_cgroup(memory_bytes=2048 * MIB))
+    cluster = Cluster(lab.folder, flags=["--enable-faults"])
+    victim = cluster.members[1]
+    victim.binary = group.launcher(lab.folder, victim.binary)
+    lab.start(cluster)
+    victim.faults.hog("compactor", 700 * MIB, 60)
+    eventually(lambda: Cgroup(victim.pid).read().memory_used_bytes > 780 * MIB, "memory is used")
+    group.limit_memory(round(1.08 * Cgroup(victim.pid).read().memory_used_bytes))
+    yield "m2", "memory limit"
+    group.limit_memory(0)
+    victim.faults.heal()
+
+
+@case("an actor allocates more than the memory limit", Kind.OUT_OF_MEMORY)
+def out_of_memory(lab: Lab) -> Steps:
+    group = lab.enter_context(new_cgroup(memory_bytes=400 * MIB))
+    cluster = Cluster(lab.folder, flags=["--enable-faults"])
+    victim = cluster.members[1]
+    victim.binary = group.launcher(lab.folder, victim.binary)
+    lab.start(cluster)
+    victim.faults.hog("gateway-1", 600 * MIB, 60)
+    yield "m2", "memory"
+    victim.faults.heal()
+
+
+# --- disks and data -------------------------------------------------------------------------------
+
+
+@case("the leader's `fdatasync` hangs (strace)", Kind.DISK_HUNG, "critical")
+def hung_disk(lab: Lab) -> Steps:
+    victim = lab.cluster().leader()
+    with delayed(victim.actor("raft-node"), SYNCS, 60):
+        yield victim.name, "Raft log sync"
+
+
+@case("a follower's `fdatasync` takes 200 ms (strace)", Kind.DISK_SLOW)
+def slow_disk(lab: Lab) -> Steps:
+    victim = lab.cluster().followers()[0]
+    with delayed(victim.actor("raft-node"), SYNCS, 0.2):
+        yield victim.name, "Raft log syncs"
+
+
+def on_tmpfs(lab: Lab, size: int) -> ClusterMember:
+    volume = lab.enter_context(volumes.tmpfs(lab.folder / "volume", size))
+    cluster = Cluster(lab.folder)
+    cluster.members[1].data_dir = volume / "m2.etcd"
+    return lab.start(cluster).members[1]
+
+
+@case("another file fills a member's tmpfs", Kind.DISK_FULL, "critical")
+def full_disk(lab: Lab) -> Steps:
+    other = on_tmpfs(lab, 256 * MIB).data_dir.with_name("other")
+    volumes.fill(other)
+    yield "m2", "disk is full"
+    other.unlink()
+
+
+@case("another file leaves 20 MiB of it", Kind.DISK_FILLING)
+def nearly_full_disk(lab: Lab) -> Steps:
+    other = on_tmpfs(lab, 256 * MIB).data_dir.with_name("other")
+    with other.open("wb") as file:
+        os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(other.parent).free - 20 * MIB)
+    yield "m2", "free"
+    other.unlink()
+
+
+@case("puts exceed the quota", Kind.QUOTA_EXCEEDED, "critical")
+def quota_exceeded(lab: Lab) -> Steps:
+    cluster = lab.cluster(1, [f"--quota-backend-bytes={4 * MIB}"])
+    fill(cluster, 6 * MIB)
+    yield "m1", "NOSPACE"
+    empty(cluster)
+    alarm(cluster, cluster.members[0], pb.NOSPACE, pb.AlarmRequest.DEACTIVATE)
+
+
+@case("puts fill 85 % of the quota", Kind.QUOTA_NEAR)
+def quota_near(lab: Lab) -> Steps:
+    cluster = lab.cluster(1, [f"--quota-backend-bytes={16 * MIB}"])
+    fill(cluster, round(0.83 * 16 * MIB))
+    yield "m1", "of its quota"
+    empty(cluster)
+
+
+@case("a CORRUPT alarm", Kind.CORRUPT, "critical")
+def corrupt(lab: Lab) -> Steps:
+    cluster = lab.cluster()
+    alarm(cluster, cluster.members[2], pb.CORRUPT, pb.AlarmRequest.ACTIVATE)
+    yield "m3", "CORRUPT"
+    alarm(cluster, cluster.members[2], pb.CORRUPT, pb.AlarmRequest.DEACTIVATE)
+
+
+def with_backup(lab: Lab) -> ClusterMember:
+    member = lab.cluster(1, [f"--backup-url=file://{lab.folder}/backup"]).members[0]
+    eventually(lambda: "archived a snapshot" in member.log, "a first snapshot")
+    return member
+
+
+@case("a file replaces the backup's directory", Kind.BACKUP_FAILING)
+def failing_backup(lab: Lab) -> Steps:
+    with_backup(lab)
+    directory = lab.folder / "backup"
+    moved = directory.rename(lab.folder / "moved")
+    directory.touch()
+    yield "m1", "not a directory"
+    directory.unlink()
+    moved.rename(directory)
+
+
+@case("the backup's `link` calls hang (strace)", Kind.BACKUP_STALE)
+def hung_backup(lab: Lab) -> Steps:
+    with delayed(with_backup(lab).actor("archiver"), "link,linkat", 60):
+        yield "m1", "last up to date"
+
+
+@case("`kill -9` of a migration's source", Kind.MIGRATION_BROKEN, "critical")
+def lost_source(lab: Lab) -> Steps:
+    source = lab.enter_context(Cluster(lab.folder / "source", 1))
+    lab.start(Target(lab.folder, source))
+    source.members[0].kill()
+    yield "m1", "cannot follow"
+    source.members[0].start()
+
+
+# --- networks and clocks --------------------------------------------------------------------------
+
+
+@case("iptables cuts the link between the followers", Kind.LINK_DOWN)
+def cut_link(lab: Lab) -> Steps:
+    cluster, network = lab.networked()
+    one, other = cluster.followers()
+    network.cut(*map(cluster.members.index, (one, other)))
+    yield one.name, f"{one.name} and {other.name}"
+    network.heal()
+
+
+@case("iptables blocks a follower's connections to the other", Kind.LINK_ONE_WAY)
+def one_way_link(lab: Lab) -> Steps:
+    cluster, network = lab.networked()
+    one, other = cluster.followers()
+    rule = "-p", "tcp", "--dport", str(other.peer_port)
+    network.drop(*map(cluster.members.index, (other, one)), matching=rule)
+    yield one.name, other.name
+    network.heal()
+
+
+@case("iptables cuts the leader off", Kind.MEMBER_ISOLATED, "critical")
+def isolated_member(lab: Lab) -> Steps:
+    cluster, network = lab.networked()
+    victim = cluster.leader()
+    others = tuple(map(cluster.members.index, cluster.others(victim)))
+    network.split((cluster.members.index(victim),), others)
+    yield victim.name, "cannot reach"
+    network.heal()
+
+
+@case("iptables drops large packets to a follower", Kind.MEMBER_LAGGING)
+def lagging_member(lab: Lab) -> Steps:
+    cluster, network = lab.networked()
+    leader, victim = cluster.leader(), cluster.followers()[0]
+    rule = "-m", "length", "--length", "1000:"
+    network.drop(*map(cluster.members.index, (victim, leader)), matching=rule)
+    cluster.client(leader).put(b"large", bytes(20_000))
+    yield victim.name, "behind"
+    network.heal()
+
+
+@case("an injected delay of 200 ms on a member's links", Kind.LINK_SLOW)
+def slow_links(lab: Lab) -> Steps:
+    cluster = lab.cluster(flags=["--enable-faults"])
+    victim = cluster.followers()[1]
+    for peer in cluster.others(victim):
+        injector.inject(victim.view, "delay", peer.name, ms=200, **{"for": 60})
+    yield victim.name, "round trip"
+    victim.faults.heal()
+
+
+@case("a member's clock jumps 90 s ahead (`LD_PRELOAD`)", Kind.CLOCK_DIFFERS)
+def wrong_clock(lab: Lab) -> Steps:
+    switch = lab.folder / "ahead"
+    shifted = lab.shifted_clock(switch)
+    lab.cluster(environ=lambda number: shifted if number == 0 else {})
+    switch.touch()
+    yield "m1", "ahead"
+    switch.unlink()
+
+
+@case("four leadership transfers", Kind.LEADER_CHANGES)
+def leader_changes(lab: Lab) -> Steps:
+    cluster = lab.cluster()
+    for _ in range(4):
+        time.sleep(1.5)  # members look at the term once a second
+        request = pb.MoveLeaderRequest(targetID=member_id(cluster, cluster.followers()[0]))
+        cluster.client(cluster.leader()).call(request, pb.MoveLeaderResponse)
+    yield "", "leader elections"
+
+
+# --- clients --------------------------------------------------------------------------------------
+
+
+@case("a client sends requests that are too large", Kind.REQUESTS_FAILING)
+def failing_requests(lab: Lab) -> Steps:
+    cluster = lab.cluster()
+    client, request = cluster.client(cluster.members[1]), pb.PutRequest(key=bytes(3 * MIB))
+    with repeating(lambda: client.answer(request), 0.3):
+        yield "m2", "ResourceExhausted"
+
+
+@case("a watcher's client stops reading", Kind.WATCHERS_SLOW)
+def slow_watcher(lab: Lab) -> Steps:
+    cluster = lab.cluster()
+    victim = cluster.members[2]
+    with closing(HTTPConnection(victim.endpoint)) as link:
+        request = {"create_request": {"key": "AA==", "range_end": "AA=="}}
+        link.request("POST", "/v3/watch", json.dumps(request))
+        assert b"created" in link.getresponse().readline()
+        fill(cluster, 30 * MIB)
+        yield "m3", "127.0.0.1"
+
+
+@case("one of two clients floods a member", Kind.CLIENT_DOMINATES, "info")
+def dominating_client(lab: Lab) -> Steps:
+    victim = lab.cluster().members[1]
+    with closing(HTTPConnection(victim.endpoint, source_address=("127.0.0.2", 0))) as link:
+
+        def read() -> None:
+            link.request("POST", "/v3/kv/range", '{"key": "YQ==", "serializable": true}')
+            link.getresponse().read()
+
+        with repeating(read, 0.001):
+            yield "m2", "127.0.0.2"
+
+
+# --- configuration --------------------------------------------------------------------------------
+
+
+def with_certificate_for(lab: Lab, days: float) -> Steps:
+    authority, cluster = Authority(lab.folder / "tls", days=365), Cluster(lab.folder)
+    for member in cluster.members:
+        pair = authority.issue(member.name, days=365)
+        member.flags += [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]
+        member.flags.append(f"--peer-trusted-ca-file={authority.path}")
+    lab.start(cluster)
+    authority.issue("m2", days=days)
+    yield "m2", "expires in" if days > 0 else "expired"
+    authority.issue("m2", days=365)
+
+
+@case("a certificate has ten days left", Kind.CERTIFICATE)
+def expiring_certificate(lab: Lab) -> Steps:
+    return with_certificate_for(lab, 10)
+
+
+@case("a certificate has expired", Kind.CERTIFICATE, "critical")
+def expired_certificate(lab: Lab) -> Steps:
+    return with_certificate_for(lab, -1)
+
+
+@case("a member restarts with another quota", Kind.FLAGS_DIFFER)
+def other_flag(lab: Lab) -> Steps:
+    victim = lab.cluster().followers()[0]
+    victim.flags.append(f"--quota-backend-bytes={1 << 30}")
+    victim.restart()
+    yield victim.name, "--quota-backend-bytes"
+    victim.flags.pop()
+    victim.restart()
+
+
+@case("a member restarts with release 0.3", Kind.RELEASES_DIFFER)
+def other_release(lab: Lab) -> Steps:
+    old, victim = lab.released("0.3"), lab.cluster().followers()[0]
+    victim.binary, new = old, victim.binary
+    victim.restart()
+    yield victim.name, "0.3"
+    victim.binary = new
+    victim.restart()
+
+
+@case("a member is added, and not started", Kind.MEMBER_UNSTARTED)
+def unstarted_member(lab: Lab) -> Steps:
+    cluster = lab.cluster()
+    client = cluster.client(cluster.leader())
+    request = pb.MemberAddRequest(peerURLs=[f"http://127.0.0.1:{free_port()}"], isLearner=True)
+    added = []
+    eventually(lambda: added.append(client.answer(request)) or added[-1].ok, "a member is added")
+    new_id = added[-1].message.member.ID
+    yield f"{new_id:x}", "never started"
+    client.call(pb.MemberRemoveRequest(ID=new_id), pb.MemberRemoveResponse)
+
+
+@case("a second process without data has a member's name", Kind.JOINER_WAITING)
+def waiting_joiner(lab: Lab) -> Steps:
+    cluster = lab.cluster(flags=["--manage-members"])
+    original = cluster.followers()[0]
+    twin = ClusterMember(lab.folder / "twin", original.name, flags=original.flags)
+    twin.client_port, twin.peer_port = free_port(), free_port()
+    twin.token, twin.state = original.token, "existing"
+    twin.initial_cluster = original.initial_cluster.replace(original.peer_url, twin.peer_url)
+    lab.callback(twin.stop)
+    twin.spawn()
+    yield original.name, "to join"
+    twin.stop()
+
+
+@case("an injected fault slows a lessor", Kind.FAULT_INJECTED)
+def injected_fault(lab: Lab) -> Steps:
+    victim = lab.cluster(flags=["--enable-faults"]).members[2]
+    victim.faults.slow("lessor", 20, 60)
+    yield "m3", "slow lessor"
+    victim.faults.heal()
