@@ -73,6 +73,11 @@ class Cgroup:
             + cpu.get("throttled_time", 0) / 1e9,
         )
 
+    def oom_kills(self) -> int:
+        """Return only `CgroupUsage.oom_kills`, which is cheaper than `read`."""
+        self._find_directories()
+        return _oom_kills(self._memory[-1]) if self._memory else 0
+
     def _find_directories(self) -> None:
         membership = _text(self._membership_file)
         if membership == self._membership:

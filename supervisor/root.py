@@ -33,12 +33,14 @@ from trouped.actors.peering.admission import REMOVED_EXIT_CODE
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
+from trouped.observe.cgroup import Cgroup
 from trouped.supervisor.faults.injection import SupervisorFaults
 from trouped.supervisor.load_history import LoadHistory
 from trouped.supervisor.logs.crash_record import ExitRecord, describe_decision
 from trouped.supervisor.logs.crash_report import CrashReporter
 from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.logs.tracebacks import TRACE_SIGNAL
+from trouped.supervisor.oom_kills import OomKill, OomKills
 from trouped.supervisor.root_inbox import (
     ChildExited,
     ChildForked,
@@ -91,6 +93,7 @@ class Child:
     incarnation: int = 0
     start_at: float | None = None
     last_reason: str = ""
+    was_out_of_memory: bool = False
     control: ControlClient | None = None
     stopping: RunnableClock | None = None
     """Measures the time since the child was asked to stop, excluding waits for a CPU."""
@@ -156,6 +159,8 @@ class RootActor(pykka.ThreadingActor):
         self._random = random.SystemRandom()
         self._zygote_history = History(ZYGOTE)
         self._zygote_wait: RunnableClock | None = None
+        self._zygote_last_reason = ""
+        self._oom_kills = OomKills(Cgroup(), self._unkilled_pids, self._others_killed)
         descriptors = {
             environment.log_write_fd,
             *(fd for fds in environment.sockets.values() for fd in fds),
@@ -306,13 +311,15 @@ class RootActor(pykka.ThreadingActor):
             self._early_exits[message.pid] = message.status
 
     def _zygote_ended(self, message: ChildExited) -> None:
+        reason, details = self._explain_exit("root", message.pid, message.status)
+        self._zygote_last_reason = reason
         self._zygote_client.pids.discard(message.pid)
         self._faults.exited(ZYGOTE.name, message.pid, was_stuck=False)
         if self._stopping_since is not None:
             return
-        now, reason = time.monotonic(), _reason(message.status)
+        now = time.monotonic()
         self._sink.log("warn", "zygote ended, starting a new one", reason=reason)
-        self._record_event("exited", ZYGOTE.name, pid=message.pid, reason=reason)
+        self._record_event("exited", ZYGOTE.name, pid=message.pid, reason=reason, **details)
         decision = child_ended(self._zygote_history, now, self._random.random)
         if isinstance(decision, Escalate):
             self._escalate(self._zygote_history, decision, now, reason)
@@ -321,17 +328,18 @@ class RootActor(pykka.ThreadingActor):
         self._sink.log("error", "cannot start a zygote process, retrying", error=str(error))
 
     def _child_exited(self, child: Child, status: int) -> None:
-        self._pids.pop(child.pid, None)
         name, pid = child.spec.name, child.pid
+        reason, details = self._explain_exit(name, pid, status)
+        self._pids.pop(pid, None)
         self._faults.exited(name, pid, was_stuck=bool(child.stuck_seconds))
-        child.last_reason = _reason(status)
+        child.last_reason, child.was_out_of_memory = reason, bool(details)
         child.pid = 0
         self._shm.set(name, Cell.PID, 0)
         self._shm.set(name, Cell.LAST_EXIT, status)
         mailbox = mailbox_address(self._environment.run_dir, name, child.incarnation)
         with suppress(OSError):  # the child may have exited before it created its mailbox
             os.unlink(mailbox.removeprefix("ipc://"))
-        self._record_event("exited", name, incarnation=child.incarnation, reason=child.last_reason)
+        self._record_event("exited", name, incarnation=child.incarnation, reason=reason, **details)
         self._load_history.mark("restart", actor=name, reason=child.last_reason)
         if self._stopping_since is not None:
             self._shm.set(name, Cell.STATE, State.STOPPED)
@@ -374,6 +382,33 @@ class RootActor(pykka.ThreadingActor):
             self._start(child)
             self._report(ended, shm)
 
+    def _explain_exit(self, block: str, pid: int, status: int) -> tuple[str, dict[str, Any]]:
+        """Return the reason for an exit, and its event's further fields.
+
+        An out-of-memory kill is counted in the shared memory of the actor named `block`.
+        """
+        kill = self._oom_kills.explain(pid, status)
+        reason = f"{_reason(status)}: {kill}" if kill else _reason(status)
+        if kill is None or not kill.is_certain:
+            return reason, {}
+        self._shm.set(block, Cell.OOM_KILLS, self._shm.get(block, Cell.OOM_KILLS) + 1)
+        return reason, {"out_of_memory": True}
+
+    def _unkilled_pids(self) -> list[int]:
+        """Return the pids of the zygote and of the children that the supervisor has not killed."""
+        children = (pid for pid, child in self._pids.items() if not child.killed)
+        return [*children, *self._zygote_client.pids, *self._early_exits]
+
+    def _others_killed(self, count: int, kill: OomKill) -> None:
+        if not kill.limit_bytes:  # the cgroup may hold every process of the machine
+            return
+        total = self._shm.get("root", Cell.OTHER_OOM_KILLS) + count
+        self._shm.set("root", Cell.OTHER_OOM_KILLS, total)
+        text = "out of memory: the kernel killed a process in this member's cgroup"
+        self._sink.log("warn", text, kills=count, advice=kill.advice)
+        reason = f"killed by SIGKILL: out of memory; {kill.advice}"
+        self._record_event("killed", "other", reason=reason, kills=count, out_of_memory=True)
+
     def _failed_to_start(self, child: Child, status: int) -> bool:
         """Return whether a child's exit counts as a gateway's failure to start.
 
@@ -398,6 +433,7 @@ class RootActor(pykka.ThreadingActor):
             restarts_used=_restarts_in_period(child.history, now),
             decision=decision,
             stuck_seconds=child.stuck_seconds,
+            out_of_memory=child.was_out_of_memory,
         )
 
     def _report(self, ended: ExitRecord, shm: SharedTable) -> None:
@@ -448,6 +484,7 @@ class RootActor(pykka.ThreadingActor):
         self._init_daemon.poll()
         self._load_history.tick(now)
         self._vitals.tick(now)
+        self._oom_kills.tick(now)
         self._watchdog.begin_round(now)
         if self._environment.config.stuck_detection:
             self._check_zygote_progress(now)
@@ -620,6 +657,7 @@ class RootActor(pykka.ThreadingActor):
                 "used": _restarts_in_period(self._zygote_history, now),
                 "allowed": ZYGOTE.restarts,
                 "period": ZYGOTE.period,
+                "last_exit": self._zygote_last_reason,
             },
             "children": [
                 {

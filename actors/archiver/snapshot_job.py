@@ -131,7 +131,7 @@ class SnapshotJob:
         if process.returncode:
             was_deleting = snapshot is not None or offset_ms is None
             message = "failed to delete expired backups" if was_deleting else _FAILED
-            self.failures.add(message, failure_reason(errors))
+            self.failures.add(message, failure_reason(process, errors))
         if snapshot is not None and offset_ms is not None:
             self._found(snapshot, offset_ms)
             if writer is self._started_by:

@@ -473,6 +473,18 @@ class MemberCollector:
             if slot == RaftMetric.FSYNC and actor == "raft-node":
                 yield _counter("trouped_wal_fsyncs", "Syncs of the Raft log.", running)
 
+    def _oom_kills(self, actors: list[str]) -> Metric:
+        family = CounterMetricFamily(
+            "trouped_oom_kills",
+            "Processes that the kernel killed for lack of memory: actors, the zygote, or others.",
+            labels=("process",),
+        )
+        for actor in actors:
+            family.add_metric((actor,), self._shm.get(actor, Cell.OOM_KILLS))
+        family.add_metric(("zygote",), self._shm.get("root", Cell.OOM_KILLS))
+        family.add_metric(("other",), self._shm.get("root", Cell.OTHER_OOM_KILLS))
+        return family
+
     def _actors(self) -> Iterator[Metric]:
         families = (
             (
@@ -495,6 +507,7 @@ class MemberCollector:
             for actor in children:
                 family.add_metric((actor,), self._shm.get(actor, cell))
             yield family
+        yield self._oom_kills(children)
         depth = GaugeMetricFamily(
             "trouped_actor_mailbox_depth",
             "Messages waiting in the actor's mailbox.",

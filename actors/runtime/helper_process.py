@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 from subprocess import DEVNULL, PIPE, Popen
-from typing import IO
+from typing import IO, Final
+from weakref import WeakKeyDictionary
+
+from trouped.observe import units
+from trouped.observe.cgroup import Cgroup
+
+_CGROUP: Final = Cgroup()
+_OOM_KILLS_AT_START: Final[WeakKeyDictionary[Popen[bytes], int]] = WeakKeyDictionary()
 
 
 def start_helper(
@@ -21,9 +29,28 @@ def start_helper(
     which doubles the latency of puts.
     """
     command = [sys.executable, "-P", "-m", module, *map(str, arguments)]
-    return Popen(command, stdin=stdin, stdout=stdout, stderr=stderr, start_new_session=True)
+    kills = _CGROUP.oom_kills()
+    process = Popen(command, stdin=stdin, stdout=stdout, stderr=stderr, start_new_session=True)
+    _OOM_KILLS_AT_START[process] = kills
+    return process
 
 
-def failure_reason(stderr: bytes) -> str:
+def failure_reason(process: Popen[bytes], stderr: bytes) -> str:
     """Return why a helper has failed: the last line that it wrote, which ends any traceback."""
-    return stderr.decode(errors="replace").strip().rpartition("\n")[2] or "its process was killed"
+    last_line = stderr.decode(errors="replace").strip().rpartition("\n")[2]
+    return (last_line or "its process was killed") + memory_note(process)
+
+
+def memory_note(process: Popen[bytes]) -> str:
+    """Return a note if the OOM killer may have ended a helper, or else "".
+
+    The cgroup counts the victims but does not name them, so the note claims no more than that.
+    """
+    if process.returncode != -signal.SIGKILL:
+        return ""
+    usage = _CGROUP.read()
+    if usage.oom_kills <= _OOM_KILLS_AT_START.get(process, usage.oom_kills):
+        return ""
+    limit = usage.memory_limit_bytes
+    advice = f"; raise the memory limit of {units.size(limit)}" if limit else ""
+    return f" (the kernel killed a process for lack of memory while it ran{advice})"

@@ -14,6 +14,7 @@ ZYGOTE: Final = {
     "name": "zygote",
     "state": "",
     "last_exit": "",
+    "next_backoff": 0,
     "reason": "forks the actors, so that they start quickly",
 }
 

@@ -79,6 +79,7 @@ def build_report(view: MemberView, ended: ExitRecord, now: float) -> dict[str, A
         "time": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now)),
         "ts": round(now, 3),
         "reason": ended.reason,
+        "out_of_memory": ended.out_of_memory,
         "decision": describe_decision(ended.decision),
         "stuck_seconds": round(ended.stuck_seconds, 3),
         "restarts_used": ended.restarts_used,

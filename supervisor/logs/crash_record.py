@@ -30,6 +30,7 @@ class ExitRecord:
     decision: Restart | Escalate
     stuck_seconds: float = 0.0
     """How long the child had been stuck when the supervisor killed it; 0 if it was not stuck."""
+    out_of_memory: bool = False
 
 
 def describe_decision(decision: Restart | Escalate) -> str:

@@ -1,10 +1,12 @@
-"""The settings of a member in a container, and checks for those brought from etcd's images."""
+"""The settings of a member in a container, and checks of its memory and of etcd's variables."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Final
 
+from trouped.observe import units
+from trouped.policy.memory import needed_bytes
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.logs.sink import LogSink
@@ -50,4 +52,17 @@ def warn_if_unreachable(config: Config, environ: Mapping[str, str], sink: LogSin
             "listening on loopback only: clients outside this container cannot connect",
             advice="add --listen-client-urls=http://0.0.0.0:2379 "
             "--advertise-client-urls=http://localhost:2379",
+        )
+
+
+def warn_if_memory_is_short(config: Config, memory_bytes: int, sink: LogSink) -> None:
+    """Log a warning if the member has less memory than it needs under load. 0 means unknown."""
+    gateways = config.gateways + config.standby_gateways
+    if 0 < memory_bytes < (needed := needed_bytes(gateways)):
+        fewer = ", or lower --gateways" if config.gateways > 1 else ""
+        sink.log(
+            "warn",
+            "too little memory: under load, the kernel will kill this member's processes",
+            memory=units.size(memory_bytes),
+            advice=f"raise the memory limit to at least {units.size(needed)}{fewer}",
         )

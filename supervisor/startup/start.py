@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
 from trouped.base.records import replaced
 from trouped.net.go_syntax import SECOND, format_duration
+from trouped.observe.cgroup import usable_memory_bytes
 from trouped.supervisor.config.command_line import FlagValues
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError, StartError
@@ -22,6 +23,7 @@ from trouped.supervisor.spawn.child import raise_descriptor_limit
 from trouped.supervisor.startup.container import (
     published_page_port,
     refuse_root_password,
+    warn_if_memory_is_short,
     warn_if_unreachable,
 )
 from trouped.supervisor.startup.data_directory import (
@@ -94,6 +96,7 @@ def start(config: Config, sink: LogSink) -> int:
     refuse_root_password(os.environ)
     published_page_port(os.environ)  # refuses a bad value before anything is created
     warn_if_unreachable(config, os.environ, sink)
+    warn_if_memory_is_short(config, usable_memory_bytes(), sink)
     config = _checked(config, sink)
     audit = _open_audit_log(config)
     raise_descriptor_limit()

@@ -63,6 +63,8 @@ class Cell(IntConstants):
     STATE = 3  # supervisor, and the child once: STARTING -> RUNNING
     STARTED_NS = 4  # supervisor: CLOCK_BOOTTIME
     LAST_EXIT = 5  # supervisor: wait status of the previous incarnation
+    OOM_KILLS = 6  # supervisor: kills for lack of memory; the block of `root` has the zygote's
+    OTHER_OOM_KILLS = 7  # supervisor, in the block of `root`: those of other processes
     LOOPS = 8  # actor: signs of progress other than handled messages
     TAG = 9  # actor: wire tag of the message being handled, 0 when idle
     SINCE_NS = 10  # actor: when TAG was set, CLOCK_MONOTONIC

@@ -204,7 +204,7 @@ class _Backup:
             return
         self._close_stderr()
         if self._process.wait():  # returns almost at once
-            self._end(failure_reason(self._reason))
+            self._end(failure_reason(self._process, self._reason))
             return
         self.size = os.fstat(self._file.fileno()).st_size
         try:

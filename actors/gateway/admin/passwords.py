@@ -15,7 +15,7 @@ from collections.abc import Callable
 from hashlib import blake2b
 from typing import Any, Final
 
-from trouped.actors.runtime.helper_process import start_helper
+from trouped.actors.runtime.helper_process import memory_note, start_helper
 from trouped.api.backend import Waiter
 from trouped.api.v3.auth import PASSWORD_BYTES_MAX
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, TIMEOUT
@@ -151,6 +151,7 @@ class Passwords:
         if self._deaths >= DEATHS_MAX:
             self._fail_all(
                 f"the hashing process keeps exiting, last with code {process.returncode}"
+                + memory_note(process)
             )
             return
         self._waiting.extendleft(reversed(self._in_flight))
