@@ -37,8 +37,11 @@ class View(Protocol):
     def range(self, request: RangeRequest) -> bytes:
         """Return a serialised RangeResponse without its header. Raises EtcdError."""
 
-    def txn(self, request: TxnRequest) -> bytes:
-        """Return a read-only txn's serialised TxnResponse, without header. Raises EtcdError."""
+    def txn(self, request: TxnRequest) -> bytes | None:
+        """Return a read-only txn's serialised TxnResponse, without header. Raises EtcdError.
+
+        Returns None if the response is so large that it needs `Backend.scan_txn`.
+        """
 
     def check_txn(self, request: TxnRequest) -> None:
         """Raise the EtcdError, if any, with which etcd would reject this write transaction."""
@@ -184,6 +187,9 @@ class Backend(Dispatcher[View], Protocol):
 
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:
         """Serve a large range read incrementally, over several event-loop iterations."""
+
+    def if_reads_fit(self, call: Call, request: TxnRequest, write: Callable[[], None]) -> None:
+        """Call `write`, or fail the call if the member lacks the memory for what the txn reads."""
 
     def scan_txn(self, call: Call, request: TxnRequest, *, serializable: bool) -> None:
         """Serve a large read-only txn incrementally, over several event-loop iterations."""

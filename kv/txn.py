@@ -272,15 +272,21 @@ def _answer_range(
     answer.response_range.header.revision = current
 
 
-def read_txn(reads: Reads, request: TxnRequest, current: int, compact: int) -> TxnResponse:
-    """Answer a read-only txn without header. Raises EtcdError."""
+def read_txn(
+    reads: Reads, request: TxnRequest, current: int, compact: int, budget: SizeBudget | None = None
+) -> TxnResponse:
+    """Answer a read-only txn without header. Raises EtcdError.
+
+    The response is incomplete if it exceeds `budget`.
+    """
     response = TxnResponse()
     steps = _choose(reads, request, response)
     for kind, asked, _ in steps:
         assert kind == _RANGE, "the txn is not read-only"
         _check_range(asked, current, compact)
     for _, asked, answer in steps:
-        _answer_range(answer, reads, asked, current, compact)
+        if budget is None or not budget.is_over:
+            _answer_range(answer, reads, asked, current, compact, budget)
     return response
 
 

@@ -116,8 +116,8 @@ class Sink(Protocol):
     def flush(self) -> None:
         """Signal that a series of `take` calls is complete, so buffered events can be sent."""
 
-    def compacted(self, watcher: Watcher, compact_revision: int) -> None:
-        """Cancel a watcher whose next revision has been compacted.
+    def compacted(self, watcher: Watcher, compact_revision: int, reason: str = "") -> None:
+        """Cancel a watcher whose next revision has been compacted, or is unavailable for `reason`.
 
         Unlike `take`, this call must succeed even if the client has too much unread data.
         """

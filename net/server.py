@@ -35,6 +35,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol, cast
 
+from trouped.net.backlog import Backlog
 from trouped.net.containment import contain
 from trouped.net.grpc.connection import GrpcConnection, Identify, Intercept, Method, is_grpc
 from trouped.net.http.header_sanitizer import SanitizerState
@@ -73,6 +74,10 @@ class Connection(Protocol):
     @property
     def has_responses_in_flight(self) -> bool:
         """Whether a call or request is open that a graceful shutdown should wait for."""
+
+    @property
+    def queued(self) -> int:
+        """The bytes of responses that wait to be taken by `data_to_send`."""
 
     @property
     def wake_at(self) -> float:
@@ -274,6 +279,8 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 http_routes=routes,
                 date=server.date,
                 is_congested=server.is_congested,
+                backlog=server.backlog,
+                holder=self,
             )
         else:
             self.connection = Http1Connection(
@@ -351,12 +358,14 @@ class ClientProtocol(asyncio.BufferedProtocol):
     def pause_writing(self) -> None:
         """Stop producing output and reading input while the client does not read."""
         self._paused_writing = True
+        self._server.backlog.add(self)
         self._update_read_pause()
 
     def resume_writing(self) -> None:
         """Resume output and input after `pause_writing`."""
         self._paused_writing = False
         self._update_read_pause()
+        self._server.backlog.progressed(self)
         if self.connection is not None:
             self.connection.mark()
 
@@ -416,6 +425,17 @@ class ClientProtocol(asyncio.BufferedProtocol):
             return connection.has_responses_in_flight
         return transport.get_write_buffer_size() > 0
 
+    def unsent_bytes(self) -> int:
+        """Implement `Holder.unsent_bytes`."""
+        transport, connection = self.transport, self.connection
+        if transport is None or connection is None:
+            return 0
+        return connection.queued + transport.get_write_buffer_size()
+
+    def drop_output(self) -> None:
+        """Implement `Holder.drop_output`."""
+        self.abort()
+
     def abort(self) -> None:
         """Close at once; nothing more is sent."""
         if self.transport is not None:
@@ -439,6 +459,7 @@ class ClientServer:
     - `intercept` may reject any call on the connections made after it was set.
     - While `holds` is True, gRPC clients can connect but get no response; HTTP routes are served.
     - While `is_congested()` is true, flow control keeps clients from sending large HTTP/2 requests.
+    - `backlog` counts the output that clients have not read. Several servers may share one.
     """
 
     def __init__(
@@ -466,6 +487,7 @@ class ClientServer:
         self.intercept: Intercept | None = None
         self.identify: Identify | None = None
         self.is_congested: Callable[[], bool] = bool
+        self.backlog = Backlog()
         self.sanitizer_state = SanitizerState()
         self.bytes_received = 0
         self.bytes_sent = 0
@@ -577,6 +599,7 @@ class ClientServer:
     def forget(self, protocol: ClientProtocol) -> None:
         """Unregister a connection that has ended."""
         self._protocols.discard(protocol)
+        self.backlog.remove(protocol)
 
     def end_leaderless(self) -> None:
         """End the streams whose clients require a leader."""

@@ -19,8 +19,9 @@ from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.lease_clocks import read_expiries
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Dispatcher
-from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
+from trouped.etcdpb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from trouped.kv.auth.permissions import check_range, check_txn
+from trouped.kv.write_reads import loaded_ranges
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call
 from trouped.storage.read.reader import View
@@ -43,7 +44,7 @@ class GatewayBackend:
         self._loop = actor.loop
         self._status = resources.status
         self._defragments = resources.defragments
-        self.scans = Scans(reader, self.header, slice_scheduler(self, reader))
+        self.scans = Scans(reader, self.header, slice_scheduler(self, reader), resources.memory)
         self._backups = Backups(resources.directory, actor.loop, actor.log)
         self._hash_took = hash_times(actor.shm, actor.name)
         self._state_hash_took = hash_times(actor.shm, actor.name, GatewayMetric.HASH)
@@ -105,6 +106,25 @@ class GatewayBackend:
             self.scans.start_txn(call, request, view)
 
         self.read(call, serve, serializable=serializable)
+
+    def if_reads_fit(self, call: Call, request: TxnRequest, write: Callable[[], None]) -> None:
+        """Call `write`, unless the ranges that a txn reads are too large for the applier's memory.
+
+        They are measured only if the database is large enough for that.
+        """
+        ranges = [RequestOp(request_range=each) for each in loaded_ranges(request)]
+        most = len(ranges) * self._status.db_in_use_bytes
+        if self._serves_copy or most <= self.scans.write_reads_bytes_max:
+            write()
+            return
+
+        def serve(view: View, call: Call) -> None:
+            guard = self.guard
+            if guard.on:  # or else the refusal would tell a stranger how large a range is
+                check_txn(guard.state, guard.caller(call, view), request, view.lease_key)
+            self.scans.start_measuring(call, TxnRequest(success=ranges), view, write)
+
+        self.read(call, serve, serializable=not self.guard.on)
 
     def hash_kv(
         self, call: Call, revision: int, finished: Callable[[int, int, int, int], None]

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from trouped.net.backlog import Backlog
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Identify, Intercept, Method
 from trouped.net.http.messages import NO_SNIFFING, Request, Response
@@ -41,6 +42,7 @@ class JsonRoutes:
         is_held: Callable[[], bool],
         has_users: Callable[[], bool] = bool,
         end_lag: Callable[[Callable[[], None]], bool] = lambda done: False,
+        backlog: Backlog | None = None,
     ) -> None:
         """While `is_held()` returns True, requests are queued until `release` is called.
 
@@ -55,6 +57,7 @@ class JsonRoutes:
         self._is_held = is_held
         self._has_users = has_users
         self._end_lag = end_lag
+        self._backlog = backlog
         self._waiting: list[Request] = []
         self._gateway: JsonGateway | None = None
 
@@ -90,6 +93,7 @@ class JsonRoutes:
                 max_txn_ops=self._max_txn_ops,
                 soon=self._loop.call_soon,
                 later=self._loop.call_later,
+                backlog=self._backlog,
             )
         self._gateway.handle(request)
 

@@ -22,6 +22,7 @@ from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.api.backend import Backend
 from trouped.net import containment
+from trouped.net.backlog import Backlog
 from trouped.net.grpc.connection import Kind, Limits, Method
 from trouped.net.grpc.interceptors import HeaderCheck
 from trouped.net.http.routes import HttpRoutes
@@ -42,6 +43,7 @@ class Listeners:
         shm: SharedTable,
         metric: Callable[[int, int], None],
         log: Logger,
+        backlog: Backlog,
     ) -> None:
         """`metric(slot, value)` sets this gateway's metric number `slot`, in shared memory."""
         self._context = context
@@ -49,6 +51,7 @@ class Listeners:
         self._shared = GatewayStateWriter(shm, context.name)
         self._metric = metric
         self._log = log
+        self._backlog = backlog
         first = context.config.gateways
         standbys = context.config.standby_gateways
         names = [f"gateway-{slot}" for slot in range(first, first + standbys)]
@@ -88,6 +91,7 @@ class Listeners:
             routes = named
         clients = ClientServer(loop, router, routes, limits.within(descriptors, sixteenths=14))
         clients.holds = holds
+        clients.backlog = self._backlog
         clients.is_congested = is_congested
         clients.may_accept = self._balance.may_accept
         streams = (path for path, method in router.items() if method.kind is not Kind.UNARY)
@@ -105,6 +109,7 @@ class Listeners:
             lambda: clients.holds,
             lambda: backend.status().auth_enabled,
             backend.end_lag,
+            self._backlog,
         )
         if config.enable_grpc_gateway:
             self._json.add_to(named)
@@ -113,6 +118,7 @@ class Listeners:
             "metrics": ClientServer(loop, {}, endpoints.routes(for_metrics=True), http_limits),
         }
         for server in self._http_servers.values():
+            server.backlog = self._backlog
             server.may_accept = lambda _: self._balance.may_accept_http()
         self._balance.tick(time.monotonic())
         self._listen(loop)

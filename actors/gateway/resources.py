@@ -13,12 +13,15 @@ from trouped.actors.gateway.admin.defrag_calls import Defragments
 from trouped.actors.gateway.http.slow_requests import SAMPLE_SECONDS, SlowRequests
 from trouped.actors.gateway.listeners import Listeners
 from trouped.actors.gateway.readiness import Readiness
+from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.actors.gateway.timeouts import Timeouts
 from trouped.actors.runtime.loop_actor import LoopActor
-from trouped.actors.shared.gateway_state import GatewayStateWriter
+from trouped.actors.shared.gateway_state import GatewayState, GatewayStateWriter
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.token_factory import tokens_of
+from trouped.observe.cgroup import usable_memory_bytes
+from trouped.policy.memory import response_capacity
 
 
 class Resources:
@@ -45,7 +48,15 @@ class Resources:
             tokens_of(config.auth_token, config.auth_token_ttl_seconds),
             by_certificate=config.client_cert_auth,
         )
-        self.listeners = Listeners(context, shm, actor.metric, actor.log)
+        gateways = (each for each in shm.names if each.startswith("gateway-"))
+        others = [GatewayState(shm, each) for each in gateways if each != name]
+        self.memory = ResponseMemory(
+            lambda: response_capacity(usable_memory_bytes(), 1 + len(others)),
+            self.shared,
+            others,
+            actor.log.warning,
+        )
+        self.listeners = Listeners(context, shm, actor.metric, actor.log, self.memory.backlog)
         self.shared.unread_revision = 0
         self.readiness = Readiness(shm, actor.later, config.request_timeout_seconds)
         self.shared.ready = 0

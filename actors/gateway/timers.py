@@ -111,3 +111,5 @@ class Timers:
             self._memory.use()
         if self._memory.tick(now):
             cache.age()
+        self._resources.memory.hold(cache, cache.extra_bytes)
+        self._resources.memory.tick(now)

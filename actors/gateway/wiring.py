@@ -330,7 +330,9 @@ def _add_v2(resources: Resources, components: Components, endpoints: MemberEndpo
     actor, status, backend = resources.actor, resources.status, components.backend
     stats = V2Stats(actor.shm, actor.context.member_name, backend.reader, status)
     unguarded = actor.context.config.unsafe_v2_without_users
-    routes = V2Routes(backend, backend.reader, status, stats, actor.count, unguarded=unguarded)
+    routes = V2Routes(
+        backend, backend.reader, status, stats, actor.count, resources.memory, unguarded=unguarded
+    )
     subscription = components.subscription
     subscription.v2 = routes
     routes.watches.on_first_watch = partial(actor.loop.call_soon, subscription.subscribe_if_needed)

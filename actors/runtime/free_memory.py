@@ -30,6 +30,12 @@ def _keep_free(size: int) -> None:
             _LIBC.malloc_trim(0)
 
 
+def return_to_kernel() -> None:
+    """Return all free memory to the kernel now, because another process needs it."""
+    if hasattr(_LIBC, "malloc_trim"):
+        _LIBC.malloc_trim(0)
+
+
 class FreeMemory:
     """Keeps free memory while an actor handles large buffers, and returns it afterwards."""
 

@@ -105,6 +105,24 @@ class GatewayState(SharedState):
     The time is CLOCK_MONOTONIC in ns. The value is 0 at other times.
     """
 
+    response_bytes = Slot(
+        Cell.SHARED + 6,
+        readers="other gateways",
+        ordering=Ordering.NONE,
+        if_stale="A list waits one tick longer, or the gateways briefly use a little too much.",
+        why_shared="Gateways have no streams to each other, and share one memory limit.",
+    )
+    """The memory that this gateway uses for responses (gateway/response_memory.py)."""
+
+    list_queued_ns = Slot(
+        Cell.SHARED + 7,
+        readers="other gateways",
+        ordering=Ordering.NONE,
+        if_stale="A list waits one tick longer, or starts over once more.",
+        why_shared="Gateways have no streams to each other, and share one memory limit.",
+    )
+    """Since when this gateway's first queued list has waited, in CLOCK_MONOTONIC ns; or 0."""
+
 
 class GatewayStateWriter(GatewayState, Writer):
     """Writable view of one gateway's shared-memory values. Only that gateway may create one."""

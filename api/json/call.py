@@ -6,15 +6,19 @@ client has read the previous one. This bounds memory use and keeps the event loo
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from time import monotonic
 from typing import Any, Final, cast
 
 from google.protobuf.message import Message
 
 from trouped.api.json.codec import dumped, pieces, to_json
+from trouped.api.json.lists import range_texts, txn_texts
 from trouped.etcdpb.pool import parse_trusted
+from trouped.etcdpb.rpc_pb2 import RangeResponse, TxnResponse
 from trouped.kv.errors import STOPPED, Code
+from trouped.net.backlog import Backlog
 from trouped.net.containment import INTERNAL_ERROR, contain, guarded
 from trouped.net.grpc.call import PREFIX, Call, Method, Payload
 from trouped.net.http.messages import Request, Response
@@ -41,17 +45,57 @@ FROM_GRPC: Final = (("Grpc-Metadata-Content-Type", "application/grpc"),)
 SLICE_SECONDS: Final = 0.001
 UNSLICED_BYTES_MAX: Final = 16 * 1024
 Soon = Callable[[Callable[[], None]], object]
+_LIST_TEXTS: Final = {RangeResponse: range_texts, TxnResponse: txn_texts}
+PARSED_FACTOR: Final = 2
+"""How many times its serialized size a parsed message takes, roughly."""
 
 
 class _SlicedWriter:
     """Writes a large response as fast as the client reads it, a millisecond of work at a time."""
 
-    def __init__(self, request: Request, message: Message, soon: Soon) -> None:
+    def __init__(self, request: Request, soon: Soon, backlog: Backlog) -> None:
         self._request = request
-        self._pieces = pieces(message)
         self._soon = soon
-        request.begin(Response(200, content_type=JSON, headers=FROM_GRPC))
+        self._backlog = backlog
+        self._pieces: Iterator[str] = iter(())
+        self._size = 0
+
+    def write_message(self, message: Message, size: int) -> None:
+        """Start to write a message whose serialized form has `size` bytes."""
+        self._size = PARSED_FACTOR * size
+        self._begin(pieces(message))
+
+    def write_list(self, texts: Callable[[Iterable[bytes]], Iterator[str]], body: Payload) -> None:
+        """Start to write a list that was read in pieces. Each is freed once it is written."""
+        assert not isinstance(body, bytes)
+        self._size = sum(map(len, body))
+        self._begin(texts(self._consume(deque(body))))
+
+    def _consume(self, body: deque[bytes]) -> Iterator[bytes]:
+        while body:
+            self._size -= len(body[0])
+            yield body.popleft()
+
+    def _begin(self, texts: Iterator[str]) -> None:
+        self._pieces = texts
+        self._backlog.add(self, self._size)
+        self._request.on_close = self._free
+        self._request.begin(Response(200, content_type=JSON, headers=FROM_GRPC))
         self._write_slice()
+
+    def _free(self) -> None:
+        """Break the reference cycles that would keep the response in memory."""
+        self._request.on_close = self._request.on_writable = None
+        self._pieces, self._size = iter(()), 0
+
+    def unsent_bytes(self) -> int:
+        """Implement `Holder.unsent_bytes`."""
+        return self._size
+
+    def drop_output(self) -> None:
+        """Implement `Holder.drop_output`."""
+        self._request.abort()
+        self._free()
 
     def _write_slice(self) -> None:
         request = self._request
@@ -61,6 +105,7 @@ class _SlicedWriter:
         if not request.writable:
             request.on_writable = self._write_slice
             return
+        self._backlog.progressed(self)
         until = monotonic() + SLICE_SECONDS
         written: list[str] = []
         for piece in self._pieces:
@@ -70,13 +115,14 @@ class _SlicedWriter:
                 request.write("".join(written).encode())
                 return
         request.write("".join(written).encode())
+        self._free()
         request.end()
 
 
 class JsonCall(Call):
     """A gRPC call that arrived as JSON over HTTP. Handlers use it like any other Call."""
 
-    __slots__ = ("_response_type", "_soon", "request", "timer")
+    __slots__ = ("_backlog", "_response_type", "_soon", "request", "timer")
 
     def __init__(
         self,
@@ -85,6 +131,7 @@ class JsonCall(Call):
         method: Method,
         response_type: type[Message],
         soon: Soon,
+        backlog: Backlog,
     ) -> None:
         connection = cast(Any, request.connection)  # like a gRPC connection: one client, one peer
         super().__init__(connection, 0, method, path)
@@ -92,6 +139,7 @@ class JsonCall(Call):
         self.request = request
         self.timer: Any = None
         self._response_type = response_type
+        self._backlog = backlog
         self._soon = soon
         request.on_close = lambda: self.abandon(Code.CANCELED)
 
@@ -123,13 +171,24 @@ class JsonCall(Call):
             self.cut_off(INTERNAL_ERROR)
 
     def reserve_capacity(self, size: int) -> bool:
-        """Return whether the handler may produce a response: always, unless the call is closed.
+        """Return whether the handler may produce a response.
 
-        For a call over gRPC, this method reserves `size` bytes of send buffer. A JSON call needs no
-        reservation, because its connection produces one response at a time and writes it only as
-        fast as the client reads.
+        Unlike a gRPC connection, an HTTP response has no send buffer to wait for: it is written
+        only as fast as the client reads.
         """
-        return not self.closed
+        return not self.closed and self.reserve_memory(size)
+
+    def reserve_memory(self, size: int) -> bool:
+        """Implement `Call.reserve_memory`."""
+        return self._backlog.reserve(self, size, self.resume)
+
+    def unsent_bytes(self) -> int:
+        """Implement `Holder.unsent_bytes`, for output that has not reached the socket's buffer."""
+        return 0 if self.closed else self.unread_bytes
+
+    def drop_output(self) -> None:
+        """Implement `Holder.drop_output`."""
+        self.request.abort()
 
     def reply(self, message: Payload) -> None:
         """Send the response of a unary call."""
@@ -142,12 +201,15 @@ class JsonCall(Call):
         if method.on_reply is not None:
             method.on_reply(self, message)
         self._release()
+        if not isinstance(message, bytes) and (texts := _LIST_TEXTS.get(self._response_type)):
+            _SlicedWriter(self.request, self._soon, self._backlog).write_list(texts, message)
+            return
         data = message if isinstance(message, bytes) else b"".join(message)
         answer = parse_trusted(self._response_type, data)
         if len(data) <= UNSLICED_BYTES_MAX:
             self.request.reply(Response(200, to_json(answer).encode(), JSON, headers=FROM_GRPC))
         else:
-            _SlicedWriter(self.request, answer, self._soon)
+            _SlicedWriter(self.request, self._soon, self._backlog).write_message(answer, len(data))
 
     def finish(self, code: int = 0, text: str = "") -> None:
         """End the call with a gRPC status code and message."""

@@ -19,6 +19,7 @@ from typing import Any, Final
 from trouped.api.json.call import JsonCall, Soon, StreamCall, failure, stream_failure
 from trouped.api.json.codec import MalformedError, to_message, values_in
 from trouped.kv.errors import STOPPED, TOO_MANY_OPS, Code
+from trouped.net.backlog import Backlog
 from trouped.net.containment import fail_request
 from trouped.net.grpc.call import Call, Method
 from trouped.net.grpc.connection import Identify, Intercept, unknown_method
@@ -54,6 +55,7 @@ class JsonGateway:
         max_txn_ops: int,
         soon: Soon,
         later: Later,
+        backlog: Backlog | None = None,
     ) -> None:
         self._router = router
         self._intercept = intercept
@@ -62,6 +64,7 @@ class JsonGateway:
         self._parts_max = PARTS_MAX + PARTS_PER_OP * max_txn_ops
         self._soon = soon
         self._later = later
+        self._backlog = backlog or Backlog()
 
     def handle(self, request: Request) -> None:
         """Serve a request whose path starts with /v3/ or the legacy prefix /v3beta/."""
@@ -145,7 +148,7 @@ class JsonGateway:
             )
             return None
         kind = StreamCall if rpc.signature.streams_responses else JsonCall
-        call = kind(request, rpc.path, method, rpc.signature.response, self._soon)
+        call = kind(request, rpc.path, method, rpc.signature.response, self._soon, self._backlog)
         method.started += 1
         fields = {
             name.removeprefix(_METADATA).encode("latin-1"): value.encode("latin-1")

@@ -7,7 +7,7 @@ from typing import Final
 
 from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.kv.v2.node import Node
-from trouped.kv.v2.rows import Reads
+from trouped.kv.v2.rows import CHILDREN_BYTES_MAX, Reads
 from trouped.kv.v2.text import node_head, node_tail, node_text, quoted
 
 ERRORS: Final = {
@@ -87,6 +87,6 @@ def _visible(reads: Reads, path: bytes) -> Iterator[Node]:
             after = node.path[len(path) + 1 :]
             if not after.startswith(b"_"):
                 yield node
-        if len(page) < limit:
+        if len(page) < limit and size <= CHILDREN_BYTES_MAX:
             return
-        limit = min(PAGE_NODES, 1 + PAGE_BYTES * limit // (size + 1))
+        limit = min(PAGE_NODES, 1 + PAGE_BYTES * len(page) // (size + 1))

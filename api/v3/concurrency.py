@@ -254,7 +254,7 @@ class _EventWaiter:
             self.drop()
             self._runner.event_arrived(self._found)
 
-    def compacted(self, watcher: Watcher, compact_revision: int) -> None:
+    def compacted(self, watcher: Watcher, compact_revision: int, reason: str = "") -> None:
         """Resume the recipe with None, because the watch's start revision is compacted."""
         self._runner.step_done(None)
 

@@ -11,12 +11,14 @@ Rules, in the order in which they apply:
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
 from trouped.api.backend import Backend, Dispatcher, View
 from trouped.api.v3.validate import (
+    READS_MUCH,
     check_delete_request,
     check_put_request,
     check_range_request,
@@ -28,6 +30,7 @@ from trouped.etcdpb.rpc_pb2 import (
     DeleteRangeRequest,
     PutRequest,
     RangeRequest,
+    RequestOp,
     TxnRequest,
 )
 from trouped.kv.auth.permissions import check_range, check_txn
@@ -54,7 +57,7 @@ SMALL_RESPONSE_BYTES: Final = 1024
 Such a response is not much larger than its request, so a client that does not read cannot make the
 server buffer much more than the client has sent.
 """
-_READ_ONLY: Final = frozenset(("request_range",))
+_READ_ONLY: Final = frozenset(("request_range", READS_MUCH))
 """The operations of a read-only txn. As in etcd, a nested txn is not among them."""
 NO_CUSTOM_SORT = "RangeStream does not support custom sort orders"
 NO_FILTERS = "RangeStream does not support revision filters"
@@ -145,7 +148,13 @@ class KvService:
 
     def delete_range(self, call: Call, data: bytes) -> None:
         """Delete a key or a range."""
-        if parsed(DeleteRangeRequest, call, data, check_delete_request) is not None:
+        request = parsed(DeleteRangeRequest, call, data, check_delete_request)
+        if request is None:
+            return
+        if request.prev_kv and request.range_end:
+            txn = TxnRequest(success=[RequestOp(request_delete_range=request)])
+            self._backend.if_reads_fit(call, txn, partial(self._write, call, Op.DELETE_RANGE, data))
+        else:
             self._write(call, Op.DELETE_RANGE, data)
 
     def txn(self, call: Call, data: bytes) -> None:
@@ -162,7 +171,13 @@ class KvService:
             self._read_txn(call, request)
             return
         call.context = request  # for refused()
-        if "request_txn" in kinds and hides_puts(request) and len(data) <= self._max_request_bytes:
+        if READS_MUCH in kinds or "request_txn" in kinds:
+            self._backend.if_reads_fit(call, request, partial(self._write_txn, call, request, data))
+        else:
+            self._write(call, Op.TXN, data)
+
+    def _write_txn(self, call: Call, request: TxnRequest, data: bytes) -> None:
+        if hides_puts(request) and len(data) <= self._max_request_bytes:
             self._backend.propose_if(check_space, Op.TXN, data, call)
         else:
             self._write(call, Op.TXN, data)
@@ -179,7 +194,9 @@ class KvService:
             if guard.on:
                 check_txn(guard.state, guard.caller(call, view), request, view.lease_key)
             body = view.txn(request)
-            if len(body) > SMALL_RESPONSE_BYTES and not call.reserve_capacity(len(body)):
+            if body is None or (
+                len(body) > SMALL_RESPONSE_BYTES and not call.reserve_capacity(len(body))
+            ):
                 self._backend.scan_txn(call, request, serializable=True)
                 return
             call.reply(self._backend.header(view.revision) + body)

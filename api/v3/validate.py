@@ -33,6 +33,9 @@ from trouped.kv.errors import (
 )
 from trouped.kv.lease_ops import TTL_MAX
 
+READS_MUCH: Final = "reads much"
+_FEW_OPS: Final = 8
+_RANGE_END: Final = attrgetter("range_end")
 _KEY: Final = attrgetter("key")
 _SORT_ORDERS: Final = frozenset(RangeRequest.SortOrder.values())
 _SORT_TARGETS: Final = frozenset(RangeRequest.SortTarget.values())
@@ -75,7 +78,8 @@ def check_txn_request(request: TxnRequest, max_ops: int) -> set[str]:
     as much of it as the longest of its `compare`, `success` and `failure` lists, and each nested
     txn may use the remainder.
 
-    Returns the kinds of the operations at the top level, as the names of RequestOp's fields.
+    Returns the kinds of the operations at the top level, as the names of RequestOp's fields. They
+    include READS_MUCH if a compare or an operation of that level may read many keys or values.
     """
     kinds = _check_operations(request, max_ops)
     # Check for overlaps only now, when the number of operations is known to be bounded.
@@ -92,15 +96,19 @@ def _check_operations(request: TxnRequest, max_ops: int) -> set[str]:
         raise EtcdError(TOO_MANY_OPS)
     if not all(map(_KEY, compares)):
         raise EtcdError(EMPTY_KEY)
-    kinds: set[str] = set()
+    kinds: set[str] = {READS_MUCH} if any(map(_RANGE_END, compares)) else set()
     for operation in chain(success, failure):
         kind = operation.WhichOneof("request")
         if kind == "request_put":
             check_put_request(operation.request_put)
         elif kind == "request_range":
-            check_range_request(operation.request_range)
+            check_range_request(asked := operation.request_range)
+            if asked.range_end or used > _FEW_OPS:
+                kinds.add(READS_MUCH)
         elif kind == "request_delete_range":
-            check_delete_request(operation.request_delete_range)
+            check_delete_request(deletion := operation.request_delete_range)
+            if deletion.prev_kv and deletion.range_end:
+                kinds.add(READS_MUCH)
         elif kind == "request_txn":
             _check_operations(operation.request_txn, max_ops - used)
         else:

@@ -60,6 +60,10 @@ HELD_BYTES_MAX: Final = 8 << 20
 OVERHEAD_BYTES: Final = 512 * 1024  # etcd's grpcOverheadBytes
 BATCH_BYTES: Final = 64 * 1024
 HEADER_BYTES: Final = 64
+UNCOUNTED_BYTES: Final = 4096
+"""Events up to this size are sent even while the member is short of memory for responses."""
+UNBATCHED_BYTES: Final = 16 * 1024
+"""Larger events are queued at once, so that they count before the next stream asks for memory."""
 _FILTERS: Final = {WatchCreateRequest.NOPUT: NO_PUT, WatchCreateRequest.NODELETE: NO_DELETE}
 _IS_FRAGMENT: Final = b"\x38\x01"  # WatchResponse.fragment
 
@@ -402,6 +406,8 @@ class WatchStream:
                 self.flush()
             if not self.call.writable:
                 return False
+            if size > UNCOUNTED_BYTES and not self.call.reserve_memory(size):
+                return False
             self._batch_bytes_left = BATCH_BYTES
         self._batch_bytes_left -= size + HEADER_BYTES
         watcher.progress = False
@@ -412,6 +418,8 @@ class WatchStream:
                 self._add(head + _IS_FRAGMENT, part, sum(map(len, part)))
             size = sum(map(len, events))
         self._add(head, events, size)
+        if size > UNBATCHED_BYTES:
+            self.flush()
         return True
 
     def _add(self, head: bytes, events: list[bytes], size: int) -> None:
@@ -427,13 +435,18 @@ class WatchStream:
             self._out, self._messages = [], 0
             self.call.send_framed(data, messages)
 
-    def compacted(self, watcher: Watcher, compact_revision: int) -> None:
+    def compacted(self, watcher: Watcher, compact_revision: int, reason: str = "") -> None:
         """Cancel a watcher because the revisions that it needs have been compacted."""
         self._watchers[watcher.id] = None
         self._live -= 1
         self._send_control(
             0,
-            WatchResponse(watch_id=watcher.id, canceled=True, compact_revision=compact_revision),
+            WatchResponse(
+                watch_id=watcher.id,
+                canceled=True,
+                compact_revision=compact_revision,
+                cancel_reason=reason,
+            ),
         )
 
     # --- progress -----------------------------------------------------------------------------

@@ -12,6 +12,7 @@ from trouped.kv.v2.node import Node
 
 FIRST_INDEX: Final = 3
 """The index of a new v2 store. etcd starts at the same value; clients treat 0 as no index."""
+CHILDREN_BYTES_MAX: Final = 4 << 20
 EVENTS_REQUESTABLE: Final = 1000
 """How many of the latest events a client can request, as etcd's documentation promises."""
 EVENTS_KEPT: Final = 4000
@@ -41,7 +42,10 @@ class Reads(Protocol):
         ...
 
     def children(self, path: bytes, after: bytes = b"", limit: int = -1) -> Sequence[Node]:
-        """Return a directory's children in name order, starting after the name `after`."""
+        """Return a directory's children in name order, starting after the name `after`.
+
+        With a limit, the result may end once its values exceed CHILDREN_BYTES_MAX.
+        """
         ...
 
 

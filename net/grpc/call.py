@@ -15,6 +15,7 @@ Invariants of a call:
 from __future__ import annotations
 
 import struct
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum
@@ -158,6 +159,9 @@ class CallConnection(Protocol):
 
     def reserve_capacity(self, call: Call, size: int) -> bool:
         """Return whether a complete response of `size` bytes may be queued now."""
+
+    def reserve_memory(self, call: Call, size: int) -> bool:
+        """Return whether the process has memory for `size` more bytes of output."""
 
 
 class Call:
@@ -317,7 +321,17 @@ class Call:
         If the result is False, `on_drain` is called once there is room. This backpressure bounds
         the memory held for a client that does not read its responses.
         """
-        return not self.closed and self._connection.reserve_capacity(self, size)
+        if self.closed or not self._connection.reserve_capacity(self, size):
+            return False
+        return self.reserve_memory(size)
+
+    def reserve_memory(self, size: int) -> bool:
+        """Return whether `size` more bytes fit beside the unread output of all other clients.
+
+        If the result is False, `on_drain` is called once there is room. A stream that sends much
+        must check this as well as `writable`.
+        """
+        return self._connection.reserve_memory(self, size)
 
     def finish(self, code: int = 0, text: str = "") -> None:
         """End the call with a gRPC status. Messages sent earlier are still delivered."""
@@ -381,6 +395,8 @@ class Call:
 
     def resume(self) -> None:
         """Notify the handler that the call is writable again."""
+        if self.closed:
+            return
         try:
             if self.handler is not None:
                 self.handler.on_drain()
@@ -418,7 +434,8 @@ class Call:
 def send_pieces(http2: Http2Connection, stream_id: int, message: Payload) -> None:
     """Queue one gRPC message on a stream. A message given in pieces is queued without joining them.
 
-    Raises Http2Error if the stream has ended.
+    The engine copies what it queues. A deque is emptied meanwhile, so that a large message is not
+    in memory twice. Raises Http2Error if the stream has ended.
     """
     send_data = http2.send_data
     if isinstance(message, bytes):
@@ -430,8 +447,9 @@ def send_pieces(http2: Http2Connection, stream_id: int, message: Payload) -> Non
     else:
         size = sum(len(piece) for piece in message)
     send_data(stream_id, PREFIX.pack(0, size))
-    for piece in message:
-        send_data(stream_id, piece)
+    pieces = message if isinstance(message, deque) else deque(message)
+    while pieces:
+        send_data(stream_id, pieces.popleft())
 
 
 def status_trailers(code: int, text: str) -> tuple[Header, ...]:

@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from trouped.kv.errors import NO_LEADER, Code, Status
+from trouped.net.backlog import Backlog, Holder
 from trouped.net.containment import fail_request
 from trouped.net.grpc.call import (
     CONTENT_TYPE,
@@ -85,15 +86,19 @@ class GrpcConnection:
     While `is_congested()` is true, flow control keeps clients from sending large requests.
     `answered` becomes True whenever the last byte of a finite response (not a watch, for example)
     has been taken for sending; the owner resets it.
+
+    `holder` represents the connection and its socket in the process's `backlog`.
     """
 
     __slots__ = (
         "_assembled",
         "_awaiting_capacity",
+        "_backlog",
         "_blocked",
         "_clock",
         "_date",
         "_has_backlog",
+        "_holder",
         "_http",
         "_http_routes",
         "_identify",
@@ -135,7 +140,11 @@ class GrpcConnection:
         http_routes: HttpRoutes | None = None,
         date: Callable[[], str] | None = None,
         is_congested: Callable[[], bool] = bool,
+        backlog: Backlog | None = None,
+        holder: Holder | None = None,
     ) -> None:
+        self._backlog = backlog or Backlog()
+        self._holder = holder
         self._router = router
         self._identify = identify
         self._token: bytes | None = None  # the most recent token; `_identity` caches its result
@@ -179,6 +188,11 @@ class GrpcConnection:
     def closed(self) -> bool:
         """Whether the connection ends once everything has been sent."""
         return self.http2.closing
+
+    @property
+    def queued(self) -> int:
+        """The bytes of responses that wait to be sent, on all streams."""
+        return self.http2.queued_body_size()
 
     @property
     def busy(self) -> int:
@@ -506,6 +520,10 @@ class GrpcConnection:
         self._has_backlog = True
         return False
 
+    def reserve_memory(self, call: Call, size: int) -> bool:
+        """Return whether the process has memory for more output; if not, call `on_drain` later."""
+        return self._holder is None or self._backlog.reserve(self._holder, size, call.resume)
+
     def _is_over_limit(self) -> bool:
         bound = self.limits.connection_queue_bytes
         return bool(bound) and self._unread() > bound
@@ -563,6 +581,8 @@ class GrpcConnection:
 
     def _regulate(self) -> None:
         """Apply or release backpressure, according to the output that the client has not read."""
+        if self._holder is not None:
+            self._backlog.add(self._holder)
         if self._paced:
             self._paced_bytes = self._count_paced()
         if self._blocked:
@@ -698,7 +718,7 @@ class GrpcConnection:
         self._awaiting_capacity.clear()
         self._next_deadline = NEVER
         self.http2.finish()
-        self.on_dirty = None
+        self.on_dirty = self._holder = None
         for call in calls:
             if not call.closed:
                 call.abandon(Code.CANCELED)

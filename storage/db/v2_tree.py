@@ -18,7 +18,7 @@ import apsw
 import msgpack
 
 from trouped.kv.v2.node import NEVER, Node
-from trouped.kv.v2.rows import EVENTS_KEPT, FIRST_INDEX
+from trouped.kv.v2.rows import CHILDREN_BYTES_MAX, EVENTS_KEPT, FIRST_INDEX
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import V2_EXISTS
 
@@ -181,8 +181,15 @@ class TreeReads:
 
     def children(self, path: bytes, after: bytes = b"", limit: int = -1) -> Sequence[Node]:
         """Implement `Reads.children`."""
-        rows = self._execute(_CHILDREN, (path, after, limit)).fetchall()
-        return [Node(b"%b/%b" % (path, name), bool(is_dir), *rest) for name, is_dir, *rest in rows]
+        rows = self._execute(_CHILDREN, (path, after, limit))
+        nodes, size = [], 0
+        for name, is_dir, *rest in rows:
+            nodes.append(Node(b"%b/%b" % (path, name), bool(is_dir), *rest))
+            size += len(nodes[-1].value)
+            if size > CHILDREN_BYTES_MAX and limit > 0:
+                break
+        rows.close()
+        return nodes
 
     def events(self, first: int, last: int) -> list[tuple[int, bytes, int]]:
         """Return (index, path, kind) of each retained event from `first` to `last`."""

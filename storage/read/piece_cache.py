@@ -96,6 +96,11 @@ class PieceCache:
         return self._kept.size
 
     @property
+    def extra_bytes(self) -> int:
+        """The memory that the pieces take beyond BYTES_MIN."""
+        return max(0, self._kept.size - BYTES_MIN)
+
+    @property
     def needs_aging(self) -> bool:
         """Whether the cache holds more than it does at rest."""
         return self._capacity > BYTES_MIN or self._ghosts.size > 0
@@ -133,6 +138,13 @@ class PieceCache:
             ghosts.add(name, piece)
         while ghosts.size > BYTES_MAX - self._capacity or len(ghosts.pieces) > GHOSTS_MAX:
             ghosts.pop_oldest()
+
+    def shrink(self) -> None:
+        """Drop the oldest pieces down to BYTES_MIN, because memory is short."""
+        self._capacity = BYTES_MIN
+        self._ghosts = _LruList()
+        while self._kept.size > BYTES_MIN:
+            self._kept.pop_oldest()
 
     def age(self) -> None:
         """Drop what has not been used since the previous call, down to BYTES_MIN."""

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from itertools import islice
+from operator import itemgetter
 from typing import Final
 
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
@@ -18,12 +19,17 @@ RUN_KEYS: Final = 2000
 """The keys that are sorted in one step."""
 MERGE_KEYS: Final = 500
 """The sorted keys that are merged in one step."""
+RUN_BYTES: Final = 4 << 20
+"""A run of large values ends at this size, so that a limit or a filter can discard them early."""
+PAIR_BYTES: Final = 250
+"""The memory that a key-value tuple takes beyond its key and value."""
 
 
 class RangePieces:
     """The response to a RangeRequest, as a list of byte strings.
 
     Followed by `tail()`, the `pieces` concatenate to a serialized RangeResponse without a header.
+    `held_bytes` is the memory that they take, together with the pairs that are being sorted.
     """
 
     def __init__(
@@ -37,6 +43,7 @@ class RangePieces:
         self._count = 0
         self._more = False
         self.pieces: list[bytes] = []
+        self.held_bytes = 0
 
     def work(self) -> Iterator[None]:
         """Read the range into `pieces`, yielding often."""
@@ -47,6 +54,11 @@ class RangePieces:
             return self._arranged()
         return self._in_order()
 
+    def take_piece(self) -> bytes:
+        """Remove and return the first piece."""
+        self.held_bytes -= len(self.pieces[0])
+        return self.pieces.pop(0)
+
     def tail(self) -> bytes:
         """Return the serialized `more` and `count` fields, which end the finished response."""
         return RangeResponse(more=self._more, count=self._count).SerializeToString()
@@ -55,8 +67,7 @@ class RangePieces:
         request = self._request
         cursor = self._cursor(values=not request.keys_only, limit=max(request.limit, 0))
         while not cursor.done:
-            if piece := (yield from self._cache.read(cursor)):
-                self.pieces.append(piece)
+            self._add((yield from self._cache.read(cursor)))  # a local would keep a sent piece
             if not cursor.done:
                 yield
         yield from self._count_with(cursor)
@@ -67,24 +78,60 @@ class RangePieces:
         request = self._request
         values = not request.keys_only or request.sort_target == RangeRequest.VALUE
         cursor = self._cursor(values=values, limit=fetch_limit(request))
-        runs: list[Sequence[KV]] = []
-        run: list[KV] = []
-        while not cursor.done:
-            run += yield from cursor.read(list_kvs)
-            if len(run) >= RUN_KEYS:
-                runs.append(self._arrange(run))
-                run = []
-            yield
-        runs.append(self._arrange(run))
+        runs = yield from self._read_runs(cursor)
         yield from self._count_with(cursor)
-        cut = request.limit if request.limit > 0 else None
-        self._more |= cut is not None and sum(map(len, runs)) > cut
-        kvs: Iterator[KV] = islice(merged(request, runs), cut)
+        runs_bytes = self.held_bytes
+        kvs = self._merged(runs)
         if request.keys_only:
             kvs = ((kv[0], b"", *kv[2:]) for kv in kvs)
-        while piece := encode_kvs(islice(kvs, MERGE_KEYS), BATCH_BYTES)[0]:
-            self.pieces.append(piece)
+        while self._add(encode_kvs(islice(kvs, MERGE_KEYS), BATCH_BYTES)[0]):
             yield
+        self.held_bytes -= runs_bytes
+
+    def _read_runs(self, cursor: RangeCursor) -> Generator[None, None, list[Sequence[KV]]]:
+        """Return the range as sorted runs. With a limit, they hold about twice that many pairs."""
+        runs: list[Sequence[KV]] = []
+        limit, kept = self._request.limit, 0
+        while not cursor.done:
+            run: list[KV] = []
+            run_bytes = 0
+            while not cursor.done and len(run) < RUN_KEYS and run_bytes < RUN_BYTES:
+                batch = yield from cursor.read(list_kvs)
+                run += batch
+                size = _memory_of(batch)
+                run_bytes += size
+                self.held_bytes += size
+                yield
+            runs.append(self._arrange(run))
+            kept += len(runs[-1])
+            if len(runs[-1]) < len(run):
+                self.held_bytes += _memory_of(runs[-1]) - run_bytes
+            if 0 < 2 * limit <= kept:
+                runs, kept = [(yield from self._merge_runs(runs))], limit
+        return runs
+
+    def _merge_runs(self, runs: list[Sequence[KV]]) -> Generator[None, None, list[KV]]:
+        """Merge runs into one, without the pairs beyond the limit."""
+        kvs, size = self._merged(runs), 0
+        run: list[KV] = []
+        while batch := list(islice(kvs, MERGE_KEYS)):
+            run += batch
+            size += _memory_of(batch)
+            yield
+        self.held_bytes = size
+        return run
+
+    def _merged(self, runs: list[Sequence[KV]]) -> Iterator[KV]:
+        limit = self._request.limit
+        self._more |= 0 < limit < sum(map(len, runs))
+        return islice(merged(self._request, runs), limit if limit > 0 else None)
+
+    def _add(self, piece: bytes) -> bool:
+        """Append a piece unless it is empty, and return whether it was appended."""
+        if piece:
+            self.pieces.append(piece)
+            self.held_bytes += len(piece)
+        return bool(piece)
 
     def _cursor(self, *, values: bool, limit: int) -> RangeCursor:
         return RangeCursor(self._source, self._request.key, self._end, values=values, limit=limit)
@@ -102,3 +149,8 @@ class RangePieces:
 
     def _count_from(self, key: bytes) -> Iterator[None]:
         self._count += yield from self._counts.count(self._source, key, self._end)
+
+
+def _memory_of(kvs: Sequence[KV]) -> int:
+    keys, values = map(itemgetter(0), kvs), map(itemgetter(1), kvs)
+    return sum(map(len, keys)) + sum(map(len, values)) + PAIR_BYTES * len(kvs)

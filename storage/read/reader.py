@@ -25,6 +25,7 @@ from trouped.kv.cluster import Member, Past
 from trouped.kv.encoding import encode_kvs
 from trouped.kv.migration.state import MigrationState
 from trouped.kv.range import is_small, range_response
+from trouped.kv.response_size import SizeBudget
 from trouped.kv.store import SUB_BITS, Lease, Result, row_id
 from trouped.kv.txn import check_in_order, read_txn
 from trouped.raft.state import ConfState
@@ -64,6 +65,10 @@ if TYPE_CHECKING:
     from trouped.storage.read.v2_scan import TreeScan, Write
 
 __all__ = ["Reader", "View", "is_small"]
+
+TXN_BYTES_MAX: Final = 4 << 20
+"""The largest response to a txn that a view builds at once. It takes three times that memory."""
+TXN_KEYS_UNCOUNTED: Final = 4
 
 _PROGRESS: Final = (
     "SELECT applied_index, applied_term, revision, compact_revision, hash, "
@@ -159,11 +164,15 @@ class View:
         rows.close()
         return None if is_too_large else kvs + RangeResponse(count=count).SerializeToString()
 
-    def txn(self, request: TxnRequest) -> bytes:
-        """Return the TxnResponse of a read-only txn, without header. Raises EtcdError."""
-        return read_txn(
-            self._queries, request, self.revision, self.compact_revision
-        ).SerializeToString()
+    def txn(self, request: TxnRequest) -> bytes | None:
+        """Return the TxnResponse of a read-only txn of single keys, without header.
+
+        Returns None if the response is so large that it needs a scan. Raises EtcdError.
+        """
+        is_short = len(request.success) + len(request.failure) <= TXN_KEYS_UNCOUNTED
+        budget = None if is_short else SizeBudget(TXN_BYTES_MAX)
+        response = read_txn(self._queries, request, self.revision, self.compact_revision, budget)
+        return None if budget is not None and budget.is_over else response.SerializeToString()
 
     def begin_scan(self, scan: Scan | TxnScan, deadline: float) -> bool:
         """Run a new scan in this view until `deadline`; return True if done. Raises EtcdError.

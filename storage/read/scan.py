@@ -228,6 +228,11 @@ class SlicedRead:
             self._pool.give_back(self._connection)
             self._connection = None
 
+    def rewind(self) -> None:
+        """Drop what has been read, to free its memory. The next step starts over."""
+        self.close()
+        self._steps = None
+
     def _ready(self, now: float) -> bool:
         if self._connection is None:
             self._connection = self._pool.take(whole=self.whole)
@@ -300,6 +305,17 @@ class Scan(SlicedRead):
         self._request = request
         self._answer = self.answer(request)
         self._done = False
+        self.can_rewind = True
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory that the response takes so far."""
+        return self._answer.held_bytes
+
+    def rewind(self) -> None:
+        """Extend `SlicedRead.rewind`."""
+        super().rewind()
+        self._answer = self.answer(self._request)
 
     def asked_revision(self) -> int:
         """Implement `SlicedRead.asked_revision`."""
@@ -323,10 +339,11 @@ class Scan(SlicedRead):
         fields `more` and `count`.
         """
         pieces = self._answer.pieces
-        while len(pieces) > 1:
-            yield _streamed(pieces.pop(0))
+        while len(pieces) > self._done:  # the last one goes into the final response
+            self.can_rewind = False
+            yield _streamed(self._answer.take_piece())
         if self._done:
-            rest = pieces.pop() if pieces else b""
+            rest = self._answer.take_piece() if pieces else b""
             yield _streamed(header(self.revision) + rest + self._answer.tail())
             self._done = False
 

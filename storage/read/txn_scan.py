@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 from trouped.etcdpb.rpc_pb2 import Compare, RangeResponse, ResponseHeader, TxnRequest, TxnResponse
 from trouped.kv.range import range_bounds
@@ -10,6 +11,7 @@ from trouped.kv.txn import chosen_ranges, holds, holds_for_none
 from trouped.raft.varint import varint
 from trouped.storage.read.range_pieces import RangePieces
 from trouped.storage.read.scan import ScanPool, SlicedRead
+from trouped.storage.read.windows import RangeCursor, list_kvs
 
 
 class TxnScan(SlicedRead):
@@ -18,12 +20,28 @@ class TxnScan(SlicedRead):
     The response is the same as that of kv.txn.read_txn, which would block until it is done.
     """
 
+    can_rewind = True
+
     def __init__(self, pool: ScanPool, request: TxnRequest, floor: int) -> None:
         super().__init__(pool, floor)
         self._request = request
         self._succeeded = True
         self._answers: list[RangePieces] = []
         self._done = False
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory that the response takes so far."""
+        return sum([answer.held_bytes for answer in self._answers])
+
+    def discard_pieces(self) -> int:
+        """Drop the pieces that have been read so far, and return their size."""
+        return sum([len(each.take_piece()) for each in self._answers for _ in each.pieces[:]])
+
+    def rewind(self) -> None:
+        """Extend `SlicedRead.rewind`."""
+        super().rewind()
+        self._answers = []
 
     def asked_revision(self) -> int:
         """Implement `SlicedRead.asked_revision`."""
@@ -44,20 +62,18 @@ class TxnScan(SlicedRead):
             answer = self.answer(asked)
             self._answers.append(answer)
             yield from answer.work()
+            yield
         self._done = True
 
     def _compare(self, compare: Compare) -> Iterator[None]:
         key = compare.key
         end = range_bounds(compare.range_end) if compare.range_end else key + b"\0"
-        found = False
-        for kv in self.kvs(key, end, values=compare.target == Compare.VALUE):
-            if kv is not None:
-                found = True
-                if not holds(compare, kv):
-                    self._succeeded = False
-                    return
+        cursor = RangeCursor(self, key, end, values=compare.target == Compare.VALUE)
+        passes = partial(holds, compare)
+        while self._succeeded and not cursor.done:
+            self._succeeded = all(map(passes, (yield from cursor.read(list_kvs))))
             yield
-        if not found:
+        if not cursor.count:
             self._succeeded = holds_for_none(compare)
 
     def body(self) -> list[bytes]:

@@ -25,6 +25,7 @@ class TreeScan(SlicedRead):
 
     guarded = False
     whole = True
+    can_rewind = True
 
     def __init__(self, pool: ScanPool, floor: int, write: Write) -> None:
         super().__init__(pool, floor)
@@ -36,6 +37,16 @@ class TreeScan(SlicedRead):
     def in_transaction(self) -> bool:
         """Whether the listing has a transaction open, which blocks a reset of the SQLite WAL."""
         return self._in_transaction
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory that the response takes so far."""
+        return len(self.body)
+
+    def rewind(self) -> None:
+        """Extend `SlicedRead.rewind`."""
+        super().rewind()
+        self.body = bytearray()
 
     def asked_revision(self) -> int:
         """Implement `SlicedRead.asked_revision`."""

@@ -153,6 +153,9 @@ class Replica(Backend):
     def scan(self, call: Any, request: Any, *, serializable: bool, stream: bool) -> None:
         self._reply_with(call, self.database.reader.scan, request)
 
+    def if_reads_fit(self, call: Any, request: Any, write: Any) -> None:
+        write()
+
     def scan_txn(self, call: Any, request: Any, *, serializable: bool) -> None:
         self._reply_with(call, self.database.reader.scan_txn, request)
 

@@ -9,7 +9,7 @@ slices and holds no database connection until the client reads again.
 
 At most SCANS_MAX jobs run at once. A job that has ever stalled no longer counts against that limit,
 but against a limit per connection (BACKLOG_MAX). Slow clients therefore cannot keep other clients'
-jobs from running.
+jobs from running. A list that waits for memory (list_queue.py) is treated as stalled too.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from collections.abc import Callable
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from trouped.actors.gateway.list_queue import ListRead, too_large
+from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.api.backend import Backend
 from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
@@ -40,6 +42,12 @@ LARGE_BYTES: Final = 64 << 10
 JOIN_BYTES_MAX: Final = 16 << 10
 """A larger response is sent in the pieces in which it was read, which saves copying it."""
 PAUSE_POLL_SECONDS: Final = 0.005
+ADVICE: Final = "set a limit and read the range in pages, or give the member more memory"
+WRITE_ADVICE: Final = (
+    "nothing was written; set a limit, or read the range in pages outside the write"
+)
+WRITE_COPIES: Final = 8
+"""How many times their size the pairs that a write reads take, in the applier and the gateway."""
 Finished = Callable[[int, int, int, int], None]
 
 
@@ -62,6 +70,10 @@ def slice_scheduler(backend: Backend, reader: Reader) -> Callable[[Callable[[], 
 class Job(Protocol):
     """A large read for one call, divided into short steps so that other calls run in between."""
 
+    @property
+    def read(self) -> ListRead | None:
+        """The read, if it builds a response in memory."""
+
     def ready(self) -> bool:
         """Whether the client's connection has room for the output of another step.
 
@@ -82,8 +94,15 @@ class Scans:
     """Runs a gateway's large reads round robin, one short step per event-loop iteration."""
 
     def __init__(
-        self, reader: Reader, header: HeaderWriter, call_soon: Callable[[Callable[[], None]], Any]
+        self,
+        reader: Reader,
+        header: HeaderWriter,
+        call_soon: Callable[[Callable[[], None]], Any],
+        memory: ResponseMemory,
     ) -> None:
+        self._memory = memory
+        self._lists = memory.lists
+        memory.empty_caches = self._empty_cache
         self._reader = reader
         self._header = header
         self._call_soon = call_soon
@@ -103,6 +122,10 @@ class Scans:
 
     def __len__(self) -> int:
         return len(self._jobs) + self._stalled + len(self._backlog)
+
+    def _empty_cache(self) -> None:
+        self._reader.pieces.shrink()
+        self._memory.hold(self._reader.pieces, 0)
 
     def start_range(self, call: Call, request: RangeRequest, view: View, *, stream: bool) -> None:
         """Start a range scan over a state that is at least as new as `view`."""
@@ -133,6 +156,7 @@ class Scans:
             self.took(call.path, monotonic() - now)
         else:
             self.start(call, job)
+            self._lists.stepped(scan)
 
     def _may_answer(self, call: Call, view: View, now: float) -> bool:
         """Whether a read may run in `view`: the view's slice has time left, and the client room."""
@@ -142,8 +166,22 @@ class Scans:
             isinstance(call, Call)  # an internal caller may open a view when it is answered
             and now < self._view_deadline
             and len(self) < SCANS_MAX
+            and not self._memory.is_nearly_overflowing
             and call.reserve_capacity(0)
         )
+
+    @property
+    def write_reads_bytes_max(self) -> int:
+        """The most that a write may read."""
+        return self._memory.list_bytes_max // WRITE_COPIES
+
+    def start_measuring(
+        self, call: Call, reads: TxnRequest, view: View, write: Callable[[], None]
+    ) -> None:
+        """Call `write` if the ranges in `reads` are within `write_reads_bytes_max`."""
+        scan = self._reader.scan_txn(reads, view.applied_index)
+        scan.guarded = False
+        self.start(call, _MeasuringJob(scan, self.write_reads_bytes_max, write))
 
     def start_hash(self, call: Call, revision: int, view: View, finished: Finished) -> None:
         """Hash the history up to `revision` (0 for the newest), and call `finished`."""
@@ -173,20 +211,30 @@ class Scans:
     def _run_slice(self) -> None:
         self._scheduled = False
         call, job = self._jobs.popleft()
+        read = job.read
         if call.closed:
             self._end(call, job)
         elif not job.ready():
-            job.close()
+            if read is not None:
+                self._lists.stall(read)
             self._stall(call, job)
+        elif read is not None and isinstance(call, Call) and not self._lists.may_step(read):
+            self._stall(call, job)
+            self._lists.wait(read, call.resume)
         else:
             self._work(call, job)
         self._schedule()
 
     def _work(self, call: Call, job: Job) -> None:
         try:
-            if not job.step():
+            is_done = job.step()
+            if job.read is not None:
+                self._account(job.read)
+            if not is_done:
                 self._jobs.append((call, job))
                 return
+            if job.read is not None:
+                self._lists.end(job.read)  # the response counts as unsent output from here on
             job.finish(call)
         except Exception as error:  # noqa: BLE001
             self._end(call, job)
@@ -194,9 +242,20 @@ class Scans:
         else:
             self._end(call, job)
 
+    def _account(self, read: ListRead) -> None:
+        """Count the memory that a step has taken. Raises EtcdError if the list can never fit."""
+        self._memory.hold(self._reader.pieces, self._reader.pieces.extra_bytes)
+        if not self._lists.stepped(read):
+            raise EtcdError(self._lists.refusal(ADVICE))
+
     def _end(self, call: Call, job: Job) -> None:
         job.close()
-        self.took(call.path, monotonic() - self._began.pop(call))
+        if job.read is not None:
+            self._lists.end(job.read)
+            job.read.rewind()  # an unfinished read is a reference cycle, and the GC may be off
+        began = self._began.pop(call)
+        if call.closed or not isinstance(job, _MeasuringJob):  # a write is timed as a proposal
+            self.took(call.path, monotonic() - began)
         if call in self._slow:
             connection = self._slow.pop(call)
             self._slow_of[connection] -= 1
@@ -212,10 +271,11 @@ class Scans:
             connection = call.connection
             if self._slow_of[connection] >= BACKLOG_MAX:
                 call.fail(REQUEST_TOO_MANY_REQUESTS)
-                del self._began[call]
+                self._end(call, job)
                 return
             self._slow[call] = connection
             self._slow_of[connection] += 1
+        job.close()
         self._stalled += 1
 
         def resume() -> None:
@@ -238,7 +298,7 @@ class _UnaryJob:
         responded_large: Callable[[], None],
     ) -> None:
         self._responded_large = responded_large
-        self._scan = scan
+        self.read = self._scan = scan
         self._header = header
         self._call = call
         self.step = scan.step
@@ -248,15 +308,21 @@ class _UnaryJob:
         return self._call.reserve_capacity(0)
 
     def finish(self, call: Call) -> None:
-        pieces = [self._header(self._scan.revision), *self._scan.body()]
+        pieces = deque((self._header(self._scan.revision), *self._scan.body()))
         size = sum(map(len, pieces))
         call.reserve_capacity(size)
-        call.reply(b"".join(pieces) if size <= JOIN_BYTES_MAX else pieces)
+        if size <= JOIN_BYTES_MAX:
+            call.reply(b"".join(pieces))
+            return
+        self._scan.rewind()  # so that each piece is freed as soon as it is queued
+        call.reply(pieces)
         if size >= LARGE_BYTES:
             self._responded_large()
 
 
 class _HashJob:
+    read = None
+
     def __init__(self, scan: HashScan | HistoryHash, finished: Finished) -> None:
         self._scan = scan
         self._finished = finished
@@ -271,17 +337,46 @@ class _HashJob:
         self._finished(scan.revision, scan.hash, scan.compact_revision, scan.hash_revision)
 
 
+class _MeasuringJob:
+    """Reads what a write would read, without keeping it, and then lets the write proceed."""
+
+    read = None
+
+    def __init__(self, scan: TxnScan, bytes_max: int, write: Callable[[], None]) -> None:
+        self._scan = scan
+        self._bytes_max = bytes_max
+        self._size = 0
+        self._write = write
+        self.close = scan.close
+
+    def ready(self) -> bool:
+        return True
+
+    def step(self) -> bool:
+        try:
+            is_done = self._scan.step()
+        except EtcdError:  # a revision is unavailable; the state machine decides if that matters
+            return True
+        self._size += self._scan.discard_pieces()
+        if self._size > self._bytes_max:
+            raise EtcdError(too_large(self._bytes_max, WRITE_ADVICE))
+        return is_done
+
+    def finish(self, call: Call) -> None:
+        self._write()
+
+
 class _StreamJob:
     """A RangeStream scan. It sends chunks as they are read, and stalls under backpressure."""
 
     def __init__(self, scan: Scan, header: HeaderWriter, call: Call) -> None:
-        self._scan = scan
+        self.read = self._scan = scan
         self._header = header
         self._call = call
         self.close = scan.close
 
     def ready(self) -> bool:
-        return self._call.writable
+        return self._call.writable and self._call.reserve_memory(0)
 
     def step(self) -> bool:
         done: bool = self._scan.step()
@@ -294,4 +389,5 @@ class _StreamJob:
 
     def _send(self) -> None:
         for chunk in self._scan.chunks(self._header):
+            self._call.reserve_memory(len(chunk))
             self._call.send(chunk)

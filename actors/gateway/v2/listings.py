@@ -5,23 +5,23 @@ WAITING_MAX are queued. The v2 store keeps no old versions of its keys, so a lis
 a single transaction. The whole response is built in memory before it is sent, so that a slow client
 cannot keep that transaction open.
 
-The responses that are being built or sent may take BYTES_MAX of memory in total, and a listing that
-would exceed this limit is refused, unless responses that clients have stopped reading can be
-dropped to make room. No listing starts while the SQLite WAL is waiting to be reset,
-because an open transaction would prevent the reset (actors/shared/sqlite_wal_reset.py).
+A listing waits for its turn while the memory for responses is full (list_queue.py). No listing
+starts while the SQLite WAL is waiting to be reset, because an open transaction would prevent the
+reset (actors/shared/sqlite_wal_reset.py).
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from time import monotonic
 from typing import Any, Final
 
+from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.actors.shared.sqlite_wal_reset import ListingGate
 from trouped.api.v2.keys import JSON
-from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, RESPONSE_TOO_LARGE, Status
+from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Status
 from trouped.kv.v2.errors import V2Code, V2Error
+from trouped.net.backlog import Backlog
 from trouped.net.containment import contain
 from trouped.net.http.messages import Request, Response
 from trouped.storage.read.reader import Reader
@@ -29,13 +29,12 @@ from trouped.storage.read.v2_scan import TreeScan, Write
 
 RUNNING_MAX: Final = 1000
 WAITING_MAX: Final = 100_000
-BYTES_MAX: Final = 512 << 20
 PIECE_BYTES: Final = 256 << 10
-STALLED_SECONDS: Final = 5.0
-"""A client that has read nothing for this long loses its response if another needs the memory."""
+ADVICE: Final = "list the subdirectories one by one, or give the member more memory"
 GATE_POLL_SECONDS: Final = 0.02
 Found = Callable[[int], bytes]
 Refused = Callable[[V2Error, int], None]
+_Job = tuple[Request, TreeScan, Found, Refused]
 
 
 class V2Listings:
@@ -47,15 +46,17 @@ class V2Listings:
         soon: Callable[[Callable[[], None]], Any],
         later: Callable[[float, Callable[[], None]], Any],
         gate: ListingGate,
+        memory: ResponseMemory,
     ) -> None:
         self._later = later
         self._gate = gate
         self._reader = reader
         self._soon = soon
-        self._jobs: deque[tuple[Request, TreeScan, Found, Refused]] = deque()
-        self._waiting: deque[tuple[Request, TreeScan, Found, Refused]] = deque()
-        self._bytes = 0  # held by all responses that are being built or sent
-        self._senders: set[_BodySender] = set()
+        self._lists, self._backlog = memory.lists, memory.backlog
+        self._jobs: deque[_Job] = deque()
+        self._waiting: deque[_Job] = deque()
+        self._suspended = 0  # the jobs that wait for memory
+        self._is_scheduled = False
 
     def start(
         self, request: Request, floor: int, write: Write, found: Found, refused: Refused
@@ -68,9 +69,16 @@ class V2Listings:
         if len(self._waiting) >= WAITING_MAX:
             refused(_failure(REQUEST_TOO_MANY_REQUESTS), 0)
             return
-        queue = self._jobs if len(self._jobs) < RUNNING_MAX else self._waiting
+        queue = self._jobs if self._has_room() else self._waiting
         queue.append((request, self._reader.scan_tree(floor, write), found, refused))
-        if queue is self._jobs and len(queue) == 1:
+        self._schedule()
+
+    def _has_room(self) -> bool:
+        return len(self._jobs) + self._suspended < RUNNING_MAX
+
+    def _schedule(self) -> None:
+        if self._jobs and not self._is_scheduled:
+            self._is_scheduled = True
             self._soon(self._run_slice)
 
     def _run_slice(self) -> None:
@@ -81,81 +89,92 @@ class V2Listings:
                 self._later(GATE_POLL_SECONDS, self._run_slice)
                 return
             self._jobs.rotate(-position)
-        request, scan, found, refused = job = self._jobs.popleft()
-        self._bytes -= len(scan.body)
+        self._is_scheduled = False
+        request, scan, _, _ = job = self._jobs.popleft()
+        if request.closed:  # the client has disconnected
+            self._end(scan)
+        elif self._lists.may_step(scan):
+            self._step(job)
+        else:
+            self._suspend(job)
+        if self._waiting and self._has_room():
+            self._jobs.append(self._waiting.popleft())
+        self._schedule()
+
+    def _step(self, job: _Job) -> None:
+        request, scan, found, refused = job
         try:
-            if request.closed:  # the client has disconnected
-                scan.close()
+            is_whole = scan.step()
+            if not self._lists.stepped(scan):
+                self._end(scan)
+                refused(_failure(self._lists.refusal(ADVICE)), 0)
+            elif is_whole:
+                self._end(scan)
+                self._send(request, found(scan.index), scan.body)
             else:
-                is_whole = scan.step()
-                if len(scan.body) > PIECE_BYTES and not self._make_room(len(scan.body)):
-                    scan.close()
-                    alone = not self._bytes
-                    refused(_failure(RESPONSE_TOO_LARGE if alone else REQUEST_TOO_MANY_REQUESTS), 0)
-                elif is_whole:
-                    self._send(request, found(scan.index), scan.body)
-                else:
-                    self._bytes += len(scan.body)
-                    self._jobs.append(job)
+                self._jobs.append(job)
         except V2Error as error:  # the node was deleted after the request was checked
-            scan.close()
+            self._end(scan)
             refused(error, scan.index)
         except Exception as error:  # noqa: BLE001
-            scan.close()
+            self._end(scan)
             contain(error)
             request.abort()
-        if self._waiting and len(self._jobs) < RUNNING_MAX:
-            self._jobs.append(self._waiting.popleft())
-        if self._jobs:
-            self._soon(self._run_slice)
 
-    def _make_room(self, size: int) -> bool:
-        """Return whether `size` more bytes fit, after dropping stalled responses if necessary."""
-        if size <= BYTES_MAX < self._bytes + size:
-            cutoff = monotonic() - STALLED_SECONDS
-            for sender in sorted(self._senders, key=lambda each: each.read_at):
-                if sender.read_at <= cutoff and self._bytes + size > BYTES_MAX:
-                    sender.abort()
-        return self._bytes + size <= BYTES_MAX
+    def _suspend(self, job: _Job) -> None:
+        """Let a listing wait for memory."""
+        scan = job[1]
+        if self._gate.is_closed():
+            self._lists.rewind(scan)  # ends its transaction
+        self._suspended += 1
+
+        def resume() -> None:
+            self._suspended -= 1
+            self._jobs.append(job)
+            self._schedule()
+
+        self._lists.wait(scan, resume)
+
+    def _end(self, scan: TreeScan) -> None:
+        scan.close()
+        self._lists.end(scan)
 
     def _send(self, request: Request, lines: bytes, body: bytearray) -> None:
         if len(body) <= PIECE_BYTES or request.method == "HEAD":
             request.reply(Response(200, bytes(body), JSON, lines=lines))
             return
-        self._bytes += len(body)
-
-        def on_done() -> None:
-            self._bytes -= len(body)
-            self._senders.remove(sender)
-
         request.begin(Response(200, content_type=JSON, lines=lines))
-        sender = _BodySender(request, body, on_done)
-        self._senders.add(sender)
-        sender.send_more()
+        _BodySender(request, body, self._backlog).send_more()
 
 
 class _BodySender:
     """Sends a complete response in pieces, as fast as its client reads."""
 
-    def __init__(self, request: Request, body: bytearray, on_done: Callable[[], None]) -> None:
-        """`on_done()` is called once, when the body has been sent or is no longer needed."""
+    def __init__(self, request: Request, body: bytearray, backlog: Backlog) -> None:
         self._request = request
         self._body = memoryview(body)
         self._sent = 0
-        self._on_done = on_done
-        self.read_at = monotonic()
-        request.on_close = on_done
+        self._backlog = backlog
+        backlog.add(self, len(body))
+        request.on_close = self._free
 
-    def abort(self) -> None:
-        """Drop the rest of the response, so that the client sees it break off."""
-        request = self._request
-        request.on_close = request.on_writable = None
-        request.abort()
-        self._on_done()
+    def unsent_bytes(self) -> int:
+        """Implement `Holder.unsent_bytes`. The body is one block, which is freed at the end."""
+        return len(self._body)
+
+    def drop_output(self) -> None:
+        """Implement `Holder.drop_output`."""
+        self._free()
+        self._request.abort()
+
+    def _free(self) -> None:
+        self._request.on_close = self._request.on_writable = None
+        self._body = memoryview(b"")
 
     def send_more(self) -> None:
         """Send pieces until the client's buffer is full, and go on when it has room again."""
-        request, self.read_at = self._request, monotonic()
+        request = self._request
+        self._backlog.progressed(self)
         request.on_writable = None
         while self._sent < len(self._body):
             if not request.writable:
@@ -164,9 +183,8 @@ class _BodySender:
             piece = self._body[self._sent : self._sent + PIECE_BYTES]
             self._sent += len(piece)
             request.write(bytes(piece))
-        request.on_close = None
+        self._free()
         request.end()
-        self._on_done()
 
 
 def _failure(status: Status) -> V2Error:

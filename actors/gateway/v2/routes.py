@@ -9,6 +9,7 @@ from typing import Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from trouped.actors.gateway.kv.scans import slice_scheduler
+from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.actors.gateway.v2.listings import V2Listings
 from trouped.actors.gateway.v2.stats import V2Stats
 from trouped.actors.gateway.v2.watches import V2Watches
@@ -42,6 +43,7 @@ class V2Routes:
         status: SharedMemberStatus,
         stats: V2Stats,
         count: Callable[[int], None],
+        memory: ResponseMemory,
         *,
         unguarded: bool,
     ) -> None:
@@ -57,7 +59,7 @@ class V2Routes:
             reader, lambda: status.applier.v2_index, self._is_refused, count_watch
         )
         gate = ListingGate(lambda: status.applier.long_reads_rest_until_ns)
-        listings = V2Listings(reader, slice_scheduler(backend, reader), backend.later, gate)
+        listings = V2Listings(reader, slice_scheduler(backend, reader), backend.later, gate, memory)
 
         def count_get(found: bool, recursive: bool) -> None:
             count(GatewayMetric.V2_GETS if found else GatewayMetric.V2_GETS_FAILED)

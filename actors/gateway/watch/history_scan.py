@@ -4,14 +4,16 @@ A *row* of the history table is one change to one key. A *slice* is a limited nu
 are read in one step. A scan usually reads a single slice, and delivers only whole revisions. A
 revision with more rows than a slice (such as the deletion of a large range) is read in several
 slices, and is delivered once it is complete. The newest rows need no read if the applier has sent
-them.
+them. A revision whose events do not fit into the member's memory cannot be delivered (`shed`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from typing import Final
+from weakref import finalize
 
+from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.actors.gateway.watch.previous_pairs import PreviousPairs
 from trouped.kv.migration.state import FORCE_BUMP
 from trouped.kv.store import SUB_BITS, HistoryRow, row_id
@@ -26,6 +28,10 @@ LIVE_BYTES: Final = 2 << 20
 CURSOR_BYTES: Final = 128 << 10  # lower, because writers take priority over catching up
 FEW_ROWS_BYTES: Final = 4 << 20  # applies until the slice has SLICE_ROWS_MIN rows
 SLICE_ROWS_MIN: Final = 16
+EVENT_BYTES: Final = 400
+"""The memory that an event takes until it is sent, beyond the copies of its pairs."""
+COPIES: Final = 7
+"""The copies of a pair that exist while it is encoded and queued. JSON needs the most."""
 
 
 class WatchCursor:
@@ -63,6 +69,8 @@ class HistoryScan:
     newest = 0  # the store's revision at the last step
     _split_revision = 0  # the revision that spans several slices, if any
     _split_row = 0  # where the next slice continues it
+    _rest = 0  # the first row of the last slice whose event lacks its previous pair, if any
+    _sizes: dict[Group, tuple[int, int]] | None = None  # the events counted, and their memory
 
     def __init__(
         self,
@@ -108,19 +116,59 @@ class HistoryScan:
         taken, size = self._collect(part.rows, compact)
         if not self._split_revision:
             self._size_next_slice(taken, size)
-        return done
+        return self._put_back(part.rows) if self._rest else done
+
+    def _put_back(self, rows: list[HistoryRow]) -> bool:
+        """Leave the rows from `_rest` on for later. Return whether this scan is done."""
+        rest, self._rest = self._rest, 0
+        revision = rest >> SUB_BITS
+        self.end, self.complete = revision - 1, False
+        is_done = rows[0][0] >> SUB_BITS < revision
+        if is_done:
+            rest = row_id(revision)
+        else:
+            self._split_revision, self._split_row = revision, rest
+        for group in self._touched:
+            while group.events and group.events[-1].row[0] >= rest:
+                group.events.pop()
+        return is_done
+
+    def shed(self, memory: ResponseMemory) -> tuple[list[Watcher], int]:
+        """Account for an unfinished scan's events. While they do not fit, drop the largest group.
+
+        Returns the watchers whose events were dropped, and the revision of those events.
+        """
+        if self._sizes is None:
+            self._sizes = {}
+            finalize(self, memory.hold, id(self), 0)
+        sizes = self._sizes
+        for group in self._touched:
+            count, size = sizes.get(group, (0, 0))
+            sizes[group] = len(group.events), size + sum(map(_memory_of, group.events[count:]))
+        total = sum(size for _, size in sizes.values())
+        limit = memory.list_bytes_max // (2 if memory.backlog.is_overflowing else 1)
+        watchers: list[Watcher] = []
+        while total > limit:
+            group = max(sizes, key=lambda each: sizes[each][1])
+            total -= sizes.pop(group)[1]
+            watchers += (watcher for members in group.members.values() for watcher in members)
+            group.events = []
+            del self._touched[group]
+        memory.hold(id(self), total)
+        return watchers, self._split_revision
 
     def _size_next_slice(self, taken: int, size: int) -> None:
         enough = self._is_enough(taken, size)
         for cursor in self.cursors:
             cursor.rows = max(SLICE_ROWS_MIN, taken) if enough else min(SLICE_ROWS, 2 * cursor.rows)
 
-    def take(self, rows: list[HistoryRow]) -> None:
-        """Do the whole scan on `rows`: all rows from the cursor on, none of them compacted."""
+    def take(self, rows: list[HistoryRow]) -> bool:
+        """Like a first `step`, on `rows`: all rows from the cursor on, none of them compacted."""
         self.newest = self.end = rows[-1][0] >> SUB_BITS
         self.complete = True
         self.cursors += self._join(self.end)
         self._collect(rows, 0)
+        return not self._rest or self._put_back(rows)
 
     def _cut(self, rows: list[HistoryRow], following: int) -> bool:
         """Trim `rows` to whole revisions, and return whether any whole revision was read.
@@ -171,7 +219,7 @@ class HistoryScan:
                     if group.wants_previous:
                         wanted[event] = None
         if wanted:
-            self._previous_pairs.attach(wanted, compact)
+            self._rest = self._previous_pairs.attach(wanted, compact)
         return taken, size
 
     def _is_enough(self, rows: int, size: int) -> bool:
@@ -211,3 +259,8 @@ class HistoryScan:
         for group in self._touched:
             group.events = []
         self._touched = {}
+
+
+def _memory_of(event: Event) -> int:
+    """Return an event's memory at the moment when it is sent."""
+    return EVENT_BYTES + COPIES * (len(event.pair) + len(event.previous_pair))

@@ -30,6 +30,7 @@ from enum import Enum, auto
 from itertools import islice
 from typing import Any, Final
 
+from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.actors.gateway.watch.future_watchers import FutureWatchers
 from trouped.actors.gateway.watch.history_scan import SLICE_ROWS, HistoryScan, WatchCursor
 from trouped.actors.gateway.watch.previous_pairs import PreviousPairs
@@ -42,6 +43,10 @@ LIVE_STEPS: Final = 2
 BLOCKED_SAMPLED: Final = 256
 PAUSE_SECONDS: Final = 0.003
 CURSOR_PAUSE_SECONDS: Final = 0.004
+TOO_LARGE: Final = (
+    "trouped: the events of revision {} do not fit into this member's memory; "
+    "read the keys again and watch from a later revision, or give the member more memory"
+)
 
 
 class WatcherState(Enum):
@@ -88,7 +93,9 @@ class WatchHub:
         after_read: Callable[[], None],
         users_changed: Callable[[EventReader], None],
         hold_pruning: Callable[[int], None],
+        memory: ResponseMemory,
     ) -> None:
+        self._memory = memory
         self._reader = reader
         self._call_soon = call_soon
         self._call_later = call_later
@@ -374,8 +381,11 @@ class WatchHub:
             scan = HistoryScan(synced, self._waiting.pop_through, self._previous_pairs, live=True)
         if announced and announced[0][0] == synced.next << SUB_BITS:
             self._check_users()
-            scan.take(announced)
+            is_done = scan.take(announced)
             self._newest = max(self._newest, scan.newest)
+            if not is_done:
+                self._live_scan = scan
+                return False
         elif not self._read_live(scan):
             return False
         sinks = self._deliver(scan)
@@ -395,11 +405,23 @@ class WatchHub:
         self._check_users()
         self._newest = max(self._newest, scan.newest)
         if not done:
+            self._shed(scan)
             return False
         self._live_scan = None
         if scan.compact_revision:
             self._cancel_compacted(scan)
         return not scan.compact_revision
+
+    def _shed(self, scan: HistoryScan) -> None:
+        """Cancel the watchers for which an unfinished scan has collected too many events.
+
+        They are told that the revision is compacted, because clients know how to recover from that.
+        """
+        watchers, revision = scan.shed(self._memory)
+        for watcher in watchers:
+            self.remove(watcher)
+        for watcher in watchers:
+            watcher.sink.compacted(watcher, revision + 1, TOO_LARGE.format(revision))
 
     def _cancel_compacted(self, scan: HistoryScan) -> None:
         """Cancel the synced and waiting watchers whose next revision a live scan found pruned."""
@@ -468,6 +490,7 @@ class WatchHub:
 
     def _step_cursors(self, scan: HistoryScan) -> None:
         if not scan.step(self._reader, self.revision):
+            self._shed(scan)
             return
         self._check_users()
         self._catch_up_scan = None

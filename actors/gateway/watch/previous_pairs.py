@@ -18,6 +18,9 @@ from trouped.storage.read.events import EventReader
 BYTES_MAX: Final = 4 << 20
 ENTRY_BYTES: Final = 200
 """The approximate memory that a kept pair takes beyond its encoding."""
+READ_ROWS: Final = 8
+READ_BYTES_MAX: Final = 4 << 20
+"""Bounds one `attach`. Small events, such as deletions, may all have large previous values."""
 
 
 class PreviousPairs:
@@ -38,8 +41,11 @@ class PreviousPairs:
         self._pairs.clear()
         self._bytes = 0
 
-    def attach(self, events: Iterable[Event], compact_revision: int) -> None:
-        """Give each event its key's pair as of the preceding revision, unless that is compacted."""
+    def attach(self, events: Iterable[Event], compact_revision: int) -> int:
+        """Give each event its key's pair as of the preceding revision, unless that is compacted.
+
+        Returns 0, or the row id of the event before which it has stopped to bound its memory.
+        """
         pairs = self._pairs
         missing: list[Event] = []
         for event in events:
@@ -59,8 +65,17 @@ class PreviousPairs:
                 self._bytes += len(event.pair) + ENTRY_BYTES
         while self._bytes > BYTES_MAX:
             self._bytes -= len(pairs.popitem(last=False)[1]) + ENTRY_BYTES
-        if missing:
-            self._read(missing)
+        return self._read_some(missing) if missing else 0
+
+    def _read_some(self, events: list[Event]) -> int:
+        size = 0
+        for first in range(0, len(events), READ_ROWS):
+            if size > READ_BYTES_MAX:
+                return events[first].row[0]
+            batch = events[first : first + READ_ROWS]
+            self._read(batch)
+            size += sum([len(event.previous_pair) for event in batch])
+        return 0
 
     def _read(self, events: list[Event]) -> None:
         """Read previous pairs from the database. One is absent if it has been compacted since."""

@@ -34,6 +34,7 @@ class WatchServices:
             after_read=self._answer_progress_requests,
             users_changed=backend.guard.refresh,
             hold_pruning=self._hold_pruning,
+            memory=resources.memory,
         )
         self.watch = WatchService(
             backend,

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Collection
 from typing import Any
 
+from tests.support.actors.response_memory import response_memory
 from trouped.actors.gateway.watch.hub import WatchHub
 from trouped.etcdpb.kv_pb2 import Event
 from trouped.etcdpb.rpc_pb2 import WatchResponse
@@ -168,7 +169,7 @@ class Client:
     def flush(self) -> None:
         self.flushes += 1
 
-    def compacted(self, watcher: Watcher, compact_revision: int) -> None:
+    def compacted(self, watcher: Watcher, compact_revision: int, reason: str = "") -> None:
         self.compactions.append((watcher, compact_revision))
 
     def seen(self, watcher: Watcher) -> list[tuple[int, bytes]]:
@@ -184,7 +185,8 @@ class Client:
 class Bench:
     """A hub with its history, its event loop and a default client."""
 
-    def __init__(self, slice_rows: int = 4) -> None:
+    def __init__(self, slice_rows: int = 4, capacity: int = 1 << 40) -> None:
+        self.memory = response_memory(capacity)
         self.history = History(slice_rows)
         self.loop = Loop()
         self.hold_pruning: Callable[[int], None] = lambda revision: None
@@ -196,6 +198,7 @@ class Bench:
             after_read=lambda: None,
             users_changed=lambda reader: self.users_changed(),
             hold_pruning=lambda revision: self.hold_pruning(revision),
+            memory=self.memory,
         )
         self.client = Client()
 

@@ -111,6 +111,9 @@ class Backend:
     def scan(self, call: Any, request: Any, *, serializable: bool, stream: bool) -> None:
         self.scans.append((request, serializable, stream))
 
+    def if_reads_fit(self, call: Any, request: Any, write: Any) -> None:
+        write()
+
     def scan_txn(self, call: Any, request: Any, *, serializable: bool) -> None:
         self.scans.append((request, serializable, False))
 

@@ -42,6 +42,9 @@ class StreamCall:
     def writable(self) -> bool:
         return not self.full and self.capacity > 0
 
+    def reserve_memory(self, size: int) -> bool:
+        return True
+
     def send(self, message: bytes) -> None:
         self.capacity -= len(message)
         self.responses.append(pb.WatchResponse.FromString(message))

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.actors.response_memory import response_memory
 from tests.support.storage.database_driver import filled
 from trouped.actors.gateway.kv.scans import SCANS_MAX, Scans
 from trouped.api.header import HeaderWriter
@@ -64,6 +65,8 @@ class Caller:
 class Job:
     """A fake job that takes a given number of steps."""
 
+    read = None
+
     def __init__(self, steps: int, error: EtcdError | None = None) -> None:
         self.steps = steps
         self.stepped = 0
@@ -90,7 +93,7 @@ class Job:
 class Harness:
     def __init__(self) -> None:
         self.loop = Loop()
-        self.scans = Scans(None, None, self.loop.call_soon)  # type: ignore[arg-type]
+        self.scans = Scans(None, None, self.loop.call_soon, response_memory())  # type: ignore[arg-type]
 
     def start(self, job: Job, connection: object = None) -> Caller:
         caller = Caller(connection)
@@ -267,7 +270,7 @@ def test_the_loop_keeps_running_while_a_txn_reads_everything(
     driver = filled(tmp_path)
     driver.put(*(f"key{number}" for number in range(500)))
     loop, caller = Loop(), Caller()
-    scans = Scans(driver.reader, HeaderWriter(1, 2), loop.call_soon)
+    scans = Scans(driver.reader, HeaderWriter(1, 2), loop.call_soon, response_memory())
     everything = RequestOp(request_range=RangeRequest(key=b"\0", range_end=b"\0"))
     request = TxnRequest(success=[everything])
 
@@ -289,7 +292,7 @@ def test_a_range_of_a_client_that_does_not_read_is_not_even_begun(tmp_path: Path
     driver = filled(tmp_path)
     driver.put("a", "b")
     loop, callers = Loop(), [Caller() for _ in range(SCANS_MAX)]
-    scans = Scans(driver.reader, HeaderWriter(1, 2), loop.call_soon)
+    scans = Scans(driver.reader, HeaderWriter(1, 2), loop.call_soon, response_memory())
     for caller in callers:
         caller.room = False
         request = RangeRequest(key=b"\0", range_end=b"\0")
@@ -319,7 +322,7 @@ def test_a_short_range_is_answered_from_the_view_while_its_slice_lasts(
     driver = filled(tmp_path)
     driver.put("a", "b")
     loop, caller = Loop(), Caller()
-    scans = Scans(driver.reader, HeaderWriter(1, 2), loop.call_soon)
+    scans = Scans(driver.reader, HeaderWriter(1, 2), loop.call_soon, response_memory())
 
     with driver.reader.view() as view:
         request = RangeRequest(key=b"\0", range_end=b"\0")

@@ -6,11 +6,14 @@ import json
 from collections import deque
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from time import monotonic
 from typing import Any
 
 import pytest
 
+from tests.support.actors.response_memory import response_memory
 from tests.support.kv.v2_driver import TreeDriver
+from trouped.actors.gateway.response_memory import STALLED_SECONDS
 from trouped.actors.gateway.v2 import listings
 from trouped.actors.gateway.v2.listings import V2Listings
 from trouped.actors.shared.sqlite_wal_reset import HOLD_EVERY_SECONDS, HOLD_SECONDS, ListingGate
@@ -63,17 +66,35 @@ class Harness:
         for number in range(FILES):
             self.tree.set(f"/{number:02}", value="v" * FILE_BYTES)
         self.due: deque[Callable[[], None]] = deque()
-        reader = self.tree.driver.reader  # type: ignore[attr-defined]
         self.timers: list[Callable[[], None]] = []
         self.now, self.rest_until_ns = 100.0, 0
         self.gate = ListingGate(lambda: self.rest_until_ns, lambda: self.now)
+        self.memory = response_memory()
+        self._start()
+
+    def _start(self) -> None:
+        reader = self.tree.driver.reader  # type: ignore[attr-defined]
         self.listings = V2Listings(
-            reader, self.due.append, lambda _, call: self.timers.append(call), self.gate
+            reader,
+            self.due.append,
+            lambda _, call: self.timers.append(call),
+            self.gate,
+            self.memory,
         )
 
     def run(self) -> None:
         while self.due:
             self.due.popleft()()
+
+    def limit(self, listings: float) -> None:
+        """Let the memory be full with this many listings."""
+        self.memory = response_memory(int(listings * FILES * FILE_BYTES * 16 / 13))
+        self._start()
+
+    def tick(self, seconds: float = 0.0) -> None:
+        """Run the gateway's timer as if `seconds` had passed."""
+        self.memory.tick(monotonic() + seconds)
+        self.run()
 
     def want_reset(self) -> None:
         """Ask long reads to pause, as the applier does when the SQLite WAL is too long."""
@@ -117,43 +138,41 @@ def test_a_response_is_sent_in_pieces(harness: Harness) -> None:
     assert pieces == -(-len(get.received) // listings.PIECE_BYTES)
 
 
-def test_an_unread_response_counts_against_the_shared_limit(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(listings, "BYTES_MAX", 3 * FILES * FILE_BYTES // 2)
-    lazy, refused, served = Get(reads=False), Get(), Get()
+def test_a_listing_waits_while_unread_responses_fill_the_memory(harness: Harness) -> None:
+    harness.limit(1.5)
+    lazy, other, waiting = Get(reads=False), Get(reads=False), Get()
 
-    assert harness.ask(lazy) == []
-    (error,) = harness.ask(refused)
-    assert lazy.on_close is not None
-    lazy.on_close()
+    assert [harness.ask(get) for get in (lazy, other)] == [[], []]
+    harness.tick()
+    assert harness.ask(waiting) == []
+    harness.tick()
+    assert not waiting.received
 
-    assert error.cause == b"etcdserver: too many requests"
-    assert (refused.received, harness.ask(served)) == (b"", [])
-    assert served.received
+    for get in (lazy, other):
+        get.closed = True
+        if get.on_close is not None:
+            get.on_close()
+    harness.tick()
+    assert waiting.received
 
 
-def test_the_longest_stalled_response_is_dropped_to_make_room(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(listings, "BYTES_MAX", 5 * FILES * FILE_BYTES // 2)
-    monkeypatch.setattr(listings, "STALLED_SECONDS", 0)
-    gets = [Get(reads=False), Get(reads=False), Get()]
-
+def test_a_stalled_response_is_dropped_to_make_room(harness: Harness) -> None:
+    harness.limit(2.5)
+    gets = [Get(reads=False), Get(reads=False), Get(reads=False)]
     assert [harness.ask(get) for get in gets] == [[], [], []]
 
+    harness.tick()
+    assert not any(get.is_aborted for get in gets)
+    harness.tick(STALLED_SECONDS + 1)
     assert [get.is_aborted for get in gets] == [True, False, False]
-    assert gets[-1].received
 
 
-def test_what_is_too_long_by_itself_is_refused(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(listings, "BYTES_MAX", FILES * FILE_BYTES // 2)
+def test_what_is_too_long_by_itself_is_refused(harness: Harness) -> None:
+    harness.limit(0.5)
 
     (error,) = harness.ask(Get())
 
-    assert error.cause == b"etcdserver: response is too large"
+    assert error.cause.startswith(b"etcdserver: response is too large: this member has memory for")
 
 
 def test_listings_in_progress_end_and_new_ones_wait_for_the_wal_reset(harness: Harness) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.actors.response_memory import response_memory
 from tests.support.api.backend import Backend
 from trouped.actors.gateway.v2.routes import V2Routes
 from trouped.kv.errors import TIMEOUT
@@ -63,7 +64,13 @@ class Client:
         self.backend = Backend(status=shared_status)
         unused: Any = None
         v2_routes = V2Routes(
-            self.backend, unused, shared_status, unused, lambda slot: None, unguarded=False
+            self.backend,
+            unused,
+            shared_status,
+            unused,
+            lambda slot: None,
+            response_memory(),
+            unguarded=False,
         )  # type: ignore[arg-type]
         self._routes = HttpRoutes(origins=ANY_HOST)
         v2_routes.add_to(self._routes)

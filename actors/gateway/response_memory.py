@@ -1,0 +1,130 @@
+"""Keeps the responses that a member's gateways build and send within the member's memory.
+
+The *capacity* is what remains of the member's memory limit, or of the machine's memory, after the
+needs of its actors. The gateways share it: each publishes its use in shared memory. The use is made
+up of lists that are being built, caches, and output that clients have not read (net/backlog.py).
+
+    use, in 16ths
+    12    the most that one list may take; a larger one is refused
+    13    *full*: caches are emptied, large lists take turns (list_queue.py), and clients that have
+          read nothing for STALLED_SECONDS lose their output
+    15    *nearly overflowing*: small lists take turns too, and clients get STALLED_SECONDS_MIN
+    16    *overflowing*: all but the smallest responses to reads and watches wait
+
+The use is measured whenever it has grown by 1/64 of the capacity, and on each tick. With ample
+memory, a request therefore costs a few additions at most.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from math import inf
+from time import monotonic
+from typing import Final
+
+from trouped.actors.gateway.list_queue import ListQueue
+from trouped.actors.runtime.free_memory import return_to_kernel
+from trouped.actors.shared.gateway_state import GatewayState, GatewayStateWriter
+from trouped.net.backlog import Backlog
+
+STALLED_SECONDS: Final = 5.0
+STALLED_SECONDS_MIN: Final = 1.0
+RESIZE_SECONDS: Final = 5.0
+"""How often the memory limit is read again while responses take memory."""
+
+
+class ResponseMemory:
+    """One gateway's part in the accounting."""
+
+    def __init__(
+        self,
+        read_capacity: Callable[[], int],
+        own: GatewayStateWriter,
+        others: Sequence[GatewayState],
+        warn: Callable[..., None],
+    ) -> None:
+        """`own` and `others` are the shared-memory values of this and of the other gateways."""
+        self._read_capacity = read_capacity
+        self._own = own
+        self._others = others
+        self._warn = warn
+        self._held: dict[object, int] = {}
+        self._held_bytes = 0
+        self._check_held_at = inf
+        self._peak = 0
+        self._resize_at = 0.0
+        self.capacity = 0
+        self.is_full = self.is_nearly_overflowing = False
+        self.empty_caches: Callable[[], None] = lambda: None
+        self.backlog = Backlog()
+        self.backlog.check = self.measure
+        self.lists = ListQueue(self, own, others)
+        self._resize(monotonic())
+
+    @property
+    def list_bytes_max(self) -> int:
+        """The most memory that one list may take."""
+        return self.capacity * 12 // 16
+
+    def hold(self, owner: object, size: int) -> None:
+        """Set the memory that `owner` takes. It must set 0 when it is done."""
+        self._held_bytes += size - self._held.pop(owner, 0)
+        if size:
+            self._held[owner] = size
+            if self._held_bytes > self._check_held_at:
+                self.measure()
+
+    def measure(self) -> None:
+        """Publish this gateway's use, and compare that of all gateways with the capacity."""
+        backlog, capacity = self.backlog, self.capacity
+        backlog.measure(monotonic())
+        used = self._held_bytes + backlog.size
+        # Freed memory stays in this process, so other gateways cannot have it before `tick`.
+        self._own.response_bytes = self._peak = max(self._peak, used)
+        used += sum(other.response_bytes for other in self._others)
+        self.is_full = used > capacity * 13 // 16
+        self.is_nearly_overflowing = used > capacity * 15 // 16
+        backlog.is_overflowing = used > capacity
+        backlog.check_at = backlog.size + capacity // 64
+        self._check_held_at = self._held_bytes + capacity // 64
+
+    def tick(self, now: float) -> None:
+        """Free memory if it is short, and resume what waits for it."""
+        if self.backlog.is_idle and not (self._peak or self._held or self.lists or self.is_full):
+            return
+        if now >= self._resize_at:
+            self._resize(now)
+        self.measure()
+        if self._excess() > 0:
+            self._make_room(now)
+        elif self._peak - self._held_bytes - self.backlog.size > self.capacity // 16:
+            self._return_freed()
+        self.lists.wake_first()
+        self.backlog.resume()
+
+    def _excess(self) -> int:
+        """Return by how much the published figures, the same for every gateway, exceed *full*."""
+        used = self._peak + sum(other.response_bytes for other in self._others)
+        return used - self.capacity * 13 // 16
+
+    def _make_room(self, now: float) -> None:
+        self.lists.make_room()
+        self._return_freed()
+        seconds = STALLED_SECONDS_MIN if self.is_nearly_overflowing else STALLED_SECONDS
+        if dropped := self.backlog.drop_stalled(now - seconds, self._excess()):
+            self._warn(
+                "memory for responses is short; dropped output that clients did not read",
+                clients=len(dropped),
+                bytes=sum(dropped),
+            )
+
+    def _return_freed(self) -> None:
+        peak, self._peak = self._peak, 0
+        self.measure()
+        if self._peak < peak:
+            return_to_kernel()
+
+    def _resize(self, now: float) -> None:
+        self._resize_at = now + RESIZE_SECONDS
+        self.capacity = self._read_capacity()
+        self.measure()

@@ -1,0 +1,29 @@
+"""The response memory of gateways, without a member around them."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+from trouped.actors.gateway.response_memory import ResponseMemory
+
+
+def shared_memories(gateways: int, capacity: int = 1 << 40) -> list[ResponseMemory]:
+    """Return the response memory of each gateway of a member."""
+    states: list[Any] = [
+        SimpleNamespace(response_bytes=0, list_queued_ns=0) for _ in range(gateways)
+    ]
+    return [
+        ResponseMemory(
+            lambda: capacity,
+            own,
+            [other for other in states if other is not own],
+            lambda text, **fields: None,
+        )
+        for own in states
+    ]
+
+
+def response_memory(capacity: int = 1 << 40) -> ResponseMemory:
+    """Return the response memory of a member's only gateway."""
+    return shared_memories(1, capacity)[0]

@@ -1,0 +1,274 @@
+"""Lists share the memory for responses: they take turns, and what can never fit is refused."""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from time import monotonic
+from typing import Any, Final
+
+import pytest
+
+from tests.support.actors.response_memory import shared_memories
+from tests.support.storage.database_driver import filled
+from trouped.actors.gateway import list_queue
+from trouped.actors.gateway.kv.scans import Scans
+from trouped.actors.gateway.response_memory import STALLED_SECONDS, ResponseMemory
+from trouped.api.header import HeaderWriter
+from trouped.api.json.codec import to_json
+from trouped.api.json.lists import range_texts, txn_texts
+from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
+from trouped.kv.errors import Code, Status
+from trouped.kv.write_reads import loaded_ranges
+from trouped.policy.memory import response_capacity
+from trouped.storage.read import range_pieces, reader, scan, windows
+
+KEYS: Final = 200
+VALUE_BYTES: Final = 1000
+CAPACITY: Final = 160 * VALUE_BYTES
+"""A list of 100 keys fits, but not two of them, and not one of all keys."""
+ALL: Final[dict[str, Any]] = {"key": b"k", "range_end": b"l"}
+BY_MOD: Final[dict[str, Any]] = {"sort_target": "MOD", "sort_order": "DESCEND"}
+
+
+class Caller:
+    """A fake call, whose response stays in the backlog until the test lets the client read."""
+
+    path = b"/etcdserverpb.KV/Range"
+    connection = None
+
+    def __init__(self, memory: ResponseMemory) -> None:
+        self._backlog = memory.backlog
+        self.closed = self.is_dropped = False
+        self.on_drain: Callable[[], None] | None = None
+        self.on_close: Callable[[], None] | None = None
+        self.pieces: list[bytes] = []
+        self.status: Status | None = None
+        self.unsent = 0
+
+    def reserve_capacity(self, size: int) -> bool:
+        return self._backlog.reserve(self, size, self.resume)
+
+    def resume(self) -> None:
+        if self.on_drain is not None:
+            self.on_drain()
+
+    def reply(self, message: Any) -> None:
+        self.closed = True
+        self.pieces = [message] if isinstance(message, bytes) else list(message)
+        self.unsent = sum(map(len, self.pieces))
+
+    def fail(self, status: Status) -> None:
+        self.closed, self.status = True, status
+
+    def unsent_bytes(self) -> int:
+        return self.unsent
+
+    def drop_output(self) -> None:
+        self.unsent, self.is_dropped = 0, True
+
+    @property
+    def keys(self) -> list[bytes]:
+        return [kv.key for kv in RangeResponse.FromString(b"".join(self.pieces)).kvs]
+
+
+class Member:
+    """Two gateways on one database and one event loop."""
+
+    def __init__(self, directory: Path) -> None:
+        self.driver = filled(directory)
+        self.driver.put(*(f"k{number:03}" for number in range(KEYS)), value=b"v" * VALUE_BYTES)
+        self.memories = shared_memories(2, CAPACITY)
+        self._due: deque[Callable[[], None]] = deque()
+        self.scans = [
+            Scans(self.driver.reader, HeaderWriter(1, 2), self._due.append, memory)
+            for memory in self.memories
+        ]
+        self._reads: list[Any] = []
+        self.callers: list[Caller] = []
+        self.peak = 0
+
+    def ask(self, request: RangeRequest | TxnRequest, gateway: int = 0) -> Caller:
+        caller: Any = Caller(self.memories[gateway])
+        scans = self.scans[gateway]
+        with self.driver.reader.view() as view:
+            if isinstance(request, TxnRequest):
+                scans.start_txn(caller, request, view)
+            else:
+                scans.start_range(caller, request, view, stream=False)
+        self._reads += (job.read for _, job in scans._jobs if job.read not in self._reads)
+        self.callers.append(caller)
+        return caller
+
+    def run(self, *, reading: bool = True, seconds: float = 0.0) -> None:
+        """Run until nothing is left to do, and note the true peak of the memory."""
+        for _ in range(2 * len(self.callers) + 2):
+            while self._due:
+                self._due.popleft()()
+                held = sum(read.held_bytes for read in self._reads)
+                self.peak = max(self.peak, held + sum(each.unsent for each in self.callers))
+            for caller in self.callers if reading else ():
+                caller.unsent = 0
+            for memory in self.memories:
+                memory.tick(monotonic() + seconds)
+
+
+@pytest.fixture
+def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Member]:
+    monkeypatch.setattr("trouped.actors.gateway.kv.scans.Call", Caller)
+    monkeypatch.setattr("trouped.actors.gateway.kv.scans.STEP_SECONDS", 0.0)
+    monkeypatch.setattr(scan, "STEP_SECONDS", 0.0)
+    monkeypatch.setattr(scan, "SHARE_SECONDS", 0.0)
+    monkeypatch.setattr(windows, "WINDOW_KEYS", 4)
+    monkeypatch.setattr(range_pieces, "BATCH_BYTES", 4 * VALUE_BYTES)
+    monkeypatch.setattr(range_pieces, "RUN_BYTES", 8 * VALUE_BYTES)
+    monkeypatch.setattr(list_queue, "SMALL_BYTES", 12 * VALUE_BYTES)
+    made = Member(tmp_path)
+    yield made
+    made.driver.close()
+
+
+def keys(numbers: range) -> list[bytes]:
+    return [b"k%03d" % number for number in numbers]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_concurrent_lists_are_all_served_within_the_capacity(member: Member, seed: int) -> None:
+    chance = random.Random(seed)
+    limits = [chance.choice((5, 40, 100)) for _ in range(12)]
+    callers = [member.ask(RangeRequest(**ALL, limit=n), chance.randrange(2)) for n in limits]
+
+    member.run()
+
+    assert [caller.keys for caller in callers] == [keys(range(limit)) for limit in limits]
+    assert member.peak < 1.1 * CAPACITY
+    assert not any(memory.is_full or memory.lists for memory in member.memories)
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        RangeRequest(**ALL),
+        RangeRequest(**ALL, **BY_MOD),
+        TxnRequest(success=[{"request_range": ALL | {"limit": 50}}] * 3),
+    ],
+    ids=["range", "sorted", "txn"],
+)
+def test_a_list_that_can_never_fit_is_refused(member: Member, request_: Any) -> None:
+    refused, served = member.ask(request_), member.ask(RangeRequest(**ALL, limit=100), 1)
+
+    member.run()
+
+    assert refused.status is not None
+    assert refused.status.code == Code.RESOURCE_EXHAUSTED
+    assert "at most 117 KiB; set a limit and read the range in pages" in refused.status.text
+    assert served.keys == keys(range(100))
+    assert member.peak < 1.1 * CAPACITY
+
+
+def test_a_sorted_range_keeps_little_more_than_its_limit(member: Member) -> None:
+    caller = member.ask(RangeRequest(**ALL, sort_order="DESCEND", limit=10))
+
+    member.run()
+
+    assert caller.keys == keys(range(KEYS - 1, KEYS - 11, -1))
+    assert RangeResponse.FromString(b"".join(caller.pieces)).more
+    assert member.peak < 50 * VALUE_BYTES
+
+
+def test_an_unread_response_delays_lists_but_not_pages_until_it_is_dropped(member: Member) -> None:
+    lazy = member.ask(RangeRequest(**ALL, limit=100))
+    member.run(reading=False, seconds=2 * STALLED_SECONDS)
+    waiting = member.ask(RangeRequest(**ALL, limit=100), 1)
+    member.run(reading=False)
+    page = member.ask(RangeRequest(**ALL, limit=8), 1)
+    member.run(reading=False)
+    assert (lazy.is_dropped, waiting.closed, page.closed) == (False, False, True)
+
+    page.unsent = 0
+    member.run(reading=False, seconds=2 * STALLED_SECONDS)
+
+    assert (lazy.is_dropped, waiting.keys) == (True, keys(range(100)))
+
+
+def test_a_cancelled_list_gives_up_its_turn_and_its_memory(member: Member) -> None:
+    member.ask(RangeRequest(**ALL, limit=100))
+    member.run(reading=False)
+    cancelled, last = (member.ask(RangeRequest(**ALL, limit=100)) for _ in range(2))
+    member.run(reading=False)
+
+    cancelled.closed = True
+    assert cancelled.on_close is not None
+    cancelled.on_close()
+    member.run()
+
+    assert (cancelled.pieces, last.keys) == ([], keys(range(100)))
+
+
+@pytest.mark.parametrize(
+    ("operation", "fits"),
+    [
+        ({"request_range": ALL | {"limit": 5}}, True),
+        ({"request_range": ALL | {"keys_only": True}}, True),
+        ({"request_range": ALL | {"revision": 10**6}}, True),
+        ({"request_delete_range": ALL}, True),
+        ({"request_range": ALL}, False),
+        ({"request_range": ALL | BY_MOD | {"limit": 5}}, False),
+        ({"request_delete_range": ALL | {"prev_kv": True}}, False),
+        ({"request_txn": {"compare": [ALL | {"target": "VALUE"}]}}, False),
+    ],
+)
+def test_a_write_proceeds_only_if_what_it_reads_fits(
+    member: Member, operation: dict[str, Any], fits: bool
+) -> None:
+    ranges = loaded_ranges(TxnRequest(failure=[operation]))
+    reads = TxnRequest(success=[{"request_range": each} for each in ranges])
+    caller: Any = Caller(member.memories[0])
+    written: list[bool] = []
+
+    with member.driver.reader.view() as view:
+        member.scans[0].start_measuring(caller, reads, view, lambda: written.append(True))
+    member.run()
+
+    assert (bool(written), caller.status is None) == (fits, fits)
+
+
+def test_a_large_txn_of_single_keys_is_left_to_a_scan(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reader, "TXN_BYTES_MAX", 10 * VALUE_BYTES)
+    gets = [{"request_range": {"key": key}} for key in keys(range(20))]
+
+    with member.driver.reader.view() as view:
+        assert view.txn(TxnRequest(success=gets[:8])) is not None
+        assert view.txn(TxnRequest(success=gets)) is None
+
+
+def test_the_json_of_a_list_in_pieces_is_that_of_the_whole(member: Member) -> None:
+    ranges = [ALL | {"limit": 30}, {"key": b"none"}, ALL | {"count_only": True}, {"key": b"k001"}]
+    never = {"key": b"k000", "result": "EQUAL", "target": "VERSION", "version": 9}
+    operations = [{"request_range": each} for each in ranges]
+    listed = member.ask(RangeRequest(**ALL, limit=70))
+    txns = [
+        member.ask(TxnRequest(success=operations)),
+        member.ask(TxnRequest(compare=[never], failure=operations[::-1])),
+    ]
+
+    member.run()
+
+    whole = RangeResponse.FromString(b"".join(listed.pieces))
+    assert "".join(range_texts(listed.pieces)) == to_json(whole)
+    for txn in txns:
+        assert "".join(txn_texts(txn.pieces)) == to_json(
+            TxnResponse.FromString(b"".join(txn.pieces))
+        )
+
+
+@pytest.mark.parametrize(
+    ("memory_mib", "gateways", "capacity_mib"),
+    [(512, 2, 217), (512, 4, 149), (128, 2, 16), (8192, 8, 6541)],
+)
+def test_the_capacity_follows_the_memory(memory_mib: int, gateways: int, capacity_mib: int) -> None:
+    assert response_capacity(memory_mib << 20, gateways) >> 20 == capacity_mib
