@@ -40,7 +40,7 @@ def key(run_dir: Path) -> str:
 def validate(verb: str, target: str, options: Mapping[str, Any]) -> dict[str, Any]:
     """Return a request as the audit log shows it. Raises InvalidFaultError."""
     if verb not in VERBS:
-        raise InvalidFaultError(f"verb must be one of {', '.join(VERBS)}")
+        raise InvalidFaultError(f"verb must be one of {', '.join(VERBS)}, not {verb!r:.40}")
     check_name("target", target)
     if verb in CLIENTS:
         try:
