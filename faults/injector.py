@@ -8,7 +8,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from trouped.base.fault_ledger import LedgerError, new_id
 from trouped.faults import audit
 from trouped.faults.audit import Origin
 from trouped.faults.clients import injection, spec
@@ -18,6 +17,7 @@ from trouped.faults.verbs import CLIENTS, EDGES, LINKS, PEERS, REPAIRS, SUPERVIS
 from trouped.faults.verbs import VERBS as VERBS
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.peek import ask_actor
+from trouped.transport.local.fault_ledger import LedgerError, new_id
 from trouped.transport.local.run_directory import KEY_FILE as KEY_FILE
 from trouped.transport.shm.table import Cell
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from trouped.base import fault_ledger
 from trouped.faults.clients.rules import Rules
 from trouped.observe.member_view import MemberView, ObserveError
+from trouped.transport.local import fault_ledger
 from trouped.transport.local.run_directory import KEY_FILE
 
 

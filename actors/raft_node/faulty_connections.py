@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from trouped.actors.raft_node.peer_connections import Owner, PeerConnections
-from trouped.base.fault_ledger import Ledger
+from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.peers.faults import Fault, Faults
 from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.outbox import Outbox

@@ -28,12 +28,12 @@ from trouped.actors.runtime.instrumentation import FLUSH_TAG as FLUSH_TAG
 from trouped.actors.runtime.instrumentation import TICK_TAG as TICK_TAG
 from trouped.actors.runtime.tap import described
 from trouped.actors.wire import codec, neighbours
-from trouped.base.fault_ledger import Ledger
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
 from trouped.storage.maintenance.failed_sync import note_failed_sync
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import ControlServer, Handler
+from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.local.log import Logger
 from trouped.transport.local.mailbox import Flush, Mailbox, Tick
 from trouped.transport.local.run_directory import SHM_FILE

@@ -33,8 +33,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from trouped.base.fault_ledger import Entry, open_entry
 from trouped.base.records import frozen
+from trouped.transport.local.fault_ledger import Entry, open_entry
 
 FILE: Final = "failpoints"
 TERMS_FILE: Final = "failpoints.json"

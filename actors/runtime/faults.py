@@ -5,8 +5,8 @@ queued in its mailbox as a Fault message. Faults that affect the messages betwee
 implemented in transport.local.edge_faults.
 
 Every fault expires. Its duration is the request's `for` field, in seconds and at most
-FOR_SECONDS_MAX, or FOR_SECONDS by default. Each is recorded in the ledger under the request's `id`,
-where its hits are counted (base/fault_ledger.py). It ends early if the actor's process does.
+FOR_SECONDS_MAX, or FOR_SECONDS by default. It ends early if the actor's process does. Its hits are
+counted in the ledger, under the request's `id` (transport/local/fault_ledger.py).
 """
 
 from __future__ import annotations
@@ -22,7 +22,6 @@ from typing import Any, Final, Protocol
 from trouped.actors.messages import Noise
 from trouped.actors.runtime.instrumentation import FLUSH_TAG, Observer
 from trouped.actors.wire import WIRE
-from trouped.base.fault_ledger import REPLACED, Entry, Ledger, LedgerError
 from trouped.base.records import message
 from trouped.faults.verbs import (
     DELAY_SECONDS_MAX,
@@ -32,6 +31,7 @@ from trouped.faults.verbs import (
     SLOW_SECONDS_MAX,
 )
 from trouped.transport.local.edge_faults import VERBS, EdgeFaults, Rule
+from trouped.transport.local.fault_ledger import REPLACED, Entry, Ledger, LedgerError
 from trouped.transport.local.streams import Links
 
 FOR_SECONDS: Final = 10.0

@@ -52,13 +52,13 @@ from trouped.actors.shared.transport_state import PeerStatus, TransportStateWrit
 from trouped.actors.transport import link_faults
 from trouped.actors.transport.debug_service import DebugService
 from trouped.actors.transport.joins import Joins
-from trouped.base.fault_ledger import Ledger
 from trouped.base.records import replaced
 from trouped.storage.db.database import exists
 from trouped.storage.fs.failures import LostDataError
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import Handler
+from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.peers.debug_relay import DebugRelay
 from trouped.transport.peers.faults import Faults

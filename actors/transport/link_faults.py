@@ -11,9 +11,9 @@ from functools import partial
 from typing import Any
 
 from trouped.actors.runtime.faults import REFUSED, BadFaultError, number_of, seconds_of
-from trouped.base.fault_ledger import LedgerError, new_id
 from trouped.faults.verbs import DELAY_SECONDS_MAX
 from trouped.transport.local.control import Handler
+from trouped.transport.local.fault_ledger import LedgerError, new_id
 from trouped.transport.peers.faults import VERBS
 from trouped.transport.peers.manager import Peers
 

@@ -17,10 +17,10 @@ import time
 from pathlib import Path
 from typing import Final
 
-from trouped.base.fault_ledger import ON_REQUEST, Ledger, Record
 from trouped.base.records import frozen, replaced
 from trouped.faults.clients.spec import ClientFault, parse
 from trouped.observe.member_view import ObserveError
+from trouped.transport.local.fault_ledger import ON_REQUEST, Ledger, Record
 
 RULES_MAX: Final = 64
 _STAMP_BYTES: Final = 8

@@ -8,7 +8,7 @@ object; an absent or empty file means a healthy disk:
     {"write_errno": 28}       every write to the Raft log fails with this error (28 is ENOSPC)
     {"growth_errno": 28}      every write that extends a file fails, as on a full disk
     {"actor": "snapshotter"}  combined with the others: only this actor is affected
-    {"entry": "PATH"}         combined with the others: the ledger's entry that counts the hits
+    {"hits": "PATH"}          combined with the others: this file's first 8 bytes count the hits
 
 As on a real full disk, allocated space can still be written, and removing a file frees its space.
 This lets the applier's ballast file work. Here the freed space is available only to the process
@@ -24,19 +24,21 @@ from __future__ import annotations
 import errno
 import json
 import os
+import struct
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
 import apsw
 
-from trouped.base.fault_ledger import open_entry
 from trouped.storage.fs.files import ACTOR_VARIABLE, OsFiles
 
 BLOCK_BYTES: Final = 512
 """The unit of st_blocks."""
+_HITS: Final = struct.Struct("Q")
 
 
 class FaultyDisk:
@@ -100,8 +102,10 @@ class FaultyDisk:
 
 
 def _hit(faults: dict[str, Any]) -> None:
-    if "entry" in faults and (entry := open_entry(Path(faults["entry"]))):
-        entry.hit()
+    if "hits" in faults:
+        with suppress(FileNotFoundError), open(faults["hits"], "r+b", buffering=0) as file:
+            (hits,) = _HITS.unpack(file.read(_HITS.size))
+            os.pwrite(file.fileno(), _HITS.pack(hits + 1), 0)
 
 
 @cache

@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from trouped.actors.runtime.faults import REFUSED, BadFaultError, number_of, seconds_of
-from trouped.base.fault_ledger import ON_REQUEST, REPLACED, Entry, Ledger, LedgerError
 from trouped.faults.verbs import FOR_SECONDS_MAX
 from trouped.supervisor.faults import pidfd
+from trouped.transport.local.fault_ledger import ON_REQUEST, REPLACED, Entry, Ledger, LedgerError
 
 DISK_FILE: Final = "disk-faults"
 """The file in the run directory that describes the current disk fault to storage.fs.faults."""
@@ -208,7 +208,7 @@ class SupervisorFaults:
         """Replace the current disk fault."""
         with self._lock:
             new = self._disk.with_suffix(".new")
-            new.write_text(json.dumps(order | {"entry": str(entry.path)}))
+            new.write_text(json.dumps(order | {"hits": str(entry.path)}))
             new.rename(self._disk)
             if self._disk_entry is not None:
                 self._disk_entry.end(REPLACED)

@@ -5,9 +5,9 @@ incoming ones, so a cut can be one-way. A pause holds outgoing messages in the s
 most one election timeout. Only a pause affects the DEBUG lane, so that a member that is cut off can
 still be watched and healed from the status page of another.
 
-The faults are entries of the ledger (base/fault_ledger.py), one for each peer. The transport
-applies them to its ZeroMQ links, and the raft node to its direct connections, so they outlast a
-restart of either. Without faults, the only overhead is a check that the table is empty.
+The faults are entries of the ledger (transport/local/fault_ledger.py), one for each peer. The
+transport applies them to its ZeroMQ links, and the raft node to its direct connections, so they
+outlast a restart of either. Without faults, the only overhead is a check that the table is empty.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, Final
 
-from trouped.base.fault_ledger import REPLACED, Entry, Ledger, Record, open_entry
 from trouped.base.records import frozen
+from trouped.transport.local.fault_ledger import REPLACED, Entry, Ledger, Record, open_entry
 
 VERBS: Final = ("cut", "pause", "delay", "drop", "duplicate")
 

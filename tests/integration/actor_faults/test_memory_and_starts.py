@@ -17,13 +17,13 @@ from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.supervisor.toys import eventually
 from tests.support.timing import TimingError, wait_in_time
 from trouped.actors.runtime.faults import ActorFaults, hold_memory
-from trouped.base.fault_ledger import Ledger
 from trouped.faults.injector import inject
 from trouped.faults.verbs import HOG_BYTES_MAX
 from trouped.observe.member_view import ObserveError
 from trouped.pytest_trouped.client import CallError, Client
 from trouped.pytest_trouped.member import Member, MemberError
 from trouped.supervisor.faults.injection import SupervisorFaults
+from trouped.transport.local.fault_ledger import Ledger
 
 PAGE = os.sysconf("SC_PAGESIZE")
 MEBIBYTE = 1 << 20

@@ -13,7 +13,7 @@ from trouped.faults.injector import inject
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.faults import Faults
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")
@@ -49,7 +49,6 @@ def test_raft_stays_on_its_direct_connections_during_faults(cluster: Cluster) ->
     faults.heal()
 
 
-@pytest.mark.long
 def test_injected_cut_blocks_open_connections_and_outlasts_restarts(cluster: Cluster) -> None:
     wait_joined(cluster)
     leader = cluster.leader()

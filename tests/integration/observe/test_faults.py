@@ -23,7 +23,6 @@ from trouped.actors.messages import Apply
 from trouped.actors.runtime.faults import ActorFaults, InjectedFaultError
 from trouped.actors.runtime.instrumentation import FLUSH_TAG
 from trouped.actors.wire import WIRE
-from trouped.base.fault_ledger import Ledger
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
@@ -32,6 +31,7 @@ from trouped.observe.member_view import MemberView, ObserveError, is_stopped
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.faults.injection import SupervisorFaults
+from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.local.run_directory import find_run_directory
 from trouped.transport.shm.table import Cell
 

@@ -13,8 +13,8 @@ from typing import Any, Final, Self
 
 from tests.support.readable import readable
 from tests.support.stopwatch import Stopwatch
-from trouped.base.fault_ledger import Ledger
 from trouped.pytest_trouped.member import free_port
+from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.faults import Faults
 from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings, Received

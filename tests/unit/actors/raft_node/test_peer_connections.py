@@ -16,8 +16,8 @@ from tests.support.actors.shm import make_shm
 from trouped.actors.metrics.layout import PEER_SLOTS, DirectMetric
 from trouped.actors.raft_node.faulty_connections import FaultyConnections
 from trouped.actors.raft_node.peer_connections import PeerConnections
-from trouped.base import fault_ledger
-from trouped.base.fault_ledger import Ledger
+from trouped.transport.local import fault_ledger
+from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.faults import Faults
 from trouped.transport.peers.lanes import Lane

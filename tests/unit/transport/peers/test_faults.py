@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.transport.peers_world import World
-from trouped.base.fault_ledger import Ledger
+from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.peers.faults import Faults
 from trouped.transport.peers.lanes import Lane
 

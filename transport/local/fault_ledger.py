@@ -34,7 +34,10 @@ _STAMP: Final = "changed"
 _STAMP_BYTES: Final = 8
 _REASON_BYTES: Final = 112
 _STATE: Final = struct.Struct(f"Qd{_REASON_BYTES}s")
-"""The hits, the time at which the fault ends, and the reason if it has ended early."""
+"""The hits, the time at which the fault ends, and the reason if it has ended early.
+
+The hits come first, because storage/fs/faults.py counts them without this module.
+"""
 
 
 class LedgerError(Exception):

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from trouped.base import fault_ledger
-from trouped.base.fault_ledger import Entry, Ledger, LedgerError
+from trouped.transport.local import fault_ledger
+from trouped.transport.local.fault_ledger import Entry, Ledger, LedgerError
 
 
 def test_hits_and_the_first_reason_for_an_early_end_are_shared(tmp_path: Path) -> None:
