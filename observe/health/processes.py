@@ -14,11 +14,13 @@ HUNG_SECONDS: Final = 2.0
 BACKGROUND_SECONDS: Final = 10.0
 """The same for the other actors, which work in longer steps and at a lower priority."""
 BACKLOG_SECONDS: Final = 1.0
+UNREAD_SECONDS: Final = 3.0
 CRASH_LOOP_EXITS: Final = 5
 THROTTLED_SHARE: Final = 0.25
 THROTTLED_PERIODS_MIN: Final = 10
 MEMORY_SHARE: Final = 0.9
 _ESSENTIAL: Final = ("raft-node", "applier")
+_WAITS_FOR: Final = {"D": ", and waits for the disk", "t": ", and a tracer holds it"}
 _EFFECTS: Final = {
     "gateway": "Requests on some connections to {name} hang or fail",
     "lessor": "Leases are neither renewed nor expired while {name} leads",
@@ -83,7 +85,9 @@ def _effect(member: Member, actor: str) -> str:
 def _outage(member: Member, actor: str, kind: Kind, *texts: str) -> Finding:
     """Return a finding about an actor that does not work. `texts` are brief, cause and remedy."""
     is_essential = _is_essential(member, actor)
-    severity = Severity.CRITICAL if is_essential else Severity.WARNING
+    # A member that has just started may take long steps to catch up.
+    is_expected = kind is Kind.ACTOR_STUCK and not member.is_settled
+    severity = Severity.CRITICAL if is_essential and not is_expected else Severity.WARNING
     brief, cause, remedy = texts
     effect = _effect(member, actor)
     stops_raft = actor == "raft-node"
@@ -94,10 +98,9 @@ def _outage(member: Member, actor: str, kind: Kind, *texts: str) -> Finding:
 
 def _stall(member: Member, actor: dict[str, Any]) -> Finding | None:
     name, process = actor["name"], actor.get("process_state", "")
-    whose = f"{member.name}'s {name}"
     # A tracer stops a process for a moment at each system call, so only a signal counts as frozen.
     if actor["state"] == "frozen" and process != "t":
-        cause = f"{whose} (pid {actor['pid']}) is frozen by a signal"
+        cause = f"{member.name}'s {name} (pid {actor['pid']}) is frozen by a signal"
         remedy = f"Run `kill -CONT {actor['pid']}` there, or wait for the watchdog to restart it."
         return _outage(member, name, Kind.ACTOR_FROZEN, f"{name} frozen", cause, remedy)
     # The start of a sync stays in shared memory until the next raft node has replayed its log.
@@ -106,13 +109,26 @@ def _stall(member: Member, actor: dict[str, Any]) -> Finding | None:
         cause = f"{member.name}'s Raft log sync has taken {seconds(member.raft['sync_seconds'])}"
         remedy = "Check its disk with `dmesg` and `iostat -x 1`. Stop the member if the disk hangs."
         return _outage(member, name, Kind.DISK_HUNG, "disk hangs", cause, remedy)
-    is_full = member.vitals.get("disk", {}).get("is_full")  # the actor then waits for space
-    if actor["doing_seconds"] >= _limit(name, HUNG_SECONDS) and not is_full:
-        cause = f"{whose} has spent {seconds(actor['doing_seconds'])} in {actor['doing']}"
-        cause += {"D": ", and waits for the disk", "t": ", and a tracer holds it"}.get(process, "")
-        remedy = f"See `troupectl peek {name}`, and check the member's disk with `iostat -x 1`."
-        return _outage(member, name, Kind.ACTOR_STUCK, f"{name} stuck", cause, remedy)
-    return None
+    if member.vitals.get("disk", {}).get("is_full"):  # the actor then waits for space
+        return None
+    return _stuck(member, actor)
+
+
+def _stuck(member: Member, actor: dict[str, Any]) -> Finding | None:
+    """Check whether an actor is caught in one message, or takes none from its mailbox."""
+    name, waited = actor["name"], actor["oldest_seconds"]
+    if name == "applier":  # under load, the senders' recorders soon lose the oldest message
+        waited = max(waited, member.vitals.get("behind_seconds", 0))
+    is_idle = actor["mailbox_depth"] and not (actor["handled_per_second"] or actor["doing"])
+    if actor["doing_seconds"] >= _limit(name, HUNG_SECONDS):
+        cause = f"has spent {seconds(actor['doing_seconds'])} in {actor['doing']}"
+    elif is_idle and waited >= _limit(name, UNREAD_SECONDS) and actor["state"] != "starting":
+        cause = f"handles no messages, although {actor['mailbox_depth']} wait in its mailbox"
+    else:
+        return None
+    cause = f"{member.name}'s {name} {cause}{_WAITS_FOR.get(actor.get('process_state', ''), '')}"
+    remedy = f"See `troupectl peek {name}`, and check the member's disk with `iostat -x 1`."
+    return _outage(member, name, Kind.ACTOR_STUCK, f"{name} stuck", cause, remedy)
 
 
 def _last_exit(member: Member, actor: str) -> dict[str, Any]:

@@ -67,7 +67,7 @@ def _healthy(name: str, names: list[str]) -> dict[str, Any]:
     peers = [other for other in names if other != name]
     actor = {"state": "running", "process_state": "S", "pid": 7, "restarts": 0, "used": 0}
     actor |= {"period": 30, "last_exit": "", "doing": "", "doing_seconds": 0}
-    actor |= {"oldest_seconds": 0, "mailbox_depth": 0}
+    actor |= {"oldest_seconds": 0, "mailbox_depth": 0, "handled_per_second": 0}
     raft = {"role": "leader" if name == "m1" else "follower", "leader": "m1", "term": 2, "lag": {}}
     raft |= {"revision": 5, "commit_index": 9, "applied_index": 9, "sync_seconds": 0}
     disk = {"is_full": False, "is_log_blocked": False, "seconds": 10, "syncs": 900}

@@ -62,6 +62,14 @@ def test_member_with_a_frozen_applier_does_not_serve(three: Figures) -> None:
     assert three.report()["serving"] == 2
 
 
+def test_applier_that_takes_no_messages_is_stuck_rather_than_slow(three: Figures) -> None:
+    three.actor("m2", "applier").update(mailbox_depth=60, oldest_seconds=3, handled_per_second=9)
+    assert three.findings() == ["warning actor-backlog m2"]
+
+    three.actor("m2", "applier")["handled_per_second"] = 0
+    assert three.findings() == ["critical actor-stuck m2"]
+
+
 def test_frozen_gateway_is_critical_only_without_another(three: Figures) -> None:
     three.actor("m2", "gateway-0").update(state="frozen", process_state="T")
     assert three.findings() == ["warning actor-frozen m2"]
