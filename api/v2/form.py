@@ -21,6 +21,8 @@ UINT64_MAX: Final = (1 << 64) - 1
 PARAMETERS_MAX: Final = 10_000
 """The limit on parameters in one query string or form, as in recent Go releases."""
 _VALUE: Final = frozenset((b"value",))
+_UNESCAPED_AT_ONCE: Final = 1 << 16
+"""Bounds the memory of `unquote_to_bytes`, which takes about 200 bytes per escape."""
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2}).{0,2}", re.DOTALL)
 
 
@@ -157,4 +159,11 @@ def _add_fields(fields: dict[bytes, bytes], text: bytes) -> V2Error | None:
 
 
 def _unescaped(text: bytes) -> bytes:
-    return unquote_to_bytes(text.replace(b"+", b" "))
+    text = text.replace(b"+", b" ")
+    if len(text) <= _UNESCAPED_AT_ONCE:
+        return unquote_to_bytes(text)
+    parts, start = [], 0
+    while (end := text.find(b"%", start + _UNESCAPED_AT_ONCE)) >= 0:
+        parts.append(unquote_to_bytes(text[start:end]))
+        start = end
+    return b"".join((*parts, unquote_to_bytes(text[start:])))

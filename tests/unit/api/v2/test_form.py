@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import tracemalloc
 from types import SimpleNamespace
 from typing import Any
 
@@ -17,6 +18,18 @@ FORM = {"content-type": "application/x-www-form-urlencoded; charset=utf-8"}
 def read(query: str = "", body: bytes = b"", method: str = "PUT", **more: Any) -> Parameters:
     request = SimpleNamespace(method=method, query_string=query, body=body, headers=FORM | more)
     return read_parameters(request)  # type: ignore[arg-type]
+
+
+def test_a_value_of_many_escapes_is_decoded_in_little_memory() -> None:
+    body = b"value=" + b"a%3C+" * 100_000
+    tracemalloc.start()
+    try:
+        found, (_, peak) = read(body=body), tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert found.value == b"a< " * 100_000
+    assert peak < 12 * len(body)
 
 
 def test_the_body_takes_precedence_and_the_first_value_wins() -> None:
