@@ -23,4 +23,4 @@ def response_capacity(memory_bytes: int, gateways: int) -> int:
     member that has nothing to spare must still serve pages. A `memory_bytes` of 0 means unknown.
     """
     memory_bytes = memory_bytes or UNKNOWN_BYTES
-    return max((memory_bytes - needed_bytes(gateways)) * 85 // 100, memory_bytes // 8)
+    return max((memory_bytes - needed_bytes(gateways)) * 80 // 100, memory_bytes // 8)

@@ -98,7 +98,8 @@ class ListQueue:
 
     def wait(self, read: ListRead, wake: Callable[[], None]) -> None:
         """Call `wake` once, when `may_step` is worth asking again."""
-        self._wakes[read] = wake
+        if read in self._queue:
+            self._wakes[read] = wake
 
     def stepped(self, read: ListRead) -> bool:
         """Account for a list's last step. Return False if the list can never fit."""

@@ -1,7 +1,7 @@
 """No read makes the kernel kill a process of a member in the manifest's 512 MiB.
 
-`pytest -s` prints the peak memory of each test. The slow variant has a store near the default quota,
-and four gateways.
+`pytest -s` prints the peak memory of each test. The slow variant has a store near the default
+quota, and four gateways.
 """
 
 from __future__ import annotations
@@ -157,7 +157,7 @@ def test_a_write_that_would_read_too_much_is_refused(member: Member) -> None:
         answer = ask(member, request)
         assert (answer.code, "nothing was written" in answer.text) == ("RESOURCE_EXHAUSTED", True)
     assert ask(member, pb.RangeRequest(key=b"written")).message.count == 0
-    assert len(ask(member, put_and_list(12)).message.responses[1].response_range.kvs) == 12
+    assert len(ask(member, put_and_list(10)).message.responses[1].response_range.kvs) == 10
 
 
 def test_concurrent_lists_take_turns(member: Member) -> None:

@@ -268,7 +268,7 @@ def test_the_json_of_a_list_in_pieces_is_that_of_the_whole(member: Member) -> No
 
 @pytest.mark.parametrize(
     ("memory_mib", "gateways", "capacity_mib"),
-    [(512, 2, 217), (512, 4, 149), (128, 2, 16), (8192, 8, 6541)],
+    [(512, 2, 204), (512, 4, 140), (128, 2, 16), (8192, 8, 6156)],
 )
 def test_the_capacity_follows_the_memory(memory_mib: int, gateways: int, capacity_mib: int) -> None:
     assert response_capacity(memory_mib << 20, gateways) >> 20 == capacity_mib
