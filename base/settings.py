@@ -420,7 +420,7 @@ class Settings(Generic[U]):
         "false",
         "Serve /debug/* on --listen-metrics-urls to unauthenticated clients, even when "
         "authentication or client certificates are required. Exposes the command line (without "
-        "secrets), member addresses, lease IDs, message metadata and crash reports to every "
+        "secrets), addresses, user names, lease IDs, message metadata and crash reports to every "
         "client of those URLs; never keys or values.",
     )
     audit_log: str = flag(

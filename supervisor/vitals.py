@@ -208,12 +208,14 @@ class SupervisorVitals:
         if not self._config.enable_faults:
             return []
         from trouped.faults.listing import active
-        from trouped.observe.member_view import MemberView
+        from trouped.observe.member_view import MemberView, ObserveError
 
-        return [
-            {field: fault[field] for field in ("verb", "target", "hits", "seconds_left")}
-            for fault in active(MemberView(self._run_dir, self._shm))
-        ]
+        try:
+            faults = active(MemberView(self._run_dir, self._shm))
+        except ObserveError as error:
+            raise RuntimeError(str(error)) from None  # which the control server reports
+        fields = ("verb", "target", "hits", "seconds_left")
+        return [{field: fault[field] for field in fields} for fault in faults]
 
     def _metric(self, actor: str, slot: int) -> int:
         return self._shm.get(actor, Cell.METRICS + slot)

@@ -16,7 +16,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from trouped.base.demo_switches import VARIABLE, DemoSwitches
 from trouped.base.page_address import PATH
 from trouped.base.redaction import escaped
 from trouped.cli.demo.load import PREFIX, plaintext_config, run_load, why_not_serving
@@ -24,6 +23,7 @@ from trouped.cli.etcdctl.config import DEFAULT_PORT
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.output import warn
 from trouped.faults import injector
+from trouped.faults.demo_switches import VARIABLE, DemoSwitches
 from trouped.net.client.config import ClientConfig
 from trouped.supervisor.local.cluster import ClusterError, LocalClusterMember, local_cluster
 from trouped.supervisor.local.member import MemberError

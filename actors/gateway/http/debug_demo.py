@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from trouped.actors.gateway.http.debug_faults import InvalidFaultError
-from trouped.base.demo_switches import VARIABLE, DemoSwitches
+from trouped.faults.demo_switches import VARIABLE, DemoSwitches
 
 
 def members() -> dict[str, Any]:
