@@ -111,6 +111,7 @@ class Figures:
         links = peers.rows(peers.samples(view), peers.samples(before.view), seconds)
         figures = {
             "version": view.info["version"],
+            "time": round(time.time(), 3),
             "epoch_ns": time.time_ns() - time.monotonic_ns(),
             "seconds": round(seconds, 3),
             "supervisor": "running" if tree else "silent",

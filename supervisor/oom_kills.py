@@ -16,8 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.base.records import frozen
-from trouped.observe import units
-from trouped.observe.cgroup import Cgroup
+from trouped.transport.local.cgroup import Cgroup
 
 POLL_SECONDS: Final = 0.25
 _SIGKILL_BIT: Final = 1 << signal.SIGKILL - 1
@@ -34,6 +33,8 @@ class OomKill:
     @property
     def advice(self) -> str:
         """What to do about it."""
+        from trouped.observe import units  # imported late, to keep it out of the startup
+
         if self.limit_bytes:
             return f"raise the memory limit of {units.size(self.limit_bytes)}"
         return "free memory on the machine, or add some"

@@ -33,7 +33,6 @@ from trouped.actors.peering.admission import REMOVED_EXIT_CODE
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
-from trouped.observe.cgroup import Cgroup
 from trouped.supervisor.faults.injection import SupervisorFaults
 from trouped.supervisor.load_history import LoadHistory
 from trouped.supervisor.logs.crash_record import ExitRecord, describe_decision
@@ -59,6 +58,7 @@ from trouped.supervisor.tree import MESSAGE_NAMES
 from trouped.supervisor.vitals import SupervisorVitals
 from trouped.supervisor.watchdog import StuckDetector
 from trouped.transport.local.address import mailbox_address
+from trouped.transport.local.cgroup import Cgroup
 from trouped.transport.local.control import ControlClient, ControlServer
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.shm.table import Cell, SharedTable, State

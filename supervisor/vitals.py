@@ -21,7 +21,7 @@ from trouped.actors.shared.transport_state import TransportState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.redaction import HIDDEN, redact_flag
 from trouped.base.settings import SETTINGS
-from trouped.observe.cgroup import Cgroup, CgroupUsage
+from trouped.transport.local.cgroup import Cgroup, CgroupUsage
 from trouped.transport.shm.table import Cell, SharedTable, State
 
 if TYPE_CHECKING:

@@ -20,8 +20,8 @@ from trouped.actors.shared.gateway_state import GatewayState, GatewayStateWriter
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.token_factory import tokens_of
-from trouped.observe.cgroup import usable_memory_bytes
 from trouped.policy.memory import response_capacity
+from trouped.transport.local.cgroup import usable_memory_bytes
 
 
 class Resources:

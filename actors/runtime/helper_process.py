@@ -9,7 +9,7 @@ from typing import IO, Final
 from weakref import WeakKeyDictionary
 
 from trouped.observe import units
-from trouped.observe.cgroup import Cgroup
+from trouped.transport.local.cgroup import Cgroup
 
 _CGROUP: Final = Cgroup()
 _OOM_KILLS_AT_START: Final[WeakKeyDictionary[Popen[bytes], int]] = WeakKeyDictionary()

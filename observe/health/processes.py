@@ -16,11 +16,13 @@ BACKGROUND_SECONDS: Final = 10.0
 BACKLOG_SECONDS: Final = 1.0
 UNREAD_SECONDS: Final = 3.0
 CRASH_LOOP_EXITS: Final = 5
+KILLED_SECONDS: Final = 30.0
 THROTTLED_SHARE: Final = 0.25
 THROTTLED_PERIODS_MIN: Final = 10
 MEMORY_SHARE: Final = 0.9
 _ESSENTIAL: Final = ("raft-node", "applier")
 _WAITS_FOR: Final = {"D": ", and waits for the disk", "t": ", and a tracer holds it"}
+_MORE_MEMORY: Final = "Give the member more memory. `troupectl top` shows each actor's share."
 _EFFECTS: Final = {
     "gateway": "Requests on some connections to {name} hang or fail",
     "lessor": "Leases are neither renewed nor expired while {name} leads",
@@ -48,6 +50,7 @@ def check(member: Member) -> Iterator[Finding]:
             yield _restarts(member, actor)
         if not stalls[name] and actor["oldest_seconds"] >= _limit(name, BACKLOG_SECONDS):
             yield _backlog(member, actor)
+    yield from _other_kills(member)
     if member.is_starting:
         remedy = "Wait. If it does not become ready, its log says why."
         yield _in_transit(member, Kind.MEMBER_STARTING, "starting", remedy)
@@ -152,8 +155,7 @@ def _restarts(member: Member, actor: dict[str, Any]) -> Finding:
     kind, brief, why = Kind.ACTOR_RESTARTED, f"{name} restarted", actor["last_exit"]
     remedy = "`troupectl crash show` has the details."
     if exited.get("out_of_memory"):
-        kind, brief = Kind.OUT_OF_MEMORY, "out of memory"
-        remedy = "Raise the container's memory limit."
+        kind, brief, remedy = Kind.OUT_OF_MEMORY, "out of memory", _MORE_MEMORY
     elif stuck := exited.get("stuck"):
         where = "frozen or stuck" if stuck["doing"] == "nothing" else f"stuck in {stuck['doing']}"
         why = f"it was {where} for {seconds(stuck['seconds'])}"
@@ -162,6 +164,18 @@ def _restarts(member: Member, actor: dict[str, Any]) -> Finding:
         return _outage(member, name, kind, brief, cause, remedy)
     effect = f"Requests through {member.name} may have paused or failed"
     return Finding(kind, Severity.WARNING, member.name, brief, effect, cause, remedy)
+
+
+def _other_kills(member: Member) -> Iterator[Finding]:
+    """Report the kernel's last recent kill of a process that is no actor, such as the zygote."""
+    for event in reversed(member.figures["events"]):
+        is_other = event.get("out_of_memory") and event["actor"] not in member.actors
+        if is_other and 0 <= member.figures["time"] - event["ts"] < KILLED_SECONDS:
+            effect = f"{member.name}'s actors, backups or other jobs may be interrupted"
+            cause = f"a process of {member.name} was {event['reason']}"
+            texts = "out of memory", effect, cause, _MORE_MEMORY
+            yield Finding(Kind.OUT_OF_MEMORY, Severity.WARNING, member.name, *texts)
+            return
 
 
 def _backlog(member: Member, actor: dict[str, Any]) -> Finding:
@@ -216,5 +230,5 @@ def _limits(member: Member) -> Iterator[Finding]:
             brief="memory low",
             effect=f"The kernel may kill {name}'s actors, which breaks connections",
             cause=f"{name} uses {size(used)} of its memory limit of {size(limit)}",
-            remedy="Raise the container's memory limit. `troupectl top` shows each actor's share.",
+            remedy=_MORE_MEMORY,
         )

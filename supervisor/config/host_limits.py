@@ -6,8 +6,8 @@ import os
 from pathlib import Path
 from typing import Final
 
-from trouped.observe.cgroup import SLASH, Cgroup
-from trouped.observe.cgroup import usable_memory_bytes as usable_memory_bytes
+from trouped.transport.local.cgroup import SLASH, Cgroup
+from trouped.transport.local.cgroup import usable_memory_bytes as usable_memory_bytes
 
 GATEWAYS_MAX: Final = 8
 """The upper limit for the default number of gateways.

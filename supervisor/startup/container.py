@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from trouped.observe import units
 from trouped.policy.memory import needed_bytes
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
@@ -59,6 +58,8 @@ def warn_if_memory_is_short(config: Config, memory_bytes: int, sink: LogSink) ->
     """Log a warning if the member has less memory than it needs under load. 0 means unknown."""
     gateways = config.gateways + config.standby_gateways
     if 0 < memory_bytes < (needed := needed_bytes(gateways)):
+        from trouped.observe import units  # imported late, to keep it out of the startup
+
         fewer = ", or lower --gateways" if config.gateways > 1 else ""
         sink.log(
             "warn",

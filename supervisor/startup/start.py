@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
 from trouped.base.records import replaced
 from trouped.net.go_syntax import SECOND, format_duration
-from trouped.observe.cgroup import usable_memory_bytes
 from trouped.supervisor.config.command_line import FlagValues
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError, StartError
@@ -40,6 +39,7 @@ from trouped.supervisor.startup.listen import BoundSocket, bind_urls
 from trouped.supervisor.startup.member import serve
 from trouped.supervisor.startup.remembered_flags import remember_flags
 from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
+from trouped.transport.local.cgroup import usable_memory_bytes
 
 if TYPE_CHECKING:
     from trouped.supervisor.logs.audit_writer import AuditWriter

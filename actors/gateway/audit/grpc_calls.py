@@ -6,6 +6,7 @@ still gets a line, with the result `unknown`. A call that only reads gets one on
 
 from __future__ import annotations
 
+from collections import deque
 from functools import partial
 from typing import Final
 
@@ -76,6 +77,9 @@ class CallAudit:
         self._log.record(entry)
 
     def _replied(self, rpc: Rpc, call: Call, response: Payload) -> None:
+        if isinstance(response, deque):  # of a scan, which writes nothing and may be very large
+            _forget_request(call, response)
+            return
         data = response if isinstance(response, bytes) else b"".join(response)
         self._record(self._entry(call, rpc.method, Result.OK), rpc, call, data)
 

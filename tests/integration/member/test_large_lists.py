@@ -35,9 +35,9 @@ from tests.support.member.frames import (
 )
 from tests.support.member.v2_client import V2Client
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.observe.cgroup import Cgroup
 from trouped.pytest_trouped.client import OPTIONS, RANGE_STREAM, Client
 from trouped.pytest_trouped.member import Member, trouped_binary
+from trouped.transport.local.cgroup import Cgroup
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 MIB: Final = 1 << 20

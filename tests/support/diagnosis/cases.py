@@ -26,10 +26,10 @@ from tests.support.migration.clusters import Target
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
-from trouped.observe.cgroup import Cgroup
 from trouped.observe.health.findings import Kind
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import free_port, freeze_all, signal_all
+from trouped.transport.local.cgroup import Cgroup
 
 MIB: Final = 1 << 20
 SYNCS: Final = "fsync,fdatasync"

@@ -90,6 +90,15 @@ def test_start_of_a_sync_that_a_killed_raft_node_left_is_no_hung_disk(three: Fig
     assert three.report()["findings"][0]["cause"] == "m2's Raft log sync has taken 14.0 s"
 
 
+def test_kill_of_a_helper_for_lack_of_memory_is_reported_for_a_while(three: Figures) -> None:
+    event = {"actor": "other", "event": "killed", "reason": "killed", "out_of_memory": True}
+    three.of["m2"].update(time=129, events=[event | {"ts": 100}])
+    assert three.findings() == ["warning out-of-memory m2"]
+
+    three.of["m2"]["time"] = 131
+    assert three.findings() == []
+
+
 def test_lost_quorum_names_why_each_voter_is_missing(three: Figures) -> None:
     three.kill("m3")
     three.of["m2"]["raft"]["sync_seconds"] = 14

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.cgroups import V2, write_files
-from trouped.observe.cgroup import Cgroup
 from trouped.supervisor import oom_kills
 from trouped.supervisor.oom_kills import OomKills
+from trouped.transport.local.cgroup import Cgroup
 
 CERTAIN = "out of memory; raise the memory limit of 128 MiB"
 

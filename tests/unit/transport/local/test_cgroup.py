@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cgroups import V1, V2, new_cgroup, write_files
-from trouped.observe.cgroup import Cgroup, CgroupUsage
+from trouped.transport.local.cgroup import Cgroup, CgroupUsage
 
 MIB = 1 << 20
 POD = "sys/fs/cgroup/pod"
