@@ -125,7 +125,8 @@ class Copier:
             if rows and (response.compact_revision or response.canceled):
                 watch.on_end(Code.UNAVAILABLE, "the source cancelled the watch")
                 break
-            if response.compact_revision:
+            # A trouped source that is short of memory gives a reason, and still has the revisions.
+            if response.compact_revision and not response.cancel_reason:
                 raise SourceError(overtaken(self._replica.revision))
             if response.canceled:
                 raise SourceError(f"the source cancelled the watch: {response.cancel_reason}")

@@ -25,6 +25,9 @@ def checked(result):
 class Etcd:
     """A cluster. Like etcd, it writes a Raft entry for AuthStatus and for a list of alarms."""
 
+    watch_refusal = ""
+    """If set, watches end with this reason, as at a trouped member that is short of memory."""
+
     def __init__(self, directory, cluster_id, log=()):
         """A cluster that is given the `log` of another is its clone, or its restored backup."""
         self.cluster_id = cluster_id
@@ -113,6 +116,11 @@ async def _watch(request, address):
         response = pb.WatchResponse(header=etcd.header())
         if revision < etcd.driver.machine.compact_revision:
             response.compact_revision = etcd.driver.machine.compact_revision
+            yield response
+            return
+        if reason := etcd.watch_refusal:
+            response.canceled, response.cancel_reason = True, reason
+            response.compact_revision = revision + 1
             yield response
             return
         with etcd.driver.reader.view() as view:

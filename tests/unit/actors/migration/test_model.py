@@ -211,6 +211,17 @@ async def test_compaction_that_overtakes_the_copy_is_reported_after_the_source_i
 
 
 @story
+async def test_copy_continues_once_the_source_has_memory_for_its_watch(world, copy):
+    reason = world.source.watch_refusal = "the events do not fit into this member's memory"
+    world.put_directly(world.source)
+    await until(lambda: copy.state.problem)
+    assert reason in copy.state.problem
+    world.source.watch_refusal = ""
+    await until(lambda: not copy.state.problem)
+    assert await world.put(copy)
+
+
+@story
 async def test_idle_source_gets_no_entries_from_one_copy_and_few_from_two(world, copy):
     assert await outcome(copy, force=True)
     for entries_max in (0, 2):
