@@ -15,7 +15,8 @@ from collections.abc import Callable, Sequence
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Final, Protocol
 
-from trouped.actors.shared.gateway_state import GatewayState, GatewayStateWriter
+from trouped.actors.gateway.other_gateway import OtherGateway
+from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.kv.errors import RESPONSE_TOO_LARGE, Status
 from trouped.observe import units
 
@@ -51,7 +52,7 @@ class ListQueue:
     """The lists of one gateway that hold memory or wait for it."""
 
     def __init__(
-        self, memory: ResponseMemory, own: GatewayStateWriter, others: Sequence[GatewayState]
+        self, memory: ResponseMemory, own: GatewayStateWriter, others: Sequence[OtherGateway]
     ) -> None:
         self._memory = memory
         self._own = own

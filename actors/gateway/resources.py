@@ -12,11 +12,12 @@ import time
 from trouped.actors.gateway.admin.defrag_calls import Defragments
 from trouped.actors.gateway.http.slow_requests import SAMPLE_SECONDS, SlowRequests
 from trouped.actors.gateway.listeners import Listeners
+from trouped.actors.gateway.other_gateway import OtherGateway
 from trouped.actors.gateway.readiness import Readiness
 from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.actors.gateway.timeouts import Timeouts
 from trouped.actors.runtime.loop_actor import LoopActor
-from trouped.actors.shared.gateway_state import GatewayState, GatewayStateWriter
+from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.token_factory import tokens_of
@@ -49,7 +50,7 @@ class Resources:
             by_certificate=config.client_cert_auth,
         )
         gateways = (each for each in shm.names if each.startswith("gateway-"))
-        others = [GatewayState(shm, each) for each in gateways if each != name]
+        others = [OtherGateway(shm, each) for each in gateways if each != name]
         self.memory = ResponseMemory(
             lambda: response_capacity(usable_memory_bytes(), 1 + len(others)),
             self.shared,

@@ -23,8 +23,9 @@ from time import monotonic
 from typing import Final
 
 from trouped.actors.gateway.list_queue import ListQueue
+from trouped.actors.gateway.other_gateway import OtherGateway
 from trouped.actors.runtime.free_memory import return_to_kernel
-from trouped.actors.shared.gateway_state import GatewayState, GatewayStateWriter
+from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.net.backlog import Backlog
 
 STALLED_SECONDS: Final = 5.0
@@ -40,7 +41,7 @@ class ResponseMemory:
         self,
         read_capacity: Callable[[], int],
         own: GatewayStateWriter,
-        others: Sequence[GatewayState],
+        others: Sequence[OtherGateway],
         warn: Callable[..., None],
     ) -> None:
         """`own` and `others` are the shared-memory values of this and of the other gateways."""
@@ -81,7 +82,7 @@ class ResponseMemory:
         used = self._held_bytes + backlog.size
         # Freed memory stays in this process, so other gateways cannot have it before `tick`.
         self._own.response_bytes = self._peak = max(self._peak, used)
-        used += sum(other.response_bytes for other in self._others)
+        used += self._others_bytes()
         self.is_full = used > capacity * 13 // 16
         self.is_nearly_overflowing = used > capacity * 15 // 16
         backlog.is_overflowing = used > capacity
@@ -104,8 +105,21 @@ class ResponseMemory:
 
     def _excess(self) -> int:
         """Return by how much the published figures, the same for every gateway, exceed *full*."""
-        used = self._peak + sum(other.response_bytes for other in self._others)
-        return used - self.capacity * 13 // 16
+        return self._peak + self._others_bytes() - self.capacity * 13 // 16
+
+    def _others_bytes(self) -> int:
+        """Return the use of the other gateways.
+
+        Frozen ones free nothing. They count as one list at most, so that pages and events go on.
+        """
+        live = frozen = 0
+        for other in self._others:
+            size = other.response_bytes
+            if size and other.is_frozen:
+                frozen += size
+            else:
+                live += size
+        return live + min(frozen, self.list_bytes_max)
 
     def _make_room(self, now: float) -> None:
         self.lists.make_room()

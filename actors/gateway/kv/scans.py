@@ -25,7 +25,7 @@ from trouped.api.backend import Backend
 from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, EtcdError
-from trouped.net.containment import fail_request
+from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
 from trouped.storage.read.reader import Reader, View
 from trouped.storage.read.scan import STEP_SECONDS, HashScan, Scan
@@ -178,10 +178,20 @@ class Scans:
     def start_measuring(
         self, call: Call, reads: TxnRequest, view: View, write: Callable[[], None]
     ) -> None:
-        """Call `write` if the ranges in `reads` are within `write_reads_bytes_max`."""
-        scan = self._reader.scan_txn(reads, view.applied_index)
+        """Call `write` if the ranges in `reads` are within `write_reads_bytes_max`.
+
+        Short ranges, such as a mutex's, are measured in `view`, and so do not queue behind lists.
+        """
+        # One unavailable revision, even in the branch that is not taken, would end the whole scan.
+        readable = [op for op in reads.success if _is_available(op.request_range.revision, view)]
+        scan = self._reader.scan_txn(TxnRequest(success=readable), view.applied_index)
         scan.guarded = False
-        self.start(call, _MeasuringJob(scan, self.write_reads_bytes_max, write))
+        job = _MeasuringJob(scan, self.write_reads_bytes_max, write)
+        if self._may_answer(call, view, monotonic()) and view.begin_scan(scan, self._view_deadline):
+            job.check_size()
+            self._call_soon(guarded(call, write))  # deferred, because it may open a view
+        else:
+            self.start(call, job)
 
     def start_hash(self, call: Call, revision: int, view: View, finished: Finished) -> None:
         """Hash the history up to `revision` (0 for the newest), and call `finished`."""
@@ -287,6 +297,10 @@ class Scans:
         call.on_drain = call.on_close = resume
 
 
+def _is_available(revision: int, view: View) -> bool:
+    return not revision or view.compact_revision <= revision <= view.revision
+
+
 class _UnaryJob:
     """A scan with a single response. It runs only while the connection can buffer a response."""
 
@@ -357,10 +371,14 @@ class _MeasuringJob:
             is_done = self._scan.step()
         except EtcdError:  # a revision is unavailable; the state machine decides if that matters
             return True
+        self.check_size()
+        return is_done
+
+    def check_size(self) -> None:
+        """Raise EtcdError if the pairs that have been read so far are too large."""
         self._size += self._scan.discard_pieces()
         if self._size > self._bytes_max:
             raise EtcdError(too_large(self._bytes_max, WRITE_ADVICE))
-        return is_done
 
     def finish(self, call: Call) -> None:
         self._write()

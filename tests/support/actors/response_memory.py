@@ -11,7 +11,8 @@ from trouped.actors.gateway.response_memory import ResponseMemory
 def shared_memories(gateways: int, capacity: int = 1 << 40) -> list[ResponseMemory]:
     """Return the response memory of each gateway of a member."""
     states: list[Any] = [
-        SimpleNamespace(response_bytes=0, list_queued_ns=0) for _ in range(gateways)
+        SimpleNamespace(response_bytes=0, list_queued_ns=0, is_frozen=False)
+        for _ in range(gateways)
     ]
     return [
         ResponseMemory(

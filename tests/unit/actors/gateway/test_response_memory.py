@@ -12,18 +12,21 @@ from typing import Any, Final
 import pytest
 
 from tests.support.actors.response_memory import shared_memories
+from tests.support.actors.shm import make_shm
 from tests.support.storage.database_driver import filled
-from trouped.actors.gateway import list_queue
+from trouped.actors.gateway import list_queue, other_gateway
 from trouped.actors.gateway.kv.scans import Scans
 from trouped.actors.gateway.response_memory import STALLED_SECONDS, ResponseMemory
+from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.api.header import HeaderWriter
 from trouped.api.json.codec import to_json
 from trouped.api.json.lists import range_texts, txn_texts
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
-from trouped.kv.errors import Code, Status
+from trouped.kv.errors import Code, EtcdError, Status
 from trouped.kv.write_reads import loaded_ranges
 from trouped.policy.memory import response_capacity
 from trouped.storage.read import range_pieces, reader, scan, windows
+from trouped.transport.shm.table import Cell, State
 
 KEYS: Final = 200
 VALUE_BYTES: Final = 1000
@@ -31,6 +34,7 @@ CAPACITY: Final = 160 * VALUE_BYTES
 """A list of 100 keys fits, but not two of them, and not one of all keys."""
 ALL: Final[dict[str, Any]] = {"key": b"k", "range_end": b"l"}
 BY_MOD: Final[dict[str, Any]] = {"sort_target": "MOD", "sort_order": "DESCEND"}
+FUTURE: Final[dict[str, Any]] = {"request_range": {"key": b"k", "revision": 10**6}}
 
 
 class Caller:
@@ -80,15 +84,19 @@ class Member:
     def __init__(self, directory: Path) -> None:
         self.driver = filled(directory)
         self.driver.put(*(f"k{number:03}" for number in range(KEYS)), value=b"v" * VALUE_BYTES)
-        self.memories = shared_memories(2, CAPACITY)
         self._due: deque[Callable[[], None]] = deque()
-        self.scans = [
-            Scans(self.driver.reader, HeaderWriter(1, 2), self._due.append, memory)
-            for memory in self.memories
-        ]
         self._reads: list[Any] = []
         self.callers: list[Caller] = []
         self.peak = 0
+        self.use(*shared_memories(2, CAPACITY))
+
+    def use(self, *memories: ResponseMemory) -> None:
+        """Replace the gateways with one for each of `memories`."""
+        self.memories = memories
+        self.scans = [
+            Scans(self.driver.reader, HeaderWriter(1, 2), self._due.append, memory)
+            for memory in memories
+        ]
 
     def ask(self, request: RangeRequest | TxnRequest, gateway: int = 0) -> Caller:
         caller: Any = Caller(self.memories[gateway])
@@ -218,6 +226,7 @@ def test_a_cancelled_list_gives_up_its_turn_and_its_memory(member: Member) -> No
         ({"request_range": ALL | BY_MOD | {"limit": 5}}, False),
         ({"request_delete_range": ALL | {"prev_kv": True}}, False),
         ({"request_txn": {"compare": [ALL | {"target": "VALUE"}]}}, False),
+        ({"request_txn": {"success": [{"request_range": ALL}], "failure": [FUTURE]}}, False),
     ],
 )
 def test_a_write_proceeds_only_if_what_it_reads_fits(
@@ -233,6 +242,54 @@ def test_a_write_proceeds_only_if_what_it_reads_fits(
     member.run()
 
     assert (bool(written), caller.status is None) == (fits, fits)
+
+
+def test_a_write_that_reads_little_does_not_queue_behind_lists(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("trouped.actors.gateway.kv.scans.STEP_SECONDS", 60.0)
+    scans, written = member.scans[0], []
+    caller: Any = Caller(member.memories[0])
+    few, many = (TxnRequest(success=[{"request_range": ALL | {"limit": n}}]) for n in (2, 100))
+
+    with member.driver.reader.view() as view:
+        scans.start_measuring(caller, few, view, lambda: written.append("few"))
+        with pytest.raises(EtcdError, match="nothing was written"):
+            scans.start_measuring(caller, many, view, lambda: written.append("many"))
+        assert (len(scans), written) == (0, [])
+    member.run()
+
+    assert written == ["few"]
+
+
+@pytest.mark.parametrize("fault", ["frozen", "down", "restarting"])
+def test_a_failed_gateway_does_not_hold_up_the_others(
+    member: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    monkeypatch.setattr(other_gateway, "FROZEN_SECONDS", 3600.0)
+    shm = make_shm(tmp_path)
+    own, failed = (GatewayStateWriter(shm, name) for name in ("gateway-0", "gateway-1"))
+    others = [other_gateway.OtherGateway(shm, "gateway-1")]
+    member.use(ResponseMemory(lambda: CAPACITY, own, others, lambda text, **fields: None))
+    failed.response_bytes, failed.list_queued_ns = CAPACITY * 31 // 32, 1
+    member.memories[0].measure()
+    queued = member.ask(RangeRequest(**ALL, limit=8))
+    member.run()
+    failed.response_bytes = 2 * CAPACITY
+    member.run()
+    page = member.ask(RangeRequest(**ALL, limit=8))
+    member.run()
+    assert (queued.closed, page.closed) == (False, False)
+
+    if fault == "frozen":
+        monkeypatch.setattr(other_gateway, "FROZEN_SECONDS", 0.0)
+    elif fault == "down":
+        shm.set("gateway-1", Cell.PID, 0)
+    else:
+        shm.set("gateway-1", Cell.STATE, State.STARTING)
+    member.run()
+
+    assert queued.keys == page.keys == keys(range(8))
 
 
 def test_a_large_txn_of_single_keys_is_left_to_a_scan(

@@ -1,0 +1,48 @@
+"""Reads another gateway's use of the memory for responses (response_memory.py).
+
+A gateway that is down or frozen cannot withdraw what it has published in shared memory. Its values
+must not hold up the other gateways until it is restarted.
+"""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import Final
+
+from trouped.actors.shared.gateway_state import GatewayState
+from trouped.actors.shared.process_state import ProcessState
+from trouped.transport.shm.table import SharedTable, State
+
+FROZEN_SECONDS: Final = 1.0
+
+
+class OtherGateway:
+    """Another gateway of this member."""
+
+    def __init__(self, shm: SharedTable, name: str) -> None:
+        self._state = GatewayState(shm, name)
+        self._process = ProcessState(shm, name)
+        self._turns = -1
+        self._turned_at = 0.0
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether its heartbeat has not changed since it was read FROZEN_SECONDS or more ago."""
+        if (turns := self._state.turns) != self._turns:
+            self._turns, self._turned_at = turns, monotonic()
+            return False
+        return monotonic() - self._turned_at >= FROZEN_SECONDS
+
+    @property
+    def response_bytes(self) -> int:
+        """The memory that it uses for responses. A frozen gateway still has that memory."""
+        return self._state.response_bytes if self._is_up() else 0
+
+    @property
+    def list_queued_ns(self) -> int:
+        """Since when its first queued list has waited; 0 if it has none that can take its turn."""
+        queued_ns = self._state.list_queued_ns
+        return queued_ns if queued_ns and self._is_up() and not self.is_frozen else 0
+
+    def _is_up(self) -> bool:
+        return bool(self._process.pid) and self._process.state != State.STARTING
