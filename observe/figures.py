@@ -16,17 +16,18 @@ from trouped.observe import edges, peers, top
 from trouped.observe.health.members import Member
 from trouped.observe.health.model import diagnose_member
 from trouped.observe.member_view import (
+    FROZEN,
     EdgeSample,
     MemberView,
     Sample,
-    can_run,
+    can_answer,
     process_stat,
     pss_bytes,
 )
 from trouped.observe.peek import ask_actor
 from trouped.observe.vitals import vitals
 from trouped.transport.local.run_directory import KEY_FILE
-from trouped.transport.shm.table import Cell
+from trouped.transport.shm.table import Cell, State
 
 REUSE_SECONDS: Final = 0.4
 """How long figures are reused, which bounds their cost however many clients poll."""
@@ -188,9 +189,11 @@ class Figures:
         stats = self._ask("raft-node", "stats") if role == "leader" or not leader else {}
         if "Candidate" in stats.get("role", ""):
             role = "candidate"
+        has_started = view.shm.get("raft-node", Cell.STATE) == State.RUNNING
+        is_frozen = raft_node.state == FROZEN and not can_answer(raft_node.pid)
         return {
             # Shared memory still has the last role of a raft node that is dead or frozen.
-            "role": role if raft_node.state == "running" else raft_node.state,
+            "role": role if has_started and not is_frozen else raft_node.state,
             "leader": f"{leader:x}" if leader else "",
             "term": view.raft("term"),
             "sync_seconds": max(0.0, round(taken - sync_since_ns / 1e9, 3)) if sync_since_ns else 0,
@@ -212,7 +215,7 @@ class Figures:
 
     def _ask(self, name: str, command: str) -> dict[str, Any]:
         """Return a process's response to a control command, or {} unless it responds promptly."""
-        if not can_run(self._view.shm.get(name, Cell.PID)):
+        if not can_answer(self._view.shm.get(name, Cell.PID)):
             return {}
         answer = ask_actor(self._view, name, command, ANSWER_SECONDS) or {}
         return {} if "error" in answer else answer

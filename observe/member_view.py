@@ -339,6 +339,12 @@ def can_run(pid: int) -> bool:
     return bool(fields) and fields[0] not in "TtZX"
 
 
+def can_answer(pid: int) -> bool:
+    """Like `can_run`, but true under a tracer, which stops a thread only for a system call."""
+    fields = process_stat(pid)
+    return bool(fields) and fields[0] not in "TZX"
+
+
 def process_stat(pid: int) -> list[str]:
     """Return the fields of /proc/PID/stat, starting at the state; empty if the process is gone."""
     try:

@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict
 from typing import Any, Final
 
-from trouped.observe.member_view import MemberView, can_run
+from trouped.observe.member_view import MemberView, can_answer
 from trouped.transport.local.control import ControlClient, ControlTimeoutError
 from trouped.transport.shm.table import Cell
 
@@ -53,7 +53,7 @@ def ask_actor(
     pid = view.shm.get(name, Cell.PID)
 
     def may_answer() -> bool:
-        return within is not None or (view.shm.get(name, Cell.PID) == pid and can_run(pid))
+        return within is not None or (view.shm.get(name, Cell.PID) == pid and can_answer(pid))
 
     if not may_answer():
         return None
@@ -74,7 +74,7 @@ def ask_all(view: MemberView, commands: dict[str, str], seconds: float) -> dict[
         clients = {
             name: stack.enter_context(closing(ControlClient(view.run_dir / f"{name}.ctl")))
             for name in commands
-            if name in view.shm.names and can_run(view.shm.get(name, Cell.PID))
+            if name in view.shm.names and can_answer(view.shm.get(name, Cell.PID))
         }
         for name, client in clients.items():
             client.tell(commands[name])

@@ -15,7 +15,7 @@ from typing import Any, Final
 from trouped.base.records import frozen
 from trouped.observe import peers
 from trouped.observe.cluster.queries import MemberQueries, Privilege
-from trouped.observe.member_view import MemberView, ObserveError, can_run
+from trouped.observe.member_view import MemberView, ObserveError, can_answer
 from trouped.transport.peers.debug_relay import NO_ANSWER, QUERY_BYTES_MAX, Answer, DebugClient
 from trouped.transport.shm.table import Cell
 
@@ -127,7 +127,7 @@ class Members:
         return self._ask_local(query, arguments) if decoded.problem else decoded
 
     def _has_transport(self) -> bool:
-        return can_run(self._view.shm.get("transport", Cell.PID))
+        return can_answer(self._view.shm.get("transport", Cell.PID))
 
     def _ask_local(self, query: str, arguments: dict[str, Any]) -> MemberAnswer:
         own, name = self.local_id, self.names[self.local_id]

@@ -100,14 +100,13 @@ def _outage(member: Member, actor: str, kind: Kind, *texts: str) -> Finding:
 
 
 def _stall(member: Member, actor: dict[str, Any]) -> Finding | None:
-    name, process = actor["name"], actor.get("process_state", "")
-    # A tracer stops a process for a moment at each system call, so only a signal counts as frozen.
-    if actor["state"] == "frozen" and process != "t":
+    name = actor["name"]
+    if actor["state"] == "frozen":
         cause = f"{member.name}'s {name} (pid {actor['pid']}) is frozen by a signal"
         remedy = f"Run `kill -CONT {actor['pid']}` there, or wait for the watchdog to restart it."
         return _outage(member, name, Kind.ACTOR_FROZEN, f"{name} frozen", cause, remedy)
     # The start of a sync stays in shared memory until the next raft node has replayed its log.
-    is_current = actor["state"] in ("running", "frozen") or _was_stuck(member, name)
+    is_current = actor["state"] == "running" or _was_stuck(member, name)
     if name == "raft-node" and is_current and member.raft.get("sync_seconds", 0) >= HUNG_SECONDS:
         cause = f"{member.name}'s Raft log sync has taken {seconds(member.raft['sync_seconds'])}"
         remedy = "Check its disk with `dmesg` and `iostat -x 1`. Stop the member if the disk hangs."

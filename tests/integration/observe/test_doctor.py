@@ -11,11 +11,12 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from tests.support.diagnosis.lab import doctor, watch
+from tests.support.diagnosis.lab import delayed, doctor, watch
 from tests.support.diagnosis.load import mixed_load
 from tests.support.member.scrapes import scrape
 from tests.support.observe.cluster import KEY, VALUE, enable_auth, writing
@@ -128,6 +129,21 @@ def test_no_actor_crashes_when_a_frozen_member_resumes(tmp_path: Path) -> None:
         eventually(lambda: doctor(f"--endpoints={leader.endpoint}")["findings"] == [], "healthy")
 
         assert "SIGABRT" not in leader.log
+
+
+@pytest.mark.long
+def test_slow_disk_is_named_while_all_processes_are_traced(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1) as cluster, ExitStack() as stack:
+        (member,) = cluster.members
+        stack.enter_context(writing(member))
+        place, kinds = f"--endpoints={member.endpoint}", set[str]()
+        for pid in (member.pid, *map(member.actor, member.view.actors())):
+            stack.enter_context(delayed(pid, "fsync,fdatasync", 0.2))
+        watch(lambda: kinds.update(one["kind"] for one in doctor(place)["findings"]) or {}, bool, 6)
+
+    assert not kinds & {"actor-frozen", "no-leader"}
+    with timing_checks():
+        assert "disk-slow" in kinds
 
 
 @pytest.mark.long
