@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
@@ -63,6 +64,11 @@ class Cluster:
 
     def __init__(self, members: Iterable[dict[str, Any]]) -> None:
         self.members = [Member(figures) for figures in members]
+        # Findings refer to members by name, and those restarted without --name are all "default".
+        uses = Counter(member.name for member in self.members)
+        for member in self.members:
+            if uses[member.name] > 1 or not member.name:
+                member.name = f"{member.name} ({member.id})" if member.name else member.id
         self.answering = [member for member in self.members if not member.problem]
         # A member that is behind may lack an alarm or a membership change, or still have one.
         informed = [member for member in self.answering if "alarms" in member.vitals]

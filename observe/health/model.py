@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
@@ -14,9 +14,8 @@ from trouped.observe.units import counted
 OK: Final = "ok"
 
 
-def diagnose(members: Iterable[dict[str, Any]]) -> list[Finding]:
+def diagnose(cluster: Cluster) -> list[Finding]:
     """Return what is wrong with a cluster, the most important finding first."""
-    cluster = Cluster(members)
     found = [finding for member in cluster.answering for finding in diagnose_member(member)]
     for rules in (storage, network, clients, configuration):
         found += rules.check_cluster(cluster)
@@ -47,14 +46,15 @@ def judged(overview: dict[str, Any], more: Sequence[Finding] = ()) -> dict[str, 
 
     `more` are findings from elsewhere, such as an endpoint that does not answer.
     """
-    members = overview["members"]
-    findings = sorted([*(diagnose(members) if members else ()), *more], key=attrgetter("rank"))
+    cluster = Cluster(overview["members"])
+    members = cluster.members
+    findings = sorted([*(diagnose(cluster) if members else ()), *more], key=attrgetter("rank"))
     disabled = {finding.member for finding in findings if finding.disables}
     return overview | {
         "verdict": _verdict(findings, len(members)),
-        "serving": sum(member["name"] not in disabled for member in members),
+        "serving": sum(member.name not in disabled for member in members),
         "findings": [finding.to_json() for finding in findings],
-        "members": [member | _condition(member["name"], findings) for member in members],
+        "members": [member.figures | _condition(member.name, findings) for member in members],
     }
 
 

@@ -19,6 +19,7 @@ class Figures:
         names = [f"m{number + 1}" for number in range(size)]
         self.of = {name: _healthy(name, names) for name in names}
         self.problems: dict[str, str] = {}
+        self.names = {name: name for name in names}
         self.ahead_seconds: dict[str, float] = {}
 
     def vitals(self, name: str) -> dict[str, Any]:
@@ -49,7 +50,7 @@ class Figures:
             clock = {"ahead_seconds": self.ahead_seconds.get(name, 0.0), "error_seconds": 0.01}
             problem = self.problems.get(name, "")
             figures = None if problem else found | {"clock": clock}
-            answers.append(MemberAnswer(name, name, figures, problem))
+            answers.append(MemberAnswer(name, self.names[name], figures, problem))
         return {"local": "m1"} | merge(answers)
 
     def report(self) -> dict[str, Any]:
@@ -77,6 +78,7 @@ def _healthy(name: str, names: list[str]) -> dict[str, Any]:
     link = {"last_seen_seconds": 0.1, "round_trip_min_us": 900, "error": ""}
     return {
         "version": "0.4.0",
+        "time": 100,
         "supervisor_process": "S",
         "raft": raft,
         "actors": [actor | {"name": one} for one in ACTORS],

@@ -120,6 +120,15 @@ def test_lost_quorum_names_why_each_voter_is_missing(three: Figures) -> None:
     assert "m2 (disk hangs) and m3 (unreachable)" in first["cause"]
 
 
+def test_members_with_one_name_are_told_apart(three: Figures) -> None:
+    three.names = dict.fromkeys(three.of, "default")
+    three.kill("m3")
+
+    assert three.findings() == ["warning member-unreachable default (m3)"]
+    assert [one["severity"] for one in three.report()["members"]] == ["ok", "ok", "warning"]
+    assert three.report()["serving"] == 2
+
+
 def test_learner_does_not_count_towards_a_quorum(three: Figures) -> None:
     for name in three.of:
         three.vitals(name)["learners"] = ["m3"]
