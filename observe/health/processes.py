@@ -15,6 +15,7 @@ BACKGROUND_SECONDS: Final = 10.0
 """The same for the other actors, which work in longer steps and at a lower priority."""
 BACKLOG_SECONDS: Final = 1.0
 UNREAD_SECONDS: Final = 3.0
+RESTART_SECONDS: Final = 5.0
 CRASH_LOOP_EXITS: Final = 5
 KILLED_SECONDS: Final = 30.0
 THROTTLED_SHARE: Final = 0.25
@@ -113,7 +114,21 @@ def _stall(member: Member, actor: dict[str, Any]) -> Finding | None:
         return _outage(member, name, Kind.DISK_HUNG, "disk hangs", cause, remedy)
     if member.vitals.get("disk", {}).get("is_full"):  # the actor then waits for space
         return None
-    return _stuck(member, actor)
+    return _not_back(member, actor) or _stuck(member, actor)
+
+
+def _not_back(member: Member, actor: dict[str, Any]) -> Finding | None:
+    """Check whether a restart takes long. The watchdog allows a minute for it."""
+    name = actor["name"]
+    if actor["state"] not in ("starting", "backoff") or not (exited := _last_exit(member, name)):
+        return None
+    down = member.figures["time"] - exited["ts"]
+    if down < _limit(name, RESTART_SECONDS):
+        return None
+    cause = f"{member.name}'s {name} exited {seconds(down)} ago ({actor['last_exit']}), and has "
+    cause += f"not finished restarting{_WAITS_FOR.get(actor.get('process_state', ''), '')}"
+    remedy = "Check the member's disk with `iostat -x 1`, and see `troupectl crash show`."
+    return _outage(member, name, Kind.ACTOR_STUCK, f"{name} down", cause, remedy)
 
 
 def _stuck(member: Member, actor: dict[str, Any]) -> Finding | None:

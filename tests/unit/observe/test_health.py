@@ -91,13 +91,27 @@ def test_frozen_gateway_is_critical_only_without_another(three: Figures) -> None
 def test_start_of_a_sync_that_a_killed_raft_node_left_is_no_hung_disk(three: Figures) -> None:
     three.of["m2"]["raft"]["sync_seconds"] = 14
     three.actor("m2", "raft-node").update(state="starting", restarts=1, used=1)
-    event = {"actor": "raft-node", "incarnation": 1}
+    event = {"actor": "raft-node", "incarnation": 1, "ts": 99}
     three.of["m2"]["events"] = [event | {"event": "exited"}]
     assert three.findings() == ["warning actor-restarted m2"]
 
     three.of["m2"]["events"].insert(0, event | {"event": "stuck", "doing": "Flush", "seconds": 10})
     assert three.findings() == ["critical disk-hung m2", "warning actor-restarted m2"]
     assert three.report()["findings"][0]["cause"] == "m2's Raft log sync has taken 14.0 s"
+
+
+@pytest.mark.parametrize(
+    ("down_seconds", "used", "found"),
+    [(4, 1, "warning actor-restarted m1"), (40, 0, "critical actor-stuck m1")],
+)
+def test_actor_that_hangs_in_its_restart_is_an_outage(
+    down_seconds: int, used: int, found: str
+) -> None:
+    one = Figures(1)
+    one.actor("m1", "applier").update(state="starting", restarts=1, used=used)
+    one.of["m1"]["events"] = [{"actor": "applier", "event": "exited", "ts": 100 - down_seconds}]
+
+    assert one.findings() == [found]
 
 
 def test_kill_of_a_helper_for_lack_of_memory_is_reported_for_a_while(three: Figures) -> None:
