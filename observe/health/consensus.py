@@ -53,15 +53,38 @@ def _leaderless(
         cause = f"a quorum is {cluster.quorum} of {len(cluster.voters)} voters, and "
         cause += f"{listed(lost)} {'is' if len(lost) == 1 else 'are'} missing"
         remedy = "Bring those members back. Recover the cluster only if they are lost for good."
+        if missing := [one for one in cluster.voters if one.problem and one.name in failed]:
+            cause += _doubt(cluster)
+            whose = listed([member.name for member in missing])
+            remedy = (
+                f"Run `troupectl doctor` against {whose} too, to rule out a partition. {remedy}"
+            )
         yield Finding(Kind.NO_QUORUM, Severity.CRITICAL, "", "no quorum", effect, cause, remedy)
     elif any(map(_has_waited, cluster.answering)) and not is_short:
-        cause = f"no leader has been elected for {seconds(waited)}, although a quorum is running"
-        remedy = "Repair the links or disks that the other findings name, and read the logs."
+        why, remedy = _why_undecided(cluster, failed)
+        cause = f"no leader has been elected for {seconds(waited)}, {why}"
         yield Finding(Kind.NO_QUORUM, Severity.CRITICAL, "", "no quorum", effect, cause, remedy)
     elif unaffected:
         effect, cause = "Writes and linearizable reads wait", "the cluster is electing a leader"
         remedy = "Wait a few seconds."
         yield Finding(Kind.NO_LEADER, Severity.WARNING, "", "no leader", effect, cause, remedy)
+
+
+def _doubt(cluster: Cluster) -> str:
+    """Qualify the view of a member that is alone, which cannot tell who has failed."""
+    alive = [member for member in cluster.members if cluster.is_alive(member)]
+    return f", unless {alive[0].name} itself is cut off" if len(alive) == 1 else ""
+
+
+def _why_undecided(cluster: Cluster, failed: dict[str, str]) -> tuple[str, str]:
+    """Return why enough voters have not elected a leader, and the remedy."""
+    working = [member for member in cluster.voters if member.name not in failed]
+    starting = [one.name for one in working if one.raft.get("role") == "starting"]
+    if len(working) - len(starting) < cluster.quorum:
+        why = f"because {listed(starting)} {'is' if len(starting) == 1 else 'are'} still starting"
+        return why, "Wait while the Raft log is replayed. If that does not end, check the disk."
+    remedy = "Repair the links or disks that the other findings name, and read the logs."
+    return "although a quorum is running", remedy
 
 
 def _left_behind(cluster: Cluster, member: Member) -> Iterator[Finding]:

@@ -175,6 +175,14 @@ def test_member_in_transit_does_not_report_a_lost_quorum(
     assert three.report()["verdict"]["severity"] == "warning"
 
 
+def test_long_start_is_named_as_the_reason_for_no_leader() -> None:
+    one = Figures(1)
+    one.lose_leader(20)
+    one.of["m1"]["raft"]["role"] = one.actor("m1", "raft-node")["state"] = "starting"
+
+    assert one.report()["verdict"]["text"].endswith("because m1 is still starting")
+
+
 def test_both_sides_of_a_partition_are_combined() -> None:
     alone, rest = Figures(), Figures()
     alone.kill("m1")
@@ -185,6 +193,8 @@ def test_both_sides_of_a_partition_are_combined() -> None:
     combined = judged(combine([alone.report(), rest.report()]))
 
     assert alone.findings()[0] == "critical no-quorum"
+    assert alone.report()["verdict"]["text"].endswith("unless m3 itself is cut off")
+    assert "against m1 and m2 too" in alone.report()["findings"][0]["remedy"]
     assert [(one["kind"], one["member"]) for one in combined["findings"]] == [
         ("member-isolated", "m3"),
         ("link-down", "m3"),
