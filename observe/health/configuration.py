@@ -75,6 +75,11 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
             cause=f"the members run different releases: {text}",
             remedy="Finish the rolling upgrade.",
         )
+    elif cluster.answering and not any("vitals" in one.figures for one in cluster.answering):
+        effect = "The cluster's condition is partly unknown"
+        cause = "release 0.3 does not report alarms, disks, requests, certificates or backups"
+        remedy = "Run `etcdctl alarm list` and `etcdctl endpoint health`, or upgrade the members."
+        yield Finding(Kind.FIGURES_MISSING, Severity.INFO, "", "", effect, cause, remedy)
     flags = {one.name: one.vitals["flags"] for one in cluster.answering if "flags" in one.vitals}
     for flag in dict.fromkeys(flag for own in flags.values() for flag in own):
         values = {name: str(own[flag]).lower() for name, own in flags.items() if flag in own}

@@ -283,6 +283,14 @@ def test_member_of_release_0_3_is_judged_without_vitals(three: Figures) -> None:
     assert three.findings()[0] == "critical actor-frozen m3"
 
 
+def test_cluster_of_release_0_3_is_not_called_healthy(three: Figures) -> None:
+    for old in three.of.values():
+        del old["vitals"]
+        old["version"] = "0.3.0"
+
+    assert three.findings() == ["info figures-missing"]
+
+
 def test_follow_flag_may_differ_once_the_copy_is_promoted(three: Figures) -> None:
     three.vitals("m2")["flags"]["follow"] = "set"
     assert three.findings() == []
