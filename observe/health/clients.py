@@ -13,6 +13,10 @@ from trouped.observe.units import counted, seconds
 SERVER_CODES: Final = frozenset(
     ("Unknown", "DeadlineExceeded", "ResourceExhausted", "Internal", "Unavailable", "DataLoss")
 )
+ORDINARY: Final = frozenset(
+    (("Lock", "DeadlineExceeded"), ("Campaign", "DeadlineExceeded"), ("Leader", "Unknown"))
+)
+"""Not failures: a client has stopped waiting for its turn, or an election has no leader."""
 SERVER_FAILURES: Final = 3, 0.05
 CLIENT_FAILURES: Final = 10, 0.5
 """The least number of failures, and their least share of a method's calls.
@@ -31,7 +35,7 @@ def check(member: Member) -> Iterator[Finding]:
         method, code, count = failed["method"], failed["code"], failed["count"]
         is_ours = code in SERVER_CODES
         least, share = SERVER_FAILURES if is_ours else CLIENT_FAILURES
-        if count >= max(least, share * failed["of"]):
+        if count >= max(least, share * failed["of"]) and (method, code) not in ORDINARY:
             yield Finding(
                 Kind.REQUESTS_FAILING,
                 Severity.WARNING if is_ours else Severity.INFO,

@@ -263,6 +263,16 @@ def test_errors_that_clients_cause_count_for_less(
     assert three.findings() == found
 
 
+@pytest.mark.parametrize(("method", "code"), [("Lock", "DeadlineExceeded"), ("Leader", "Unknown")])
+def test_contended_lock_or_empty_election_is_no_failure(
+    three: Figures, method: str, code: str
+) -> None:
+    failed = {"method": method, "code": code, "count": 90, "of": 100}
+    three.vitals("m2")["requests"]["failed"] = [failed]
+
+    assert three.findings() == []
+
+
 def test_only_client_does_not_dominate(three: Figures) -> None:
     three.vitals("m2")["clients"] = [{"user": "", "address": "10.0.0.1", "per_second": 9000}]
     assert three.findings() == []
