@@ -72,6 +72,8 @@ class ControlServer:
         except (RuntimeError, AttributeError, LookupError, TypeError, ValueError) as error:
             # The actor's thread has just changed the inspected state, or has not created it yet.
             return self._pack({"error": f"try again: {error}"})
+        except (ImportError, OSError) as error:  # some handlers import modules, or read files
+            return self._pack({"error": f"{type(error).__name__}: {error}"})
 
     @staticmethod
     def _pack(answer: dict[str, Any]) -> bytes:

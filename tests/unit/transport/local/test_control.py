@@ -5,7 +5,7 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import msgpack
 import pytest
@@ -78,6 +78,19 @@ def test_handler_error_is_returned_and_the_server_continues(
     disturbed = client.ask("refuse", TIMEOUT_SECONDS)
 
     assert disturbed["error"].startswith("try again")
+    assert client.ask("ping", TIMEOUT_SECONDS) == {}
+
+
+@pytest.mark.parametrize("error", [ImportError("upgraded in place"), OSError("too many files")])
+def test_failed_import_or_read_does_not_stop_the_server(
+    path: Path, client: ControlClient, error: Exception
+) -> None:
+    def fail(_: object) -> NoReturn:
+        raise error
+
+    ControlServer(path, {"vitals": fail}).start()
+
+    assert str(error) in client.ask("vitals", TIMEOUT_SECONDS)["error"]
     assert client.ask("ping", TIMEOUT_SECONDS) == {}
 
 
