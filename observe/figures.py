@@ -11,7 +11,7 @@ import threading
 import time
 from typing import Any, Final
 
-from trouped.base.records import frozen
+from trouped.base.records import frozen, replaced
 from trouped.observe import edges, peers, top
 from trouped.observe.health.members import Member
 from trouped.observe.health.model import diagnose_member
@@ -99,7 +99,8 @@ class Figures:
         view = self._view.snapshot()
         taken = time.monotonic()
         by_ends = {(edge.sender, edge.receiver): edge for edge in view.edges()}
-        return _Counters(taken, view, top.samples(view), by_ends)
+        actors = {name: _untraced(view, sample) for name, sample in top.samples(view).items()}
+        return _Counters(taken, view, actors, by_ends)
 
     def _between(self, before: _Counters, now: _Counters) -> dict[str, Any]:
         view, seconds = now.view, now.taken - before.taken
@@ -189,11 +190,9 @@ class Figures:
         stats = self._ask("raft-node", "stats") if role == "leader" or not leader else {}
         if "Candidate" in stats.get("role", ""):
             role = "candidate"
-        has_started = view.shm.get("raft-node", Cell.STATE) == State.RUNNING
-        is_frozen = raft_node.state == FROZEN and not can_answer(raft_node.pid)
         return {
             # Shared memory still has the last role of a raft node that is dead or frozen.
-            "role": role if has_started and not is_frozen else raft_node.state,
+            "role": role if raft_node.state == "running" else raft_node.state,
             "leader": f"{leader:x}" if leader else "",
             "term": view.raft("term"),
             "sync_seconds": max(0.0, round(taken - sync_since_ns / 1e9, 3)) if sync_since_ns else 0,
@@ -224,6 +223,13 @@ class Figures:
 def _has_vitals(view: MemberView) -> bool:
     """Return whether the member's release has vitals. troupectl may be newer than the member."""
     return not view.info["version"].startswith("0.3.")
+
+
+def _untraced(view: MemberView, sample: Sample) -> Sample:
+    """Count only a signal as a freeze. A tracer stops a process briefly at each system call."""
+    if sample.state != FROZEN or _process_state(sample.pid) == "T":
+        return sample
+    return replaced(sample, state=State(view.shm.get(sample.name, Cell.STATE)).name.lower())
 
 
 def _process_state(pid: int) -> str:

@@ -23,7 +23,7 @@ class Member:
         self.raft: dict[str, Any] = figures.get("raft", {})
         self.vitals: dict[str, Any] = figures.get("vitals", {})
         self.actors: dict[str, dict[str, Any]] = {
-            actor["name"]: _untraced(actor) for actor in figures.get("actors", ())
+            actor["name"]: actor for actor in figures.get("actors", ())
         }
 
     @property
@@ -92,12 +92,6 @@ class Cluster:
     def is_raft_heard(self, member: Member) -> bool:
         """Return whether another member has just heard from a member's raft node."""
         return any(member.id in other.vitals.get("raft_heard", ()) for other in self.answering)
-
-
-def _untraced(actor: dict[str, Any]) -> dict[str, Any]:
-    """Count only a signal as a freeze. A tracer stops a process briefly at each system call."""
-    is_traced = actor["state"] == "frozen" and actor.get("process_state", "T") != "T"
-    return actor | {"state": "running"} if is_traced else actor
 
 
 def listed(names: Sequence[str]) -> str:

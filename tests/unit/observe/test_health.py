@@ -62,16 +62,6 @@ def test_member_with_a_frozen_applier_does_not_serve(three: Figures) -> None:
     assert three.report()["serving"] == 2
 
 
-@pytest.mark.parametrize("process_state", "tSR")
-def test_actor_that_a_tracer_stopped_for_a_moment_is_not_frozen(
-    three: Figures, process_state: str
-) -> None:
-    for actor in three.of["m1"]["actors"]:
-        actor.update(state="frozen", process_state=process_state)
-
-    assert three.findings() == []
-
-
 def test_applier_that_takes_no_messages_is_stuck_rather_than_slow(three: Figures) -> None:
     three.actor("m2", "applier").update(mailbox_depth=60, oldest_seconds=3, handled_per_second=9)
     assert three.findings() == ["warning actor-backlog m2"]
