@@ -256,7 +256,8 @@ def inject_fault(arguments: Arguments) -> None:
     with local_member(arguments) as view:
         found = injector.inject(view, verb, target, **options)
     if verb == "list":
-        lines = list(map(injector.describe_listed, found["faults"])) or ["no fault is active"]
+        active = *found["faults"], *found["other_faults"]
+        lines = list(map(injector.describe_listed, active)) or ["no fault is active"]
         lines += map(injector.describe_listed, found["ended"][-ENDED_FAULTS_SHOWN:])
     else:
         lines = [injector.describe(verb, target, found)]

@@ -101,9 +101,10 @@ class ClientFaults:
         """Transfer leadership to the member named `to`, or to any other. Return its name."""
         return str(self._order("change-leader", to)["to"])
 
-    def active(self) -> list[dict[str, Any]]:
-        """Return the faults of all kinds that are in effect, as `troupectl fault list --json`."""
-        return list(self._order("list")["faults"])
+    def active(self, *, all_kinds: bool = False) -> list[dict[str, Any]]:
+        """Return the client faults in effect, or all faults, as `troupectl fault list --json`."""
+        listed = self._order("list")
+        return [*listed["faults"], *(listed["other_faults"] if all_kinds else ())]
 
     def ended(self) -> list[dict[str, Any]]:
         """Return the latest faults that have ended, with `hits`, `lasted` and an early `reason`."""
@@ -112,7 +113,7 @@ class ClientFaults:
     def hits(self, fault: str) -> int:
         """Return how often an active or recently ended fault has had an effect."""
         listed = self._order("list")
-        found = [each for each in (*listed["faults"], *listed["ended"]) if each["id"] == fault]
+        found = [each for part in listed.values() for each in part if each["id"] == fault]
         if not found:
             raise ObserveError(f"no active or recent fault has the ID {fault!r}")
         return sum(each["hits"] for each in found)

@@ -43,7 +43,8 @@ class Injected:
 
     def update(self, listed: Mapping[str, Any]) -> None:
         """Take the hits from the member's list of faults, which has a link fault once per peer."""
-        active = [each for each in listed["faults"] if each["id"] == self.id]
+        in_effect = *listed["faults"], *listed.get("other_faults", ())
+        active = [each for each in in_effect if each["id"] == self.id]
         ended = [each for each in listed.get("ended", ()) if each["id"] == self.id]
         if active or ended:
             self.hits = sum(each["hits"] for each in (*active, *ended))

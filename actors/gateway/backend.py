@@ -114,7 +114,7 @@ class GatewayBackend:
         """
         ranges = [RequestOp(request_range=each) for each in loaded_ranges(request)]
         most = len(ranges) * self._status.db_in_use_bytes
-        if self._serves_copy or most <= self.scans.write_reads_bytes_max:
+        if self._status.migration.is_copy or most <= self.scans.write_reads_bytes_max:
             write()
             return
 

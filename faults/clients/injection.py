@@ -14,6 +14,7 @@ from trouped.faults.clients.rules import Rule, Rules
 from trouped.faults.clients.spec import ClientFault
 from trouped.faults.listing import listing
 from trouped.faults.options import InvalidFaultError
+from trouped.faults.verbs import CLIENTS
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.peek import ask_actor
 from trouped.transport.local.run_directory import KEY_FILE
@@ -67,11 +68,19 @@ def inject(views: Sequence[MemberView], fault: ClientFault) -> dict[str, Any]:
 
 
 def _list(views: Sequence[MemberView]) -> dict[str, Any]:
-    """List the faults of all kinds. A rule that the members share is listed once."""
+    """List the active client `faults`, the active `other_faults`, and those that have `ended`.
+
+    A rule that the members share is listed once.
+    """
     found = [listing(view) for view in views]
-    return {
-        part: list({(f["id"], f["target"]): f for one in found for f in one[part]}.values())
+    active, ended = (
+        list({(f["id"], f["target"]): f for one in found for f in one[part]}.values())
         for part in ("faults", "ended")
+    )
+    return {
+        "faults": [fault for fault in active if fault["verb"] in CLIENTS],
+        "other_faults": [fault for fault in active if fault["verb"] not in CLIENTS],
+        "ended": ended,
     }
 
 

@@ -45,7 +45,7 @@ def test_raft_stays_on_its_direct_connections_during_faults(cluster: Cluster) ->
     cluster.wait_for(lambda: sent()[0] >= direct + 2 * puts, "the messages are counted", 10)
     assert sent()[1] == relayed
     assert are_joined(cluster)
-    assert all(fault["hits"] for fault in faults.active())
+    assert all(fault["hits"] for fault in faults.active(all_kinds=True))
     faults.heal()
 
 
@@ -62,10 +62,11 @@ def test_injected_cut_blocks_open_connections_and_outlasts_restarts(cluster: Clu
         before = faults.incarnation(actor)
         faults.kill(actor)
         faults.wait_restarted(actor, before)
-    hits = [fault["hits"] for fault in faults.active()]
+    hits = [fault["hits"] for fault in faults.active(all_kinds=True)]
     cluster.wait_for(
         lambda: all(
-            now["hits"] > then + 2 for now, then in zip(faults.active(), hits, strict=True)
+            now["hits"] > then + 2
+            for now, then in zip(faults.active(all_kinds=True), hits, strict=True)
         ),
         "the cut drops more messages",
         30,

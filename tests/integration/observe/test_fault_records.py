@@ -102,18 +102,20 @@ def test_faults_of_every_kind_are_listed_with_hits_until_healed(pair: Cluster, m
         ("freeze", "compactor", True),
     ]
     faults.heal()
-    assert faults.active() == []
+    assert faults.active(all_kinds=True) == []
     assert (faults.hits(idle), faults.hits(slow) > 0) == (0, True)
 
 
 def test_faults_of_an_actor_end_with_its_process(m1) -> None:
     slow = m1.faults.slow("lessor", 1, 600)
     before = m1.faults.incarnation("lessor")
+    assert [each["id"] for each in m1.faults.active(all_kinds=True)] == [slow]
+    assert m1.faults.active() == []  # it is no client fault
 
     killed = m1.faults.kill("lessor")
     m1.faults.wait_restarted("lessor", before)
 
-    assert m1.faults.active() == []
+    assert m1.faults.active(all_kinds=True) == []
     assert {each["id"]: each["reason"] for each in m1.faults.ended()}[slow] == "lessor exited"
     assert m1.faults.hits(killed) == 1
 
