@@ -13,15 +13,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from time import monotonic_ns
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from trouped.actors.gateway.other_gateway import OtherGateway
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.kv.errors import RESPONSE_TOO_LARGE, Status
 from trouped.observe import units
-
-if TYPE_CHECKING:
-    from trouped.actors.gateway.response_memory import ResponseMemory
 
 SMALL_BYTES: Final = 4 << 20
 
@@ -48,11 +45,29 @@ class ListRead(Protocol):
         """Drop what has been read. The next step starts over."""
 
 
+class Budget(Protocol):
+    """What the queue needs of `ResponseMemory`, which owns it."""
+
+    is_full: bool
+    is_nearly_overflowing: bool
+    empty_caches: Callable[[], None]
+
+    @property
+    def list_bytes_max(self) -> int:
+        """The most memory that one list may take."""
+
+    def hold(self, owner: object, size: int) -> None:
+        """Set the memory that `owner` takes."""
+
+    def measure(self) -> None:
+        """Update `is_full` and `is_nearly_overflowing`."""
+
+
 class ListQueue:
     """The lists of one gateway that hold memory or wait for it."""
 
     def __init__(
-        self, memory: ResponseMemory, own: GatewayStateWriter, others: Sequence[OtherGateway]
+        self, memory: Budget, own: GatewayStateWriter, others: Sequence[OtherGateway]
     ) -> None:
         self._memory = memory
         self._own = own

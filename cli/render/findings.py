@@ -2,28 +2,29 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final
 
 from rich.console import Group, RenderableType
+from rich.table import Column, Table
 from rich.text import Text
 
 STYLES: Final = {"ok": "green", "info": "cyan", "warning": "yellow", "critical": "bold red"}
 HEADER_FINDINGS: Final = 3
-_INDENT: Final = " " * 10
+_SEVERITY_WIDTH: Final = 10
+_PARTS: Final = {"cause": "Cause:  ", "remedy": "Remedy: ", "manual": "Manual: "}
 
 
 def render(report: dict[str, Any], width: int) -> RenderableType:
     """Render every finding with its remedy, or the verdict if there is none."""
-    lines = []
+    blocks: list[RenderableType] = []
     for finding in report["findings"]:
-        lines += [
-            _labelled(finding["severity"], finding["effect"]),
-            Text.assemble(_INDENT, ("Cause:  ", "dim"), finding["cause"]),
-            Text.assemble(_INDENT, ("Remedy: ", "dim"), finding["remedy"]),
-            Text.assemble(_INDENT, ("Manual: ", "dim"), finding["manual"]),
-            Text(),
-        ]
-    return Group(*lines[:-1]) if lines else header(report)
+        details = _hanging(
+            (Text(" " * _SEVERITY_WIDTH + label, "dim"), Text(finding[part]))
+            for part, label in _PARTS.items()
+        )
+        blocks += [_hanging([(_severity(finding), Text(finding["effect"]))]), details, Text()]
+    return Group(*blocks[:-1]) if blocks else header(report)
 
 
 def header(report: dict[str, Any]) -> RenderableType:
@@ -31,14 +32,23 @@ def header(report: dict[str, Any]) -> RenderableType:
     findings = report["findings"]
     if not findings:
         return Text(report["verdict"]["text"], STYLES["ok"])
-    lines = [
-        _labelled(finding["severity"], f"{finding['effect']}: {finding['cause']}")
+    rows = [
+        (_severity(finding), Text(f"{finding['effect']}: {finding['cause']}"))
         for finding in findings[:HEADER_FINDINGS]
     ]
-    hidden = len(findings) - len(lines)
+    hidden = len(findings) - len(rows)
     more = f"{hidden} more, and the remedies" if hidden else "the remedies"
-    return Group(*lines, Text(f"{_INDENT}troupectl doctor shows {more}.", "dim"))
+    return _hanging([*rows, (Text(), Text(f"troupectl doctor shows {more}.", "dim"))])
 
 
-def _labelled(severity: str, text: str) -> Text:
-    return Text.assemble((severity.upper().ljust(len(_INDENT)), STYLES.get(severity, "")), text)
+def _severity(finding: dict[str, Any]) -> Text:
+    severity = finding["severity"]
+    return Text(severity.upper().ljust(_SEVERITY_WIDTH), STYLES.get(severity, ""))
+
+
+def _hanging(rows: Iterable[tuple[Text, Text]]) -> RenderableType:
+    """Lay out labels beside texts, which wrap within their own column."""
+    grid = Table.grid(Column(no_wrap=True), Column(overflow="fold"))
+    for label, text in rows:
+        grid.add_row(label, text)
+    return grid
