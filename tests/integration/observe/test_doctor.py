@@ -9,6 +9,7 @@ import re
 import stat
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -16,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.diagnosis.lab import delayed, doctor, watch
+from tests.support.diagnosis.lab import Report, delayed, doctor, watch
 from tests.support.diagnosis.load import mixed_load
 from tests.support.member.scrapes import scrape
 from tests.support.observe.cluster import KEY, VALUE, enable_auth, writing
@@ -173,11 +174,17 @@ def test_rolling_restart_has_no_critical_finding(tmp_path: Path) -> None:
 def test_healthy_mixed_load_has_no_warning(tmp_path: Path) -> None:
     flags = [f"--backup-url=file://{tmp_path}/backup", "--backup-snapshot-interval=5m"]
     with Cluster(tmp_path, flags=flags) as cluster:
-        place, reports = f"--endpoints={','.join(cluster.endpoints)}", []
+        place, counts = f"--endpoints={','.join(cluster.endpoints)}", Counter()
         eventually(lambda: not doctor(place)["findings"], "healthy")
-        with mixed_load(cluster.endpoints) as done:
-            watch(lambda: reports.append(doctor(place)) or {}, bool, 60 * HEALTHY_MINUTES)
 
-    findings = [finding for report in reports for finding in report["findings"]]
-    sys.stdout.write(f"{len(reports)} diagnoses, {len(findings)} findings, {dict(done)}\n")
-    assert [finding for finding in findings if finding["severity"] != "info"] == []
+        def has_warning(report: Report) -> bool:
+            counts.update(["diagnoses", *(finding["kind"] for finding in report["findings"])])
+            return report["verdict"]["severity"] in ("warning", "critical")
+
+        with mixed_load(cluster.endpoints) as done:
+            report, _ = watch(lambda: doctor(place), has_warning, 60 * HEALTHY_MINUTES)
+            sys.stdout.write(f"{dict(counts)}, and finally {report['findings']}\n")
+
+    sys.stdout.write(f"{dict(done)}\n")
+    assert not has_warning(report)
+    assert done.total() > 600 * HEALTHY_MINUTES

@@ -74,12 +74,11 @@ def lease(client: Client, key: bytes) -> None:
 
 
 def watch(client: Client, key: bytes) -> None:
-    first = max(1, client.put(key, b"watched") - 200)
+    revision = client.put(key, b"watched")
     with Watches(client.endpoint) as watches:
         stream = watches.stream()
-        stream.send(pb.WatchRequest(create_request={**ALL, "start_revision": first}))
-        for _ in range(50):
-            stream.next()
+        stream.create(**ALL, start_revision=max(1, revision - 200))
+        stream.until(lambda sent: any(one.kv.mod_revision >= revision for one in sent.events))
 
 
 def compact(client: Client, key: bytes) -> None:
