@@ -156,9 +156,9 @@ def test_top_shows_every_member_through_one_endpoint(m1: ClusterMember, capsys: 
     def shows_all() -> bool:
         assert run(["top", "--once", endpoints]) == 0
         members, actors = capsys.readouterr().out.split("\n\n")
-        assert {"role", "term", "revision", "lag"} <= set(members.split())
         if "Healthy: 3 members" not in members.splitlines()[1]:
             return False
+        assert {"role", "term", "revision", "lag"} <= set(members.splitlines()[2].split())
         return members.startswith("leader m") and actors.count("raft-node") == 3
 
     eventually(shows_all, "top lists three members")
