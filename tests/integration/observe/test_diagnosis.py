@@ -36,8 +36,8 @@ def test_first_finding_names_the_fault(
     case = CASES[name]
     with Lab(tmp_path, lambda version: install(version, tmp_path / "release")) as lab:
         steps = case.steps(lab)
-        lab.callback(steps.close)
         member, words = next(steps)
+        lab.callback(steps.close)
 
         def is_right(report: Report) -> bool:
             return any(

@@ -11,6 +11,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -126,8 +127,10 @@ def frozen_actor(actor: str, severity: str, *, of_leader: bool) -> None:
     def steps(lab: Lab) -> Steps:
         cluster = lab.cluster()
         victim = cluster.leader() if of_leader else cluster.followers()[0]
-        with cluster.frozen(victim, actor):
+        # The watchdog replaces a frozen actor after 4 s, so its successor is frozen too.
+        with repeating(lambda: freeze_all([victim.actor(actor)]), 0.2):
             yield victim.name, actor
+        signal_all([victim.actor(actor)], signal.SIGCONT)
 
     steps.__name__ = f"frozen_{actor.replace('-', '_')}"
     whose = "the leader's" if of_leader else "a follower's"
@@ -220,7 +223,8 @@ def out_of_memory(lab: Lab) -> Steps:
 @case("the leader's `fdatasync` hangs (strace)", Kind.DISK_HUNG, "critical")
 def hung_disk(lab: Lab) -> Steps:
     victim = lab.cluster().leader()
-    with delayed(victim.actor("raft-node"), SYNCS, 60):
+    # The zygote is traced too, so that the disk also hangs for a restarted raft node.
+    with delayed(victim.actor("zygote"), SYNCS, 60), delayed(victim.actor("raft-node"), SYNCS, 60):
         yield victim.name, "Raft log sync"
 
 
@@ -411,13 +415,19 @@ def slow_watcher(lab: Lab) -> Steps:
 @case("one of two clients floods a member", Kind.CLIENT_DOMINATES, "info")
 def dominating_client(lab: Lab) -> Steps:
     victim = lab.cluster().members[1]
-    with closing(HTTPConnection(victim.endpoint, source_address=("127.0.0.2", 0))) as link:
+    body = '{"key": "YQ==", "serializable": true}'
+    request = f"POST /v3/kv/range HTTP/1.1\r\nHost: m2\r\nContent-Length: {len(body)}\r\n\r\n{body}"
+    address = victim.host, victim.client_port
+    with socket.create_connection(address, 30, ("127.0.0.2", 0)) as link:
 
-        def read() -> None:
-            link.request("POST", "/v3/kv/range", '{"key": "YQ==", "serializable": true}')
-            link.getresponse().read()
+        def read_many() -> None:
+            link.sendall(request.encode() * 50)
+            received = b""
+            while received.count(b"200 OK") < 50:
+                received += (data := link.recv(1 << 16))
+                assert data
 
-        with repeating(read, 0.001):
+        with repeating(read_many, 0.02):
             yield "m2", "127.0.0.2"
 
 
