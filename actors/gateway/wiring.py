@@ -56,7 +56,6 @@ if TYPE_CHECKING:
     from trouped.actors.gateway.http.debug_actors import DebugRoutes
     from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
     from trouped.actors.metrics.collector import MemberCollector
-    from trouped.actors.metrics.findings import FindingsMetric
 
 
 @slotted
@@ -268,19 +267,9 @@ def _http_endpoints(
     memory = ActorMemory(actor.shm, actor.loop, keys.refresh)
 
     @cache
-    def findings() -> FindingsMetric:
-        from trouped.actors.gateway.http.debug_streams import report_failure
-        from trouped.actors.metrics.findings import FindingsMetric
-
-        return FindingsMetric(actor.context.run_dir, actor.loop, report_failure)
-
-    def measure(done: Callable[[], None]) -> None:
-        findings().refresh()
-        memory.when_fresh(lambda: findings().when_fresh(done))
-
-    @cache
     def collector() -> MemberCollector:
         from trouped.actors.metrics.collector import MemberCollector
+        from trouped.actors.metrics.findings import FindingsMetric
 
         return MemberCollector(
             actor.shm,
@@ -288,7 +277,7 @@ def _http_endpoints(
             components.call_counts.total,
             memory.pss_bytes,
             keys=lambda: keys.keys,
-            findings=findings().families,
+            findings=FindingsMetric(actor.context.run_dir, actor.loop).families,
             gates=config.feature_gates,
             extensive=config.metrics == EXTENSIVE,
         )
@@ -307,7 +296,7 @@ def _http_endpoints(
         actor.count,
         CheckCounts(actor.shm, actor.name),
         debug,
-        measure,
+        memory.when_fresh,
         refresh=components.refresh_metrics,
         access=DebugAccess(
             config, resources.guard, passwords, backend.reader, backend.local.read, actor.loop

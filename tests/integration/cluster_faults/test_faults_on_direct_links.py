@@ -57,6 +57,8 @@ def test_injected_cut_blocks_open_connections_and_outlasts_restarts(cluster: Clu
     faults.cut(seconds=60)
     cluster.wait_for(lambda: cluster.leads_without(leader), "another leader", 30)
     assert [peer["direct"] for peer in table(leader)] == [{"outbound": 2, "inbound": 2}] * 2
+    # The successor of a raft node that still leads would campaign at once, in a new term.
+    cluster.wait_for(lambda: not cluster.status(leader).leader, "the leader steps down", 30)
     term = cluster.status(leader).raftTerm
     for actor in ("transport", "raft-node"):
         before = faults.incarnation(actor)

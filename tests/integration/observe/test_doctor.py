@@ -63,12 +63,10 @@ def test_alarm_is_named_everywhere_and_health_keeps_its_meaning(
             assert r"NOSPACE alarm of m\x1b[31m\u202e[bold]" in output
             assert not {"\x1b", "\u202e"} & set(output)
             assert "healthy" not in output.lower()
-        metrics = scrape(member)
+        series = re.compile(r'^trouped_findings{kind="quota-exceeded",.*"critical"} 1', re.M)
+        eventually(lambda: bool(series.search(scrape(member))), "the metric has the finding")
         alarm.action = pb.AlarmRequest.DEACTIVATE
         client.call(alarm, pb.AlarmResponse)
-
-    with timing_checks():  # a slow diagnosis appears in the next scrape
-        assert re.search(r'^trouped_findings{kind="quota-exceeded",.*"critical"} 1', metrics, re.M)
 
 
 def test_bundle_has_details_but_no_keys_values_or_secrets(member: Member, tmp_path: Path) -> None:
