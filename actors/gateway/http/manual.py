@@ -1,7 +1,7 @@
 """Serves the manual as HTML, so that the status page's links to it work without internet access.
 
 `docs/backup.md` is at /debug/actors/docs/backup.md, and its headings have GitHub's anchors. Only
-the manual's text is installed, so images and links to the rest of the repository become plain text.
+the manual's text is served, so images and links to the rest of the repository become plain text.
 """
 
 from __future__ import annotations
