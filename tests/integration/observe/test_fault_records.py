@@ -143,9 +143,9 @@ def test_fault_is_audited_by_whichever_route_it_arrives(pair: Cluster, m1) -> No
     relayed = fault(m1, "m2", **slow)[1]["id"]
     set_failpoint(m1, "afterCommit", "1*sleep(1)")
     post(m1, {"verb": "list"})
-    post(m1, {"verb": "kill", "target": "nobody"})
+    post(m1, {"verb": "kill", "target": "absent"})
 
-    assert line_about(m1, target="nobody")["result"] == "failed"
+    assert line_about(m1, target="absent")["result"] == "failed"
     assert line_about(m1, id=local)["api"] == "local"
     line = line_about(m1, id=direct)
     assert (line["api"], line["operation"], line["result"]) == ("debug", "Fault", "ok")
@@ -182,7 +182,7 @@ def invalid_faults() -> Iterator[dict[str, Any]]:
     yield {"verb": "hang", "target": "lessor", "type": "Aply"}
     yield {"verb": "fsync-fail", "target": "lessor"}
     yield {"verb": "expire-lease", "target": "7"}
-    for target in ("nobody", "\ud800", "x" * 100_000):
+    for target in ("absent", "\ud800", "x" * 100_000):
         for verb in ("kill", "slow", "cut", "drop", "fsync-slow", "change-leader", "clear"):
             yield {"verb": verb, "target": target}
         yield {"verb": "drop", "target": f"applier:{target}"}

@@ -85,7 +85,7 @@ def test_fault_without_the_right_key_is_rejected(
     ("order", "code", "words"),
     [
         ({"verb": "boom"}, 400, "verb must be one of lose-response"),
-        ({"verb": "kill", "target": "nobody"}, 400, "no actor 'nobody'"),
+        ({"verb": "kill", "target": "absent"}, 400, "no actor 'absent'"),
         ({"verb": "slow", "target": "lessor", "p99_ms": 2000}, 400, "at most 1000"),
     ],
 )
