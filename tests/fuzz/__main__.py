@@ -1,5 +1,7 @@
 """Fuzzes one target: `python -m tests.fuzz TARGET --minutes 20`.
 
+The minutes are CPU time, so a busy machine makes a campaign slower, but not less thorough.
+
 With atheris installed the run is coverage-guided; without it, inputs are random. The corpus and the
 findings are kept under `--state`, so that a later run continues from there. A finding does not end
 the run: its smallest input is saved with a traceback, and `--replay FILE` runs it again. The work
@@ -34,9 +36,15 @@ from tests.fuzz.harness import (
 
 MEMORY_BYTES_MAX: Final = 2 << 30
 WORKER_SECONDS_MAX: Final = 600
-"""libFuzzer's and atheris's own memory grows, so a worker is replaced after this long."""
+"""libFuzzer's and atheris's own memory grows, so a worker is replaced after this much CPU time."""
 FIRST_INPUTS: Final = 32
 DEATHS_MAX: Final = 10
+
+
+def workers_cpu_seconds() -> float:
+    """The CPU time of all workers that have ended."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
 class Campaign:
@@ -65,36 +73,39 @@ class Campaign:
                 text = "".join(traceback.format_exception(error))
                 (self.findings / f"{name}.txt").write_text(text, errors="backslashreplace")
 
-    def work(self, seconds: int) -> None:
-        """Fuzz in this process."""
+    def work(self, cpu_seconds: int) -> None:
+        """Fuzz in this process, and end it once it has used that much CPU time."""
+
+        def try_in_time(data: bytes) -> None:
+            if time.process_time() >= cpu_seconds:
+                os._exit(0)  # libFuzzer has only a wall-clock limit, and takes exit() for a crash
+            self.try_input(data)
+
         resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
         os.fsync = os.fdatasync = lambda descriptor: None  # the files are temporary
         if find_spec("atheris") is None:
-            deadline = time.monotonic() + seconds
             for seed in itertools.count(time.time_ns()):
-                if time.monotonic() >= deadline:
-                    return
-                self.try_input(random_input(seed))
+                try_in_time(random_input(seed))
         for seed in range(FIRST_INPUTS):
             (self.corpus / f"seed-{seed}").write_bytes(random_input(seed))
         atheris = import_module("atheris")
         options = [
-            *(f"-max_total_time={seconds}", f"-max_len={INPUT_BYTES_MAX}", "-len_control=0"),
+            *(f"-max_len={INPUT_BYTES_MAX}", "-len_control=0"),
             *("-timeout=300", "-report_slow_units=300", f"-artifact_prefix={self.findings}/"),
         ]
         with atheris.instrument_imports(include=["trouped"]):  # lazy imports too
             import_module(f"tests.fuzz.{self.target}")
-            atheris.Setup([sys.argv[0], str(self.corpus), *options], self.try_input)
+            atheris.Setup([sys.argv[0], str(self.corpus), *options], try_in_time)
             atheris.Fuzz()
 
-    def supervise(self, seconds: float) -> int:
-        """Run workers until the time is up, print a summary and return the exit code."""
+    def supervise(self, cpu_seconds: float) -> int:
+        """Run workers until the CPU time is used up, print a summary and return the exit code."""
         began, deaths = time.time(), 0
         self.executions[0] = 0
         log_path = self.folder / "worker.log"
         command = [sys.executable, "-m", "tests.fuzz", self.target, "--state", self.folder.parent]
         with log_path.open("wb") as log:
-            while (left := int(began + seconds - time.time())) > 0 and deaths < DEATHS_MAX:
+            while (left := round(cpu_seconds - workers_cpu_seconds())) > 0 and deaths < DEATHS_MAX:
                 worker = [*command, "--worker", str(min(left, WORKER_SECONDS_MAX))]
                 deaths += bool(subprocess.run(worker, stdout=log, stderr=log).returncode)
         usage = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -105,7 +116,7 @@ class Campaign:
         ]
         summary = [
             f"{self.target}: {self.executions[0]} executions in {time.time() - began:.0f} s, "
-            f"{usage.ru_utime + usage.ru_stime:.0f} s of CPU time, "
+            f"{workers_cpu_seconds():.0f} s of CPU time, "
             f"peak memory {usage.ru_maxrss >> 10} MiB, "
             f"{'coverage-guided' if find_spec('atheris') else 'random inputs (no atheris)'}, "
             f"corpus of {len(list(self.corpus.iterdir()))}, {len(found)} findings",
@@ -119,7 +130,7 @@ class Campaign:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description=__doc__)
     parser.add_argument("target", choices=TARGETS)
-    parser.add_argument("--minutes", type=float, default=1.0, help="wall-clock time (default: 1)")
+    parser.add_argument("--minutes", type=float, default=1.0, help="CPU time (default: 1)")
     parser.add_argument(
         "--state",
         type=Path,
