@@ -38,7 +38,7 @@ proto:          ## the only generated files of the tree
 	  -e '/^# @@/d' etcdpb/*_pb2.py
 	sed -i -e '/./,$$!d' -e '/^$$/N;/^\n$$/D' etcdpb/*_pb2.py
 
-flags-page:     ## docs/flags.md from the flags
-	$(PYTHON) -m trouped.supervisor.config.flags_page docs/flags.md
+flags-page:     ## docs/reference/flags.md from the flags
+	$(PYTHON) -m trouped.supervisor.config.flags_page docs/reference/flags.md
 
 -include benchmarks/targets.mk deploy/targets.mk

@@ -3,8 +3,8 @@
     backup_interval_seconds: Duration = flag("2s", "Time between uploads of new revisions.")
 
 declares `--backup-interval`, the variable `ETCD_BACKUP_INTERVAL`, the key of the configuration
-file, the entries in `--help` and docs/flags.md, and `config.backup_interval_seconds` in the
-supervisor and in every actor. flag.py lists the types and the options of `flag`.
+file, the entries in `--help` and docs/reference/flags.md, and `config.backup_interval_seconds`
+in the supervisor and in every actor. flag.py lists the types and the options of `flag`.
 """
 # ruff: noqa: PIE794 - `flag` is bound again for each section
 

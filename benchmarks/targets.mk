@@ -1,4 +1,4 @@
-# Side by side with etcd; see docs/benchmarks.md. ETCD_3_7=PATH names the etcd to compare with.
+# Side by side with etcd; see docs/reference/benchmarks.md. ETCD_3_7=PATH names the etcd to compare with.
 .PHONY: bench bench-quick bench-kubernetes bench-idle bench-rounds bench-size bench-scale \
 	bench-compaction bench-watch bench-maintenance bench-leases bench-users bench-audit \
 	bench-backup bench-v2 bench-docs
@@ -48,5 +48,5 @@ bench-backup:      ## what continuous backup costs, and the speed of its replay:
 bench-v2:          ## puts and gets by the v2 API: about 12 minutes
 	$(PYTHON) -m benchmarks.features.v2
 
-bench-docs:        ## fill the tables of docs/benchmarks.md from the results in build/benchmarks/
+bench-docs:        ## fill the tables of docs/reference/benchmarks.md from the results in build/benchmarks/
 	$(PYTHON) -m benchmarks.report

@@ -1,8 +1,8 @@
 """`make bench`: compares trouped's throughput with etcd's on the loads of real clients.
 
 A cluster of each stays up while the load alternates between them. The clients use all members.
-Without SCENE arguments, the benchmark runs the scenes of the tables in docs/benchmarks.md, and
-fills them. The exit code is 1 if a target is missed.
+Without SCENE arguments, the benchmark runs the scenes of the tables in
+docs/reference/benchmarks.md, and fills them. The exit code is 1 if a target is missed.
 """
 
 from __future__ import annotations

@@ -72,7 +72,7 @@ SCENES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """The scenes of one table in docs/benchmarks.md.
+    """The scenes of one table in docs/reference/benchmarks.md.
 
     `targets` has the least speed of each scene as a multiple of etcd 3.7's, or None.
     """

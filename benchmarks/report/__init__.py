@@ -1,1 +1,1 @@
-"""Formats and saves results, and fills the tables of docs/benchmarks.md."""
+"""Formats and saves results, and fills the tables of docs/reference/benchmarks.md."""

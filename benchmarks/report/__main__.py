@@ -1,4 +1,4 @@
-"""`make bench-docs`: fills docs/benchmarks.md again from all saved results."""
+"""`make bench-docs`: fills docs/reference/benchmarks.md again from all saved results."""
 
 from benchmarks.report import page
 

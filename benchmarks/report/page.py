@@ -1,4 +1,4 @@
-"""Fills the tables of docs/benchmarks.md with benchmark results.
+"""Fills the tables of docs/reference/benchmarks.md with benchmark results.
 
 The page marks the place of each table with the comments `<!-- NAME -->` and `<!-- end -->`. A
 benchmark calls `publish`, which saves its result in build/benchmarks/NAME.json and fills that
@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from benchmarks.report import results, tables
 
-PAGE: Final = results.ROOT / "docs" / "benchmarks.md"
+PAGE: Final = results.ROOT / "docs" / "reference" / "benchmarks.md"
 
 
 def put(page: str, name: str, text: str) -> str:

@@ -1,5 +1,5 @@
 # A nightly backup, with one file per day of the week: kubectl apply -f backup.yaml
-# To restore one, see docs/backup.md.
+# To restore one, see docs/operate/backup.md.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -1,5 +1,5 @@
 # A standalone Prometheus configuration for three members. For an existing Prometheus, add the job and
-# the rule file. If members serve clients over TLS, see docs/security.md#tls-for-clients.
+# the rule file. If members serve clients over TLS, see docs/operate/security.md#tls-for-clients.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

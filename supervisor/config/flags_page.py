@@ -1,4 +1,4 @@
-"""Generates docs/flags.md from the flag table. Run it with `make flags-page`."""
+"""Generates docs/reference/flags.md from the flag table. Run it with `make flags-page`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ does not apply to trouped.
 
 
 def page() -> str:
-    """Return the Markdown text of docs/flags.md."""
+    """Return the Markdown text of docs/reference/flags.md."""
     parts = [HEAD]
     for section, flags in SECTIONS.items():
         parts.append(f"## {section}\n\n| flag | default | description |\n|---|---|---|")

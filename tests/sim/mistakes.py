@@ -5,9 +5,9 @@ addresses, clones and rolls back data directories, mounts old volumes, steps clo
 from a lost quorum with --force-new-cluster on every member, which stays on. Both clusters must keep
 every acknowledged write and all their own members, and must recover once the mistakes are undone.
 
-The operator stays clear of the exceptions in docs/guarantees.md. The survivor of a lost quorum has
-every entry, a rolled-back member's acknowledgements were not needed, and clusters that share a
-token have at most one wrong address in a full --initial-cluster.
+The operator stays clear of the exceptions in docs/start/guarantees.md. The survivor of a lost
+quorum has every entry, a rolled-back member's acknowledgements were not needed, and clusters that
+share a token have at most one wrong address in a full --initial-cluster.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ request. A handler that raises is reported and answered with 500, as in Go's net
 read state, so the gateway keeps serving.
 
     /debug/actors                         the web page, see page_files.py
-    /debug/actors/docs/PAGE.md            the manual, see manual.py
+    /debug/actors/docs/PART/PAGE.md       the manual, see manual.py
     /debug/actors/tree.json top.json edges.json peers.json events.json
     /debug/actors/explain.json slow.json crashes.json
     /debug/actors/explain.json?over=100ms&limit=20&kept   the options of `troupectl explain`

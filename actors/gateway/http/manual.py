@@ -1,7 +1,8 @@
 """Serves the manual as HTML, so that the status page's links to it work without internet access.
 
-`docs/backup.md` is at /debug/actors/docs/backup.md, and its headings have GitHub's anchors. Only
-the manual's text is served, so images and links to the rest of the repository become plain text.
+`docs/operate/backup.md` is at /debug/actors/docs/operate/backup.md, and its headings have
+GitHub's anchors. Only the manual's text is served, so images and links to the rest of the
+repository become plain text.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ if TYPE_CHECKING:
     from markdown_it.token import Token
 
 MANUAL_PATH: Final = f"{PATH}/docs/"
-_SERVED_LINK: Final = r"https://.*|([\w-]+\.md)?(#.*)?"
+_SERVED_LINK: Final = r"https://.*|((\.\./\w+/)?[\w-]+\.md)?(#.*)?"
 _PAGE: Final = """<!doctype html>
 <html lang="en">
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <title>{title} · trouped</title>
 <link rel="icon" href="data:,">
-<link rel="stylesheet" href="../web/page.css">
-<link rel="stylesheet" href="../web/manual.css">
-<article><p><a href="../../actors">Status page</a></p>
+<link rel="stylesheet" href="../../web/page.css">
+<link rel="stylesheet" href="../../web/manual.css">
+<article><p><a href="../../../actors">Status page</a></p>
 {body}</article>
 </html>
 """
@@ -38,8 +39,13 @@ def pages() -> dict[str, Traversable]:
     """Return the manual's files by their URL path."""
     from importlib.resources import files  # imported late: slow, and not needed at startup
 
-    found = files("trouped.docs").iterdir()
-    return {MANUAL_PATH + file.name: file for file in found if file.name.endswith(".md")}
+    return {
+        f"{MANUAL_PATH}{part.name}/{file.name}": file
+        for part in files("trouped.docs").iterdir()
+        if part.is_dir()
+        for file in part.iterdir()
+        if file.name.endswith(".md")
+    }
 
 
 def to_html(text: str) -> str:

@@ -1,4 +1,4 @@
-// One run of K(N), the load of a Kubernetes cluster of N nodes. docs/benchmarks.md describes it.
+// One run of K(N), the load of a Kubernetes cluster of N nodes. docs/reference/benchmarks.md describes it.
 //
 // The run is a steady period, followed by a list of all pods, a backup, a burst of pod churn and the
 // kill of the leader, while the steady load continues. The program prints {"phase": NAME} when a

@@ -221,6 +221,6 @@ def test_the_table_shows_the_declared_beside_the_measured() -> None:
 
 def test_the_guide_contains_the_declared_effects() -> None:
     """If this fails, paste the output of `summary()` between the two markers."""
-    guide = (Path(__file__).parents[3] / "docs" / "isolation.md").read_text()
+    guide = (Path(__file__).parents[3] / "docs" / "observe" / "isolation.md").read_text()
 
     assert f"<!-- declared -->\n{summary()}<!-- /declared -->\n" in guide

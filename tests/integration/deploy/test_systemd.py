@@ -36,7 +36,7 @@ def test_systemd_finds_nothing_wrong() -> None:
 def test_unit_command_serves_with_the_documented_configuration(tmp_path: Path) -> None:
     if why_not := unavailable():
         pytest.skip(why_not)
-    page = (ROOT / "docs" / "deployment.md").read_text()
+    page = (ROOT / "docs" / "operate" / "deployment.md").read_text()
     (path, config) = re.findall(r"^cat > (\S+) <<'END'\n(.*?)^END$", page, re.M | re.S)[0]
     (command,) = re.findall(r"^ExecStart=(.*)$", UNIT.read_text(), re.M)
     assert path in command

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
-PAGE = "".join(path.read_text() for path in sorted(Path(__file__).parents[3].glob("docs/*.md")))
+PAGE = "".join(path.read_text() for path in sorted(Path(__file__).parents[3].glob("docs/*/*.md")))
 HELPERS = """
 set -u
 ip link set lo up

@@ -14,7 +14,7 @@ from trouped.supervisor.config.flags import FLAGS
 from trouped.supervisor.config.flags_page import page
 
 ROOT = Path(__file__).parents[3]
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), ROOT / "storage" / "DESIGN.md"])
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*/*.md"), ROOT / "storage" / "DESIGN.md"])
 FOREIGN = {
     "build", "cluster", "command-timeout", "consistency", "endpoints", "home-dir", "learner",
     "entrypoint", "load", "now", "peer-urls", "profile", "shell", "sort-by", "stream", "system",
@@ -35,7 +35,7 @@ def anchors(path: Path) -> set[str]:
 
 def test_the_page_of_flags_is_current() -> None:
     """If not: `make flags-page`."""
-    assert (ROOT / "docs" / "flags.md").read_text() == page()
+    assert (ROOT / "docs" / "reference" / "flags.md").read_text() == page()
 
 
 @pytest.mark.parametrize("path", PAGES, ids=by_name)

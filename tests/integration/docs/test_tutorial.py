@@ -16,7 +16,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.member import free_port
 
 pytestmark = pytest.mark.e2e
-PAGE = (Path(__file__).parents[3] / "docs" / "tutorial.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs" / "start" / "tutorial.md").read_text()
 
 
 def blocks(language: str) -> list[str]:

@@ -20,7 +20,7 @@ from trouped.pytest_trouped.client import CallError, Client
 from trouped.pytest_trouped.member import alive, distro_binary, free_port, process_tree
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
-PAGE = "".join(path.read_text() for path in sorted(Path(__file__).parents[3].glob("docs/*.md")))
+PAGE = "".join(path.read_text() for path in sorted(Path(__file__).parents[3].glob("docs/*/*.md")))
 TIMEOUT_SECONDS = 60.0
 
 

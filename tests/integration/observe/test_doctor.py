@@ -59,7 +59,7 @@ def test_alarm_is_named_everywhere_and_health_keeps_its_meaning(
             output = capsys.readouterr().out
             assert output.count("CRITICAL  Writes fail") == 2
             assert "etcdctl alarm disarm" in output
-            assert "docs/maintenance.md#running-out-of-space" in output
+            assert "docs/operate/maintenance.md#running-out-of-space" in output
             assert r"NOSPACE alarm of m\x1b[31m\u202e[bold]" in output
             assert not {"\x1b", "\u202e"} & set(output)
             assert "healthy" not in output.lower()

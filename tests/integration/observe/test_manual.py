@@ -48,7 +48,7 @@ def test_only_a_browser_is_redirected_from_the_root(member: Member) -> None:
 
 @pytest.mark.e2e
 def test_the_manual_needs_no_credentials_and_opens_nothing_else(member: Member) -> None:
-    status, page = ask(member, "/debug/actors/docs/maintenance.md")
+    status, page = ask(member, "/debug/actors/docs/operate/maintenance.md")
 
     assert status == 200
     assert "<table>" in page
@@ -67,15 +67,15 @@ def test_page_address_has_the_published_port(
 
 @pytest.mark.thorough
 def test_every_heading_has_githubs_anchor_and_every_link_is_served() -> None:
-    for path in DOCS.glob("*.md"):
+    for path in DOCS.glob("*/*.md"):
         page = to_html(path.read_text())
         headings = re.sub(r"(?ms)^```.*?^```", "", path.read_text())
         found = set(re.findall(r'<h\d id="(.*?)"', page))
 
         assert found <= anchors(path)
         assert len(found) == len(re.findall(r"(?m)^#+ ", headings)), path
-        for name in re.findall(r'<a href="(?!https:|\.\./\.\./actors")([^"#]+)', page):
-            assert name in {one.name for one in DOCS.glob("*.md")}
+        for name in re.findall(r'<a href="(?!https:|(?:\.\./){3}actors")([^"#]+)', page):
+            assert (path.parent / name).resolve() in set(DOCS.resolve().glob("*/*.md"))
         assert not re.search(r"<img|style=|&lt;!--", page)
 
 

@@ -24,7 +24,7 @@ from trouped.pytest_trouped.member import distro_binary
 pytestmark = pytest.mark.e2e
 MIB = 1 << 20
 LARGE, SMALL = 1_000_000, 1000
-PAGE = Path(__file__).parents[3] / "docs" / "maintenance.md"
+PAGE = Path(__file__).parents[3] / "docs" / "operate" / "maintenance.md"
 SECONDS = 90
 WRITE_SECONDS = 10
 BACKOFF_SECONDS = 0.2

@@ -4,7 +4,7 @@
 
 It starts its own member and prints a line per run, then a table. Each cell shows the effect on the
 slowest call of clients that never retry, and how much slower than usual that call was. The exit
-code is 1 if, in two of three runs, a cell differs from declared.py. docs/isolation.md
+code is 1 if, in two of three runs, a cell differs from declared.py. docs/observe/isolation.md
 summarises the declared effects.
 """
 

@@ -60,7 +60,7 @@ def why_not(image: str) -> str:
         try:
             docker("pull", image, timeout=300)
         except EngineError:
-            return f"no image {image}, and it cannot be pulled: see docs/testing.md#containers"
+            return f"cannot find or pull {image}: see docs/internals/testing.md#containers"
     return ""
 
 

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 GUIDES = {
-    "today": Path(__file__).parents[3] / "docs" / "fault-injection.md",
+    "today": Path(__file__).parents[3] / "docs" / "observe" / "fault-injection.md",
     "first": Path(__file__).with_name("first_guide.md"),
 }
 EXAMPLES = {

@@ -43,7 +43,7 @@ def test_examples_are_valid(path: Path) -> None:
 
 
 def test_example_of_the_manual_is_valid(read) -> None:
-    manual = (Path(__file__).parents[3] / "docs" / "scenarios.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs" / "observe" / "scenarios.md").read_text()
 
     assert read(manual.partition("```yaml")[2].partition("```")[0]).steps
 
