@@ -18,6 +18,7 @@ from tests.sim.stalls import (
     LeaderStalls,
     LosesAcknowledgements,
 )
+from tests.support import effort
 from tests.support.seeds import some
 
 pytestmark = pytest.mark.thorough
@@ -119,8 +120,9 @@ def test_a_seed_replays_exactly(make: type[Cluster]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("block", range(20))
-def test_two_thousand_bad_worlds(block: int) -> None:
+@pytest.mark.parametrize("block", range(effort.scaled(20)))
+def test_many_bad_worlds(block: int) -> None:
+    effort.record(100, "seeds")
     for seed in range(100 * block, 100 * block + 100):
         report = run_seed(seed)
 
@@ -148,8 +150,9 @@ def test_members_found_a_cluster_only_if_none_has_data(make: type[Cluster]) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("block", range(10))
-def test_five_hundred_worlds_with_lost_disks(block: int) -> None:
+@pytest.mark.parametrize("block", range(effort.scaled(10)))
+def test_many_worlds_with_lost_disks(block: int) -> None:
+    effort.record(50, "seeds")
     for seed in range(50 * block, 50 * block + 50):
         report = run_seed(seed, make={0: LosesItsMajority, 1: StartsEmpty}.get(seed % 5, Replacing))
 
@@ -211,6 +214,7 @@ def test_a_broken_core_is_caught_soon(mutant: Callable[[], list[Change]]) -> Non
 def test_every_broken_core_is_caught(mutant: Callable[[], list[Change]]) -> None:
     found = caught_at(mutant, range(MUTANT_SEEDS_MAX))
 
+    effort.record(1, "mutants")
     seeds = MUTANT_SEEDS_MAX if found is None else found + 1
     print(f"{mutant.__name__}: {seeds} seeds")  # noqa: T201
     assert found is not None

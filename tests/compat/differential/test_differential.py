@@ -16,6 +16,7 @@ from tests.compat.differential.compare import (
     same_but_for_ties,
 )
 from tests.compat.differential.workload import Workload
+from tests.support import effort
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import METHODS, Answer, Client
 from trouped.pytest_trouped.member import Member, distro_binary
@@ -54,7 +55,7 @@ def test_every_answer_is_etcds(tmp_path: Path, requests: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_every_answer_is_etcds_in_a_long_run(tmp_path: Path, seed: int) -> None:
-    run(tmp_path, seed, REQUESTS_SLOW)
+    run(tmp_path, seed, effort.scaled(REQUESTS_SLOW, "requests"))
 
 
 def test_the_same_seed_draws_the_same_requests() -> None:

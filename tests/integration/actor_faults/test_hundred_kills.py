@@ -1,12 +1,11 @@
 """Kills each child 100 times under load: no client sees an error, and no write is applied twice.
 
 All clients use one gateway, which is never killed, and they never retry. The children are killed in
-rotation, so that none exceeds its restart limit. TROUPED_KILL_ROUNDS sets the number of rounds.
+rotation, so that none exceeds its restart limit.
 """
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import effort
 from tests.support.actor_faults.counters import Counters
 from tests.support.actor_faults.declared import ALL
 from tests.support.actor_faults.matrix_load import Load
@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 GATEWAYS = 2
 OWN = "gateway-0"
 KILLED = tuple(spec.name for spec in (*children(GATEWAYS), ZYGOTE) if spec.name != OWN)
-ROUNDS = int(os.environ.get("TROUPED_KILL_ROUNDS", "100"))
+ROUNDS = effort.scaled(100)
 ROUND_SECONDS = 1.8  # more than 30 s / 20, the restart limit
 ADDED_SECONDS_MAX = 1.0
 PERCENTILE = 0.99
@@ -82,6 +82,7 @@ def test_no_client_sees_an_error_and_no_write_is_doubled(tmp_path: Path) -> None
         counters.__exit__()
         counted, stored = counters.counted, counters.stored()
 
+    effort.record(ROUNDS * len(KILLED), "kills")
     for name, seconds in added.items():
         print(f"{name:12} p99 {p99(seconds) * 1e3:4.0f} ms, worst {max(seconds) * 1e3:4.0f} ms")  # noqa: T201
     print(f"{load.acknowledged} puts, {counted} counted, {ROUNDS * len(KILLED)} kills")  # noqa: T201

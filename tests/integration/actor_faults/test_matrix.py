@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import effort
 from tests.support.actor_faults import matrix
 from tests.support.actor_faults.declared import (
     ACTORS,
@@ -71,7 +72,9 @@ def test_the_quick_form_is_as_declared(tmp_path: Path) -> None:
 @pytest.mark.e2e
 @pytest.mark.slow
 def test_every_cell_is_as_declared(tmp_path: Path) -> None:
-    found = measure_all(tmp_path, cells(), RUNS, print_run)
+    is_shortened = effort.scaled(RUNS) < RUNS
+    found = measure_all(tmp_path, cells(), RUNS, print_run, accept_first_good=is_shortened)
+    effort.record(len(found), "faults")
 
     assert {(one.actor, one.fault): one.wrong() for one in found if one.wrong()} == {}
 

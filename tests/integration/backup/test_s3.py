@@ -8,6 +8,7 @@ import urllib.request
 
 import pytest
 
+from tests.support import effort
 from tests.support.backup.checks import (
     check_restores,
     destroy,
@@ -33,7 +34,7 @@ from trouped.storage.archive.urls import open_bucket
 s3 = pytest.importorskip("trouped.storage.archive.s3", reason="needs the extra trouped[s3]")
 pytestmark = pytest.mark.e2e
 URL = f"s3://{BUCKET}/cluster one"
-OUTAGE_SECONDS = 60
+OUTAGE_SECONDS = effort.scaled(60)
 
 
 @pytest.fixture

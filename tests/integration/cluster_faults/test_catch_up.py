@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 from benchmarks.load.generator import Options, running
 from benchmarks.load.latency import percentile, read_samples
 from tests.compat.differential.auth.calls import Player, Step
+from tests.support import effort
 from tests.support.cluster_faults.snapshots import VALUE_BYTES, fill, installed
 from tests.support.cluster_faults.timing import FAST
 from tests.support.retry import detect_starvation, retry_if_starved
@@ -191,17 +192,18 @@ def test_follower_killed_during_catch_up_recovers(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_after_200000_puts_a_follower_catches_up_and_the_leader_stays_quick(
+def test_after_many_puts_a_follower_catches_up_and_the_leader_stays_quick(
     tmp_path: Path,
 ) -> None:
-    took = {}
+    took, puts = {}, effort.scaled(200_000, "missed puts", least=40_000)
+    before, during = effort.scaled(10, least=5), effort.scaled(30, least=10)
     for kind in ("trouped", "etcd"):
         if kind == "etcd" and distro_binary("etcd") is None:
             continue
         folder = tmp_path / kind
         flags = ["--snapshot-count=10000", "--quota-backend-bytes=8589934592"]
         with Cluster(folder, kind=kind, flags=flags) as cluster:
-            took[kind] = catch_up(cluster, folder, puts=200_000, before=10.0, during=30.0)
+            took[kind] = catch_up(cluster, folder, puts=puts, before=before, during=during)
             print(f"{kind}: {took[kind]}")  # noqa: T201
             assert sum(installed(member) for member in cluster.members) == 1
             cluster.wait_applied()

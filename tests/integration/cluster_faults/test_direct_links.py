@@ -12,6 +12,7 @@ import pytest
 
 from benchmarks.load.generator import Options, running
 from benchmarks.load.latency import percentile, read_samples
+from tests.support import effort
 from tests.support.certificates import Authority
 from tests.support.cluster_faults.direct_links import are_joined, table, view, wait_joined
 from tests.support.cluster_faults.history import History
@@ -22,9 +23,9 @@ from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
-ROUNDS = 20
+ROUNDS = effort.scaled(20)
 PUTS_PER_SECOND = 200
-CALM_PUTS_SECONDS = 20.0
+CALM_PUTS_SECONDS = effort.scaled(20, least=5)
 LOST_EVERY_SECONDS = 1.0
 FROZEN_SECONDS = 1.5  # longer than an election timeout
 
@@ -71,7 +72,7 @@ def test_lost_transports_cost_no_election(cluster: Cluster, *, is_frozen: bool) 
 
 
 @pytest.mark.parametrize("is_frozen", [False, True], ids=["killed", "frozen"])
-def test_100_lost_transports_slow_no_put_down(
+def test_lost_transports_slow_no_put_down(
     cluster: Cluster, tmp_path: Path, *, is_frozen: bool
 ) -> None:
     wait_joined(cluster)
@@ -81,7 +82,8 @@ def test_100_lost_transports_slow_no_put_down(
     with running(leader.endpoint, options) as load:
         time.sleep(CALM_PUTS_SECONDS)
         begun = time.monotonic()
-        for number in range(100):  # round-robin, to stay below the supervisor's restart limit
+        for number in range(effort.scaled(100, "faults")):
+            # Round-robin, to stay below the supervisor's restart limit.
             victim = cluster.members[number % 3].actor("transport")
             os.kill(victim, signal.SIGSTOP if is_frozen else signal.SIGKILL)
             time.sleep(LOST_EVERY_SECONDS / 2)

@@ -189,7 +189,7 @@ def mute_leader(cluster: Cluster, _: Random) -> int:
 @pytest.mark.parametrize(
     "fault", [late, doubled, lost, deaf_follower, mute_follower, deaf_leader, mute_leader]
 )
-def test_20_times_broken_links_heal_within_election_timeouts(
+def test_repeatedly_broken_links_heal_within_election_timeouts(
     cluster: Cluster, history: History, fault: Callable[[Cluster, Random], int]
 ) -> None:
     chance, rounds = Random(11), Rounds()

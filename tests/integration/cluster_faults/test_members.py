@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from tests.support import effort
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.support.cluster_faults.second_opinion import judge
@@ -111,4 +112,4 @@ def test_leaders_are_replaced_and_no_client_sees_it(tmp_path: Path, rounds: int)
 @pytest.mark.slow
 @pytest.mark.parametrize("kills", [False, True])
 def test_members_are_replaced_again_and_again(tmp_path: Path, *, kills: bool) -> None:
-    replace_leaders(tmp_path, ROUNDS, 2, kills=kills)
+    replace_leaders(tmp_path, effort.scaled(ROUNDS, "replacements"), 2, kills=kills)

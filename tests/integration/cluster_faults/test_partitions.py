@@ -281,7 +281,7 @@ def lossy(divided: PartitionedCluster, chance: Random) -> int:
 @pytest.mark.parametrize(
     "fault", [isolate_leader, isolate_follower, bridge, one_way, deaf, isolate_all, lossy]
 )
-def test_20_rounds_of_a_fault_heal_within_election_timeouts(
+def test_rounds_of_a_fault_heal_within_election_timeouts(
     divided: PartitionedCluster, fault: Callable[[PartitionedCluster, Random], int]
 ) -> None:
     chance, rounds = Random(7), Rounds()

@@ -269,7 +269,7 @@ def test_leader_with_a_failing_disk_exits_and_the_others_continue(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", ["member", *FROZEN_ACTORS])
-def test_20_freezes_heal_within_election_timeouts(
+def test_repeated_freezes_heal_within_election_timeouts(
     cluster: Cluster, history: History, what: str
 ) -> None:
     if not cluster.is_trouped and what != "member":
@@ -291,7 +291,7 @@ def test_20_freezes_heal_within_election_timeouts(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("victims", ["follower", "leader", "all"])
-def test_20_times_slow_syncs_heal_within_election_timeouts(
+def test_repeated_slow_syncs_heal_within_election_timeouts(
     cluster: Cluster, history: History, victims: str
 ) -> None:
     if not cluster.is_trouped:
@@ -318,7 +318,7 @@ def test_20_times_slow_syncs_heal_within_election_timeouts(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_20_failing_disks_are_survived_within_election_timeouts(
+def test_failing_disks_are_survived_within_election_timeouts(
     cluster: Cluster, history: History, role: str
 ) -> None:
     """The member exits and the others continue; restarted with a healthy disk, it rejoins."""

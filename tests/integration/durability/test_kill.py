@@ -12,6 +12,7 @@ from random import Random
 
 import pytest
 
+from tests.support import effort
 from tests.support.durability.load import LostWriteError, Record, Writers, rounds, verify, write
 from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.etcdpb import rpc_pb2 as pb
@@ -21,7 +22,7 @@ from trouped.pytest_trouped.member import Member
 pytestmark = pytest.mark.e2e
 
 ROUNDS = 3
-ROUNDS_SLOW = 100
+ROUNDS_SLOW = effort.scaled(100)
 WRITERS = 8
 RESTART_SECONDS = 60.0
 # A supervisor gives up at 20 restarts within this time.
@@ -109,8 +110,9 @@ def test_acknowledged_writes_survive_member_kills(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_acknowledged_writes_survive_100_member_kills(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_many_member_kills(tmp_path: Path) -> None:
     kill_member(tmp_path, ROUNDS_SLOW, seed=2)
+    effort.record(ROUNDS_SLOW, "kills")
 
 
 @pytest.mark.long
@@ -119,8 +121,9 @@ def test_acknowledged_writes_survive_actor_kills(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_acknowledged_writes_survive_100_kills_of_every_actor(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_many_kills_of_every_actor(tmp_path: Path) -> None:
     kill_actors(tmp_path, ACTORS, ROUNDS_SLOW, seed=4)
+    effort.record(len(ACTORS) * ROUNDS_SLOW, "kills")
 
 
 @pytest.mark.long
@@ -131,9 +134,10 @@ def test_single_client_writes_survive_kills(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_single_client_writes_survive_100_kills(tmp_path: Path) -> None:
+def test_single_client_writes_survive_many_kills(tmp_path: Path) -> None:
     kill_member(tmp_path / "a", ROUNDS_SLOW, seed=7, writers=1)
     kill_actors(tmp_path / "b", ["raft-node", "applier", "gateway-0"], ROUNDS_SLOW, 8, writers=1)
+    effort.record(4 * ROUNDS_SLOW, "kills")
 
 
 class FakeClient(Client):

@@ -22,6 +22,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import effort
 from tests.support.durability.image import States, Truth, revision_of, verdict
 from tests.support.durability.recorded import FLAGS, SCALE, record_life
 from tests.support.retry import run_with_retries
@@ -36,9 +37,9 @@ from trouped.storage.maintenance.checkpoint import Checkpointer
 pytestmark = pytest.mark.e2e
 
 SECONDS, SECONDS_SLOW = 2.0, 5.0
-IMAGES, IMAGES_SLOW = 200, 1500
-STARTS, STARTS_SLOW = 2, 10
-AGAIN, AGAIN_SLOW = 3, 20
+IMAGES, IMAGES_SLOW = 200, effort.scaled(1500)
+STARTS, STARTS_SLOW = 2, effort.scaled(10, least=3)
+AGAIN, AGAIN_SLOW = 3, effort.scaled(20, least=4)
 IMAGES_OF_A_BAD_DISK = 40
 LIVES_MAX = 4
 
@@ -157,6 +158,7 @@ def test_many_images_of_longer_runs(tmp_path: Path, image: Path, seed: int) -> N
 
     wrong = list(failures(life, life.disk, life.cuts(IMAGES_SLOW, seed), image))
 
+    effort.record(IMAGES_SLOW, "disk images")
     writes = len(life.truth.writes)
     print(f"{IMAGES_SLOW} images of {writes} writes: {len(wrong)} wrong")  # noqa: T201
     assert missing(life.disk) == {}

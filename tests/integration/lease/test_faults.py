@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import effort
 from tests.support.lease.leases import transfer
 from tests.support.lease.ledger import Ledger
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
@@ -31,7 +32,7 @@ ACTORS = (
     *("compactor", "snapshotter", "transport", "zygote"),
 )
 SETTLE_SECONDS = 60.0
-ROUNDS = 10
+ROUNDS = effort.scaled(10, least=2)
 
 
 @contextmanager

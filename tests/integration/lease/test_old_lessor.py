@@ -11,6 +11,7 @@ from typing import TypeVar
 import pytest
 from google.protobuf.message import Message
 
+from tests.support import effort
 from tests.support.lease.keeper import Keeper, kept
 from tests.support.lease.leases import grant, left, transfer
 from tests.support.retry import retry_if_starved
@@ -102,7 +103,7 @@ def freeze(cluster: Cluster, actor: str, rounds: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("actor", ["raft-node", "lessor"])
 def test_a_frozen_member_revokes_nothing_wrongly(cluster: Cluster, actor: str) -> None:
-    freeze(cluster, actor, ROUNDS)
+    freeze(cluster, actor, effort.scaled(ROUNDS, "freezes"))
 
 
 @pytest.mark.long

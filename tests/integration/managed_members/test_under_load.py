@@ -15,6 +15,7 @@ from random import Random
 
 import pytest
 
+from tests.support import effort
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import Load
 from tests.support.cluster_faults.managed import (
@@ -113,8 +114,8 @@ def test_the_leader_and_a_follower_replace_themselves_despite_kills(tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_thirty_wipes_lose_no_write(tmp_path: Path) -> None:
-    wipe_repeatedly(tmp_path, 30, seed=2)
+def test_many_wipes_lose_no_write(tmp_path: Path) -> None:
+    wipe_repeatedly(tmp_path, effort.scaled(30, "wiped disks", least=4), seed=2)
 
 
 @pytest.mark.long

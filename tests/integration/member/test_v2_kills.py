@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.support import effort
 from tests.support.cluster_faults.timing import FAST
 from tests.support.member.v2_client import V2Client
 from tests.support.member.v2_load import CLIENTS, QueueWriters, ResumingWatcher
@@ -21,7 +21,7 @@ from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
 pytestmark = pytest.mark.e2e
 
-ROUNDS_SLOW = int(os.environ.get("TROUPED_V2_ROUNDS", "60"))
+ROUNDS_SLOW = 60
 BEHIND_MAX = 500  # events; a watcher more than 1000 events behind cannot resume
 TTL_SECONDS = 1
 LATE_SECONDS = 3.0  # an election, plus the new lessor's startup
@@ -142,7 +142,7 @@ def test_one_or_all_members_are_killed_repeatedly(tmp_path: Path) -> None:
     with Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster:
         workload = Workload(cluster)
 
-        for _ in range(ROUNDS_SLOW):
+        for _ in range(effort.scaled(ROUNDS_SLOW, "kills")):
             victims = rng.choice(([cluster.leader()], cluster.followers()[:1], cluster.members))
             workload.kill(victims)
 

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.support import effort
 from tests.support.migration.clusters import Target, etcd_cluster, fences, fill
 from tests.support.migration.load import Load, keep_alive
 from tests.support.space import troupectl
@@ -132,7 +133,9 @@ def test_member_that_has_missed_the_promotion_serves_nothing_from_the_source(tmp
 @pytest.mark.parametrize("victim", ["leader", "all", "source"])
 @pytest.mark.parametrize("step", STEPS)
 def test_kill_at_each_step(tmp_path, step, victim):
-    kill_during_promotion(tmp_path, step, victim, 100_000 if victim == "leader" else 1000)
+    keys = effort.scaled(100_000) if victim == "leader" else 1000
+    kill_during_promotion(tmp_path, step, victim, keys)
+    effort.record(1, "interrupted promotions")
 
 
 @pytest.mark.long

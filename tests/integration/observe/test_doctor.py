@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-import os
 import re
 import stat
 import sys
@@ -17,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import effort
 from tests.support.diagnosis.lab import Report, delayed, doctor, watch
 from tests.support.diagnosis.load import mixed_load
 from tests.support.member.scrapes import scrape
@@ -33,7 +33,7 @@ from trouped.pytest_trouped.member import Member, free_port
 pytestmark = pytest.mark.e2e
 Captured = pytest.CaptureFixture[str]
 ODD_NAME = "m\x1b[31m\u202e[bold]"
-HEALTHY_MINUTES = float(os.environ.get("TROUPED_TEST_HEALTHY_MINUTES", "20"))
+HEALTHY_MINUTES = 20
 
 
 @pytest.fixture(scope="module")
@@ -180,7 +180,8 @@ def test_healthy_mixed_load_has_no_warning(tmp_path: Path) -> None:
             return report["verdict"]["severity"] in ("warning", "critical")
 
         with mixed_load(cluster.endpoints) as done:
-            report, _ = watch(lambda: doctor(place), has_warning, 60 * HEALTHY_MINUTES)
+            minutes = effort.scaled(HEALTHY_MINUTES, "minutes of load")
+            report, _ = watch(lambda: doctor(place), has_warning, 60 * minutes)
             sys.stdout.write(f"{dict(counts)}, and finally {report['findings']}\n")
 
     sys.stdout.write(f"{dict(done)}\n")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import random
 import subprocess
 import time
@@ -17,6 +16,7 @@ import uvloop
 
 from benchmarks.load.generator import Options, load, running
 from benchmarks.servers import procfs
+from tests.support import effort
 from tests.support.member.backup import TROUPECTL
 from tests.support.space import expected_figures, figures, troupectl
 from tests.support.timing import timing_checks
@@ -29,7 +29,7 @@ from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.alone]
-KEYS = int(os.environ.get("TROUPED_USAGE_KEYS", "1000000"))
+KEYS = effort.scaled(1_000_000)
 BATCH = 2000
 MEMORY_BYTES_MAX = 64_000_000
 
@@ -79,7 +79,7 @@ def measure(member: Member, output: Path, *arguments: object) -> tuple[Any, floa
 @pytest.mark.parametrize(
     "pattern", [b"/data/%02d/%07d", b"/data/%02d-%07d/spec"], ids=["grouped", "distinct"]
 )
-def test_usage_of_a_million_keys_is_exact_quick_and_small(tmp_path: Path, pattern: bytes) -> None:
+def test_usage_of_many_keys_is_exact_quick_and_small(tmp_path: Path, pattern: bytes) -> None:
     with Member(tmp_path, flags=[f"--max-txn-ops={BATCH}"]) as member:
         remote, backup = f"--endpoints={member.endpoint}", tmp_path / "backup.db"
         with Client(member.endpoint) as client:

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.support import effort
 from tests.support.watch.streams import Watches
 from tests.support.watch.workload import Driver, WatcherLog, Workload
 from trouped.etcdpb import rpc_pb2 as pb
@@ -159,9 +160,10 @@ def progress(member: Member, *, asked: bool) -> list[tuple[int, int]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2, 12))
+@pytest.mark.parametrize("seed", range(2, 2 + effort.scaled(10)))
 def test_long_runs_match_etcd(tmp_path: Path, seed: int) -> None:
     watchers, events = compare(tmp_path, seed, 600, 1500)
 
+    effort.record(events, "events")
     assert watchers == 600
     assert events > 20_000

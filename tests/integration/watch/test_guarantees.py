@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.support import effort
 from tests.support.watch.history import PREFIX, Happened, read
 from tests.support.watch.resuming import WatcherStreams
 from trouped.etcdpb import rpc_pb2 as pb
@@ -32,7 +33,7 @@ KILLS_MIN = 4  # in a round, however slow the machine
 WRITES_MIN = 60
 COMPACT_CHANCE = 0.5  # per kill
 ROUND_SECONDS = 15.0
-TEN_MINUTES = 600.0
+SECONDS_SLOW = effort.scaled(600)
 
 
 class Totals(NamedTuple):
@@ -204,18 +205,19 @@ def rounds(members: Sequence[Member], seconds: float) -> None:
         seed += 1
         for position, count in enumerate(one_round(members, seed, ROUND_SECONDS)):
             total[position] += count
-    print(  # noqa: T201
-        f"{seed} rounds: {Totals._make(total)}"
-    )
+    totals = Totals._make(total)
+    effort.record(totals.kills, "kills")
+    effort.record(totals.events, "events")
+    print(f"{seed} rounds: {totals}")  # noqa: T201
 
 
 @pytest.mark.slow
-def test_all_guarantees_hold_through_ten_minutes_of_kills(member: Member) -> None:
+def test_all_guarantees_hold_through_minutes_of_kills(member: Member) -> None:
     with member:
-        rounds([member], TEN_MINUTES)
+        rounds([member], SECONDS_SLOW)
 
 
 @pytest.mark.slow
 def test_all_guarantees_hold_on_three_members(tmp_path: Path) -> None:
     with Cluster(tmp_path, flags=[PROGRESS]) as cluster:
-        rounds(cluster.members, TEN_MINUTES / 4)
+        rounds(cluster.members, SECONDS_SLOW / 4)

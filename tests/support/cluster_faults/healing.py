@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Sequence
 from typing import Final
 
+from tests.support import effort
 from tests.support.cluster_faults.load import Probe
 from tests.support.cluster_faults.timing import ELECTION_SECONDS, milliseconds, percentile
 from trouped.pytest_trouped.cluster import Cluster
 
-ROUNDS_SLOW: Final = int(os.environ.get("TROUPED_CLUSTER_ROUNDS", "20"))
+ROUNDS_SLOW: Final = effort.scaled(20, least=3)
 SPLIT_TERMS: Final = 3  # one election, plus two split votes before it
 
 
@@ -38,6 +38,7 @@ class Rounds:
 
     def check(self, what: str) -> None:
         """Print the results; require a median of two election timeouts and a maximum of four."""
+        effort.record(len(self.healed), "rounds")
         total = sum(taken for taken, _ in self.terms)
         print(f"{what}: whole after {milliseconds(self.healed)}, {total} terms")  # noqa: T201
         assert percentile(self.healed, 50) <= 2 * ELECTION_SECONDS

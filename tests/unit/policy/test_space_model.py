@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support import effort
 from tests.support.policy.space_model import MIB, Model
 from trouped.policy.space import SpacePolicy, SteadyClock
 from trouped.policy.volume import Volume
@@ -27,7 +28,9 @@ def run(seeds):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seeds", [SEEDS, pytest.param(range(12, 300), marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "seeds", [SEEDS, pytest.param(range(12, 12 + effort.scaled(288)), marks=pytest.mark.slow)]
+)
 def test_writes_go_on_and_the_window_is_kept(seeds):
     run(seeds)
 

@@ -13,6 +13,7 @@ from tests.compat.differential.auth.calls import Player, Step
 from tests.compat.differential.auth.comparison import FLAGS, Difference, Pair, alike, differ
 from tests.compat.differential.auth.recording import REQUESTS, record, recorded
 from tests.compat.differential.auth.workload import AuthWorkload
+from tests.support import effort
 from trouped.pytest_trouped.member import Member
 
 ETCD: Final = os.environ.get("ETCD_3_7", "")
@@ -62,7 +63,8 @@ def test_the_recorded_answers_are_those_of_etcd(tmp_path: Path, rewrite: bool) -
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_responses_match_a_running_etcd(seed: int, by_certificate: bool) -> None:
     workload = AuthWorkload(seed, by_certificate=by_certificate)
-    difference = differ(Pair(None, ETCD, by_certificate=by_certificate), workload, REQUESTS_SLOW)
+    requests = effort.scaled(REQUESTS_SLOW, "requests")
+    difference = differ(Pair(None, ETCD, by_certificate=by_certificate), workload, requests)
 
     assert difference is None, f"seed {seed}\n{difference}"
 

@@ -12,6 +12,7 @@ from tests.compat.differential.v2.comparison import alike
 from tests.compat.differential.v2.pair import Pair
 from tests.compat.differential.v2.steps import Answer, Server, Step
 from tests.compat.differential.v2.workload import Workload
+from tests.support import effort
 from tests.support.retry import detect_starvation, retry_if_starved
 from trouped.pytest_trouped.member import Member, distro_binary
 
@@ -29,7 +30,7 @@ needs_etcd = pytest.mark.skipif(distro_binary("etcd") is None, reason="etcd-dist
     [
         (20, 600),
         pytest.param(21, 4_000, marks=pytest.mark.long),
-        *(pytest.param(seed, 20_000, marks=pytest.mark.slow) for seed in (1, 2, 3)),
+        *(pytest.param(seed, effort.scaled(20_000), marks=pytest.mark.slow) for seed in (1, 2, 3)),
     ],
 )
 @retry_if_starved
@@ -44,6 +45,7 @@ def test_every_answer_of_the_v2_api_is_etcds(tmp_path: Path, seed: int, requests
         while pair.outcome.requests < requests:
             pair.play(workload.episode(EPISODE))
 
+    effort.record(pair.outcome.requests, "requests")
     print(f"seed {seed}: {pair.outcome.requests} requests, {dict(pair.outcome.allowed)}")  # noqa: T201
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import effort
 from tests.support.seeds import some
 from tests.support.storage.power import Disk
 from tests.support.storage.wal_power import FailingFiles
@@ -193,13 +194,14 @@ def test_a_log_that_does_not_sync_is_caught(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(effort.scaled(20)))
 def test_many_workloads_and_many_images(tmp_path: Path, seed: int) -> None:
     files = RecordingFiles(open_journal(tmp_path))
 
     states = run_load(tmp_path, files, steps=500, seed=1000 + seed)
 
     assert failures(tmp_path, states, images=500) == []
+    effort.record(500, "disk images")
 
 
 def test_second_power_loss_while_opening(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -17,7 +18,7 @@ from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.supervisor.startup.member import summary
 
-ETCD = shutil.which("etcd")
+ETCD = os.environ.get("ETCD_3_7") or shutil.which("etcd")
 TLS_PORT_0 = "TLS for 127.0.0.1:0"
 LISTEN = [
     "--listen-client-urls=http://127.0.0.1:0",
@@ -113,7 +114,7 @@ def test_etcd_reports_the_same_error(
 
 
 def is_of_our_version() -> bool:
-    """Return whether the etcd in PATH is the version whose responses were recorded."""
+    """Return whether ETCD is the version whose responses were recorded."""
     if ETCD is None:
         return False
     done = subprocess.run([ETCD, "--version"], capture_output=True, text=True, check=False)
