@@ -1,0 +1,1 @@
+"""The release check, `make verify`: a shortened form of every slow suite, and one table."""

@@ -1,0 +1,157 @@
+"""Runs the release check, or the named suites of it, and prints a table of the results.
+
+Without names it resumes: a suite keeps its result, also a failure, until the product or the suite's
+test modules change. Suites with skipped tests run again. The table then goes into the manual.
+The exit code is 1 if a suite failed, and otherwise 3 if one was not verified.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from tests.support import effort
+from tests.verify import needs, table
+from tests.verify.results import Result, digest, product_commit, product_digest
+from tests.verify.suites import ROOT, SUITES, Suite
+
+EFFORT: Final = 0.1
+LANES: Final = 2
+"""The number of suites that run at once, unless they need the whole machine."""
+SUITE_SECONDS_MAX: Final = 1200
+"""A suite that takes longer hangs. The limit grows with the effort."""
+TEARDOWN_SECONDS: Final = 60
+FAILED, NOT_VERIFIED = 1, 3
+
+
+class Run:
+    """The pytest process of one suite. Its output and report go into `folder`."""
+
+    def __init__(self, suite: Suite, lane: int, folder: Path, share: float) -> None:
+        self.suite = suite
+        self._report = folder / f"{suite.name}.xml"
+        self._report.unlink(missing_ok=True)
+        self._began = time.monotonic()
+        self._deadline = self._began + SUITE_SECONDS_MAX * max(1, share / EFFORT)
+        command = [sys.executable, "-m", "pytest", "-m", suite.marks, f"-n={suite.workers}"]
+        command += ["-rA", "--durations=20", f"--junitxml={self._report}", *suite.files()]
+        environ = os.environ | {
+            effort.VARIABLE: str(share),
+            # These give each lane its own ports.
+            "PYTEST_XDIST_WORKER": f"gw{lane}",
+            "PYTEST_XDIST_WORKER_COUNT": str(LANES),
+        }
+        with (folder / f"{suite.name}.log").open("wb") as log:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            self._process = subprocess.Popen(
+                command, cwd=ROOT, env=environ, process_group=0, **streams
+            )
+
+    def result(self) -> Result | None:
+        """Return the result, or None while the suite is running."""
+        is_running = self._process.poll() is None
+        if is_running and time.monotonic() < self._deadline:
+            return None
+        result = Result(seconds=time.monotonic() - self._began)
+        if is_running:
+            self.stop()
+            result.failures.append(f"stopped after {result.seconds:.0f} s")
+        result.add_report(self._report, self._process.wait())
+        return result
+
+    def stop(self) -> None:
+        """Interrupt pytest, so that its fixtures stop their members, and then kill what is left."""
+        self._process.send_signal(signal.SIGINT)
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(TEARDOWN_SECONDS)
+        with suppress(ProcessLookupError):
+            os.killpg(self._process.pid, signal.SIGKILL)
+
+
+def run_all(
+    suites: Sequence[Suite], folder: Path, share: float, done: Callable[[Suite, Result], None]
+) -> None:
+    """Run the suites that can share the machine in lanes, and then the others one by one."""
+    waiting = sorted(suites, key=lambda suite: suite.alone)
+    running: dict[int, Run] = {}
+    try:
+        while waiting or running:
+            while waiting and len(running) < (1 if waiting[0].alone else LANES):
+                lane = min(set(range(LANES)) - set(running))
+                running[lane] = Run(waiting.pop(0), lane, folder, share)
+            time.sleep(0.2)
+            for lane, run in list(running.items()):
+                if result := run.result():
+                    done(running.pop(lane).suite, result)
+    finally:
+        for run in running.values():
+            run.stop()
+
+
+def _parse(argv: Sequence[str]) -> argparse.Namespace:
+    names = [suite.name for suite in SUITES]
+    parser = argparse.ArgumentParser(prog="python -m tests.verify", description=__doc__)
+    parser.add_argument("suites", nargs="*", metavar="SUITE", help=", ".join(names))
+    parser.add_argument("--effort", type=float, default=EFFORT, help="1 runs the suites in full")
+    parser.add_argument(
+        "--state", type=Path, default=ROOT / "build" / "verify", help="holds results and logs"
+    )
+    options = parser.parse_args(argv)
+    if unknown := [name for name in options.suites if name not in names]:
+        parser.error(f"no suite is named {unknown[0]}; choose from {', '.join(names)}")
+    return options
+
+
+def main(argv: Sequence[str]) -> int:
+    options = _parse(argv)
+    folder, named = options.state.resolve(), options.suites
+    folder.mkdir(parents=True, exist_ok=True)
+    commit, tested = product_commit(), f"{product_digest()} {options.effort}"
+    results = {
+        suite: Result.load(folder / f"{suite.name}.json", f"{tested} {digest(suite.files())}")
+        for suite in SUITES
+        if suite.name in named or not named
+    }
+    for need in () if named else needs.missing():
+        _say(f"Missing: {need}")
+
+    def done(suite: Suite, result: Result) -> None:
+        result.fingerprint, results[suite] = results[suite].fingerprint, result
+        result.save(folder / f"{suite.name}.json")
+        _say(f"{suite.name:13}{result.seconds:5.0f} s  {table.verdict(result)}")
+
+    due = [one for one, old in results.items() if named or not (old.is_verified or old.failures)]
+    _say(f"Running {len(due)} of {len(results)} suites. Their logs are in {folder}.")
+    run_all(due, folder, options.effort, done)
+
+    cores = len(os.sched_getaffinity(0))
+    text = table.format_table(results)
+    text += f"\nThe product of commit {commit}, at effort {options.effort:g}, on {cores} cores.\n"
+    _say(f"\n{text}")
+    if not named:
+        table.publish(text)
+    if any(result.failures for result in results.values()):
+        return FAILED
+    return 0 if all(result.is_verified for result in results.values()) else NOT_VERIFIED
+
+
+def _say(text: str) -> None:
+    print(text, flush=True)  # noqa: T201
+
+
+if __name__ == "__main__":
+    # A shell starts background jobs with SIGINT ignored, which pytest would inherit.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
+    try:
+        sys.exit(main(sys.argv[1:]))
+    except KeyboardInterrupt:
+        sys.exit("Interrupted. Run `make verify` again to resume.")

@@ -1,0 +1,39 @@
+"""Names what the suites need and this machine lacks, before an hour is spent without it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from importlib.util import find_spec
+from typing import Final
+
+from tests.support.image.engine import BASE, why_not
+
+PROGRAMS: Final = {
+    "cc": "apt install gcc",
+    "chromium": "apt install chromium",
+    "go": "install Go",
+    "ip": "apt install iproute2",
+    "iptables": "apt install iptables",
+    "kube-apiserver": "install kubernetes-server=1.34 from conda-forge",
+    "kubectl": "install kubernetes-client=1.34 from conda-forge",
+    "pg_config": "apt install postgresql",
+    "strace": "apt install strace",
+    "weed": "install seaweedfs from conda-forge",
+}
+
+
+def missing() -> Iterator[str]:
+    """Yield each missing prerequisite, with its remedy."""
+    for program, remedy in PROGRAMS.items():
+        if shutil.which(program) is None:
+            yield f"{program} in PATH: {remedy}"
+    if find_spec("boto3") is None:
+        yield "the development tools: make install"
+    if not shutil.which(os.environ.get("ETCD_3_7", "")):
+        yield "etcd 3.7.1: set ETCD_3_7 to the path of its binary"
+    if os.geteuid():
+        yield "root, for network namespaces, mounts and cgroups"
+    if reason := why_not(BASE):
+        yield f"containers: {reason}"

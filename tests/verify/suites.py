@@ -1,0 +1,131 @@
+"""The suites of the release check, each with the guarantee that it tests."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).parents[2]
+
+
+@dataclass(frozen=True)
+class Suite:
+    """One row of the table, which is one run of pytest."""
+
+    name: str
+    guarantee: str
+    patterns: str
+    """Globs of files and directories in tests/integration/ or tests/, separated by spaces."""
+    alone: bool = False
+    """Whether it needs the whole machine, mostly because it bounds latencies."""
+    marks: str = "slow"
+    workers: int = 0
+    """The number of pytest workers, for a suite whose tests mostly wait. It needs `alone`."""
+
+    def files(self) -> list[Path]:
+        """Return the suite's test modules."""
+        found: list[Path] = []
+        for pattern in self.patterns.split():
+            paths = [*ROOT.glob(f"tests/integration/{pattern}"), *ROOT.glob(f"tests/{pattern}")]
+            if not paths:
+                raise FileNotFoundError(f"{pattern} of the suite {self.name} matches no file")
+            for path in sorted(paths):
+                found += sorted(path.rglob("test_*.py")) if path.is_dir() else [path]
+        return found
+
+
+SUITES: Final = (
+    Suite(
+        "kills",
+        "Acknowledged writes survive `kill -9`",
+        "durability/test_kill.py member/test_v2_kills.py",
+    ),
+    Suite(
+        "power-loss",
+        "Acknowledged writes survive a power loss",
+        "durability/test_power_loss.py unit/storage/wal/test_power.py",
+    ),
+    Suite(
+        "simulation",
+        "Raft's invariants hold, and mutants are caught",
+        "sim unit/kv/test_stores_agree.py unit/policy/test_space_model.py",
+    ),
+    Suite(
+        "failover",
+        "A killed leader or actor is replaced in time",
+        "cluster_faults/test_kill.py supervisor/test_root.py",
+        alone=True,
+    ),
+    Suite("partitions", "Linearizable through partitions", "cluster_faults/test_partitions.py"),
+    Suite("links", "Linearizable over faulty links", "cluster_faults/test_links.py"),
+    Suite("pauses", "Linearizable through pauses and bad disks", "cluster_faults/test_pauses.py"),
+    Suite(
+        "quorum",
+        "Without a quorum, errors are etcd's",
+        "cluster_faults/test_serving.py member/test_cluster.py",
+    ),
+    Suite(
+        "membership",
+        "Replacing members loses nothing",
+        "cluster_faults/test_members.py managed_members",
+    ),
+    Suite(
+        "replication",
+        "Catch-up and lost transports do not stall clients",
+        "cluster_faults/test_catch_up.py cluster_faults/test_direct_links.py",
+        alone=True,
+    ),
+    Suite("matrix", "A fault stays in its actor", "actor_faults/test_matrix.py"),
+    Suite(
+        "restarts",
+        "Restarts fail no request, and end if futile",
+        "actor_faults/test_hundred_kills.py actor_faults/test_restart_storms.py "
+        "observe/test_faults.py",
+    ),
+    Suite("watches", "No event is lost, repeated or reordered", "watch"),
+    Suite("leases", "Leases keep their keys, and never expire early", "lease"),
+    Suite(
+        "full-disk",
+        "A full disk loses nothing, and is recoverable",
+        "member/test_bad_disk.py space/test_small_disk.py",
+    ),
+    Suite(
+        "limits",
+        "Members serve with little memory or CPU",
+        "member/test_large_lists.py member/test_little_cpu.py member/test_bad_input.py "
+        "unit/net/test_edge.py",
+    ),
+    Suite("backup", "A restore equals its source", "backup member/test_backup.py"),
+    Suite("migration", "A live migration loses nothing", "migration"),
+    Suite("upgrades", "Rolling upgrades lose nothing", "compat/upgrade"),
+    Suite(
+        "differential",
+        "Answers, permissions and errors are etcd's",
+        "compat/differential unit/supervisor/config/test_config_against_etcd.py",
+    ),
+    Suite("clients", "Python clients and Patroni work unchanged", "compat/clients"),
+    Suite("kubernetes", "Kubernetes works unchanged", "compat/kubernetes"),
+    Suite(
+        "diagnosis",
+        "The first finding names the fault",
+        "observe/test_diagnosis.py",
+        alone=True,
+        workers=3,
+    ),
+    Suite("healthy", "A healthy cluster has no finding", "observe/test_doctor.py"),
+    Suite(
+        "costs",
+        "Requests and maintenance stay within their costs",
+        "space/test_cost.py space/test_managed.py cluster_faults/test_wake_ups.py "
+        "unit/net/grpc/test_cost.py member/test_etcdctl.py",
+        alone=True,
+    ),
+    Suite(
+        "tools",
+        "Scenarios, the page and the benchmarks work",
+        "scenario plugin benchmarks observe/test_key_browser.py observe/test_tracing.py",
+    ),
+    Suite("manual", "Installation and the manual's commands work", "docs packaging"),
+    Suite("containers", "The image and the compose files work", "image"),
+)
