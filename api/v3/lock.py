@@ -2,7 +2,7 @@
 
 Each contender creates a key under the lock's name and attaches it to a lease. The contender with
 the oldest key holds the lock. After waiting, a contender reads its own key again, because its lease
-may have expired in the meantime.
+may have expired in the meantime. A key that was deleted and created again has lost its place too.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class LockService:
             except (CallEndedError, EtcdError):
                 yield Write(Op.DELETE_RANGE, DeleteRangeRequest(key=key).SerializeToString())
                 raise
-            if pair is None:
+            if pair is None or pair.create_revision != created:
                 raise RecipeError(SESSION_EXPIRED)
         elif call.closed and response.succeeded:  # the caller is gone and would never unlock
             yield Write(Op.DELETE_RANGE, DeleteRangeRequest(key=key).SerializeToString())

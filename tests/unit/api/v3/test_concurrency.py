@@ -202,6 +202,16 @@ def test_a_lock_acquired_after_a_disconnect_is_released(fake: FakeBackend) -> No
     assert deleted_key(fake.answer_write(10)) == b"l/7"
 
 
+def test_a_key_that_was_created_again_does_not_get_the_lock(fake: FakeBackend) -> None:
+    lock(fake)
+    fake.answer_write(9, lock_txn_result(ours=True, first=3))
+    fake.answer_read(13)  # no key is older than 9, but one of revision 10 may hold the lock
+    fake.answer_read(13, KeyValue(key=b"l/7", create_revision=12))
+
+    assert fake.caller.outcomes == [(2, "mutex: session is expired")]
+    assert not fake.writes
+
+
 def test_a_read_is_dropped_after_a_disconnect(fake: FakeBackend) -> None:
     ended: list[str] = []
 
