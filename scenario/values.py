@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import codecs
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from difflib import get_close_matches
-from typing import Final
+from typing import Any, Final
 
 import yaml
 
@@ -51,8 +51,9 @@ def _decode(data: bytes) -> str:
     try:
         text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise ScenarioError("the file is not valid UTF-8; save it as UTF-8", line) from None
+        line = error.object[: error.start].decode(error.encoding).count("\n") + 1
+        encoding = "UTF-16" if is_utf16 else "UTF-8"
+        raise ScenarioError(f"the file is not valid {encoding}; save it as UTF-8", line) from None
     text = re.sub(r"\r\n?", "\n", text).removesuffix("\x1a")
     text = text.replace("\N{NO-BREAK SPACE}", " ")  # as in text copied from a web page
     # PyYAML refuses tabs in two places where YAML allows them: after a colon, and at a line's end.
@@ -60,10 +61,21 @@ def _decode(data: bytes) -> str:
     return "\n".join(re.sub(r"^([ -]*\w+:)\t+", r"\1 ", line) for line in lines)
 
 
+def _events(text: str) -> Iterator[yaml.Event]:
+    """Like `yaml.parse`, which does not check the range of a character escape or a YAML version."""
+    loader: Any = yaml.SafeLoader(text)
+    try:
+        while loader.check_event():
+            yield loader.get_event()
+    except (ValueError, OverflowError):
+        problem = "invalid YAML: a character escape or a version number is out of range"
+        raise ScenarioError(problem, loader.line + 1) from None
+
+
 def _check_structure(text: str) -> None:
     """Refuse deep nesting, on which the composer would overflow the stack, and custom tags."""
     depth = 0
-    for event in yaml.parse(text, yaml.SafeLoader):
+    for event in _events(text):
         line = event.start_mark.line + 1 if event.start_mark else 1
         depth += isinstance(event, yaml.CollectionStartEvent)
         depth -= isinstance(event, yaml.CollectionEndEvent)
