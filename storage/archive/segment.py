@@ -17,11 +17,14 @@ from typing import Final, NamedTuple
 
 import msgpack
 import zstandard
+from google.protobuf.message import DecodeError
 
 from trouped.base.records import frozen
-from trouped.kv.replay import ReplayError, Revisions, decode_revisions, encode_revisions
+from trouped.kv.auth.state import AuthState
+from trouped.kv.replay import EventKind, ReplayError, Revisions, decode_revisions, encode_revisions
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.errors import ArchiveError, DamagedError
+from trouped.storage.bolt.records import COUNTER_MAX
 
 SEGMENTS: Final = "segments"
 MAGIC: Final = b"trouped segment\n"
@@ -30,6 +33,7 @@ SEGMENT_BYTES_MAX: Final = 512 << 20
 """The limit for reading. A segment exceeds a few megabytes only if one revision does."""
 PREFETCHED_SEGMENTS: Final = 8
 _SHA_BYTES: Final = 32
+_MALFORMED: Final = (ValueError, TypeError, OverflowError)
 
 
 class Position(NamedTuple):
@@ -97,9 +101,19 @@ class Segment:
                 revisions = decode_revisions(data)
                 if len(indexes) != len(revisions.events):
                     raise ValueError("an event has no index")
+                _check_auth(revisions)
                 yield Batch(int(time_ms), revisions, [int(index) for index in indexes])
-        except (zstandard.ZstdError, ValueError, TypeError, ReplayError):
+        except (*_MALFORMED, zstandard.ZstdError, ReplayError, DecodeError):
             raise DamagedError(f"{segment_name(self.header.sequence)} is malformed") from None
+
+
+def _check_auth(revisions: Revisions) -> None:
+    """Raise DecodeError or ValueError for auth data on which a restored member would crash."""
+    for _, kind, name, value in revisions.events:
+        if kind == EventKind.AUTH_SAVED:
+            AuthState(rows={name: value})
+        elif kind == EventKind.AUTH_STATE and AuthState(value).revision > COUNTER_MAX:
+            raise ValueError("the auth revision is out of range")
 
 
 def segment_name(sequence: int) -> str:
@@ -156,7 +170,7 @@ def read_segment(bucket: Bucket, sequence: int) -> Segment:
         (*numbers, start, end), compressed = rest
         fields = [*map(int, numbers), Position(*map(int, start)), Position(*map(int, end))]
         header = Header._make(fields)
-    except (ValueError, TypeError):
+    except _MALFORMED:
         raise DamagedError(f"{name} is malformed") from None
     if header.sequence != sequence or not 0 < header.chain <= sequence:
         raise DamagedError(f"{name} has the content of segment {header.sequence}")

@@ -33,8 +33,11 @@ _NEIGHBOURS: Final = 8
 
 
 def format_time(time_ms: int) -> str:
-    """Format a Unix time as RFC 3339."""
-    moment = datetime.fromtimestamp(time_ms // 1000, UTC)
+    """Format a Unix time as RFC 3339, or as a number if it lies outside the years 1 to 9999."""
+    try:
+        moment = datetime.fromtimestamp(time_ms // 1000, UTC)
+    except (ValueError, OverflowError, OSError):
+        return f"Unix time {time_ms} ms"
     return f"{moment:%Y-%m-%dT%H:%M:%S}.{time_ms % 1000:03}Z"
 
 
