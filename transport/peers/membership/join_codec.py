@@ -61,10 +61,10 @@ def decode_request(asked: MemberListRequest) -> JoinRequest:
         member_id, name, sent_at, consent, *added = msgpack.unpackb(asked.join)
         cluster_id, has_data, *_ = added or (None, False)
         urls = tuple(sorted(str(parse_url(url)) for url in asked.urls))
-        if _typed(member_id, int) not in IDS or not _typed(name, str) or not urls:
+        if _unsigned(member_id) not in IDS or not _typed(name, str) or not urls:
             raise ValueError("no ID, name or URL")
         if cluster_id is not None:
-            _typed(cluster_id, int)
+            _unsigned(cluster_id)
         return JoinRequest(
             member_id, name, urls, _time(sent_at), _step(consent), cluster_id, bool(has_data)
         )
@@ -106,16 +106,16 @@ def decode_report(announcement: MemberAnnouncement) -> JoinReport:
             reason, is_final, *_ = obstacle
             obstacle = Obstacle(_typed(reason, str), _typed(is_final, bool))
         return JoinReport(
-            joiner_id=_typed(joiner_id, int),
+            joiner_id=_unsigned(joiner_id),
             sent_at=_time(sent_at),
             name=_typed(name, str),
-            member_id=_typed(member_id, int),
-            cluster_id=_typed(cluster_id, int),
+            member_id=_unsigned(member_id),
+            cluster_id=_unsigned(cluster_id),
             may_found=_typed(may_found, bool),
             members=to_members(announcement.members),
             index=announcement.index,
             is_leader=_typed(is_leader, bool),
-            responding=tuple(_typed(peer, int) for peer in responding),
+            responding=tuple(_unsigned(peer) for peer in responding),
             hears_predecessor=_typed(hears_predecessor, bool),
             is_id_removed=_typed(is_id_removed, bool),
             step=_step(step),
@@ -129,11 +129,11 @@ def decode_report(announcement: MemberAnnouncement) -> JoinReport:
 
 
 def _removed(member_id: object, urls: object) -> Member:
-    return Member(_typed(member_id, int), "", tuple(_typed(url, str) for url in _typed(urls, list)))
+    return Member(_unsigned(member_id), "", tuple(_typed(url, str) for url in _typed(urls, list)))
 
 
 def _log_end(term: object, index: object) -> tuple[int, int]:
-    return _typed(term, int), _typed(index, int)
+    return _unsigned(term), _unsigned(index)
 
 
 def _step_fields(step: Step | None) -> tuple[str, int, int] | None:
@@ -146,7 +146,14 @@ def _step(fields: Any) -> Step | None:
     kind, member_id, after = fields
     if kind not in ("add", "remove"):
         raise ValueError("unknown step")
-    return Step(kind, _typed(member_id, int), _typed(after, int))
+    return Step(kind, _unsigned(member_id), _unsigned(after))
+
+
+def _unsigned(value: object) -> int:
+    number = _typed(value, int)
+    if number < 0:
+        raise ValueError("a negative ID, term or index")
+    return number
 
 
 def _time(value: object) -> float:

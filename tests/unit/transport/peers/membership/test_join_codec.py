@@ -61,6 +61,7 @@ def test_messages_of_release_0_3_lack_the_proofs_of_identity() -> None:
         {"member_id": -1},
         {"member_id": "1"},
         {"cluster_id": "7"},
+        {"cluster_id": -1},
         {"name": ""},
         {"name": "n" * 5000},
         {"peer_urls": ()},
@@ -74,6 +75,14 @@ def test_an_invalid_request_is_rejected(change: dict[str, object]) -> None:
 
     with pytest.raises(ValueError, match="malformed join request"):
         decode_request(asked)
+
+
+@pytest.mark.parametrize("field", ["cluster_id", "member_id"])
+def test_a_report_with_a_negative_id_is_rejected(field: str) -> None:
+    announcement = MemberAnnouncement.decode(encode_report(replaced(REPORT, **{field: -1})))
+
+    with pytest.raises(ValueError, match="malformed join report"):
+        decode_report(announcement)
 
 
 def test_damaged_messages_raise_nothing_but_value_errors() -> None:
