@@ -52,7 +52,9 @@ def check_url(url: str) -> None:
     from importlib.util import find_spec
 
     if not isinstance(parse_url(url), Path) and find_spec("boto3") is None:
-        raise ArchiveError("an s3:// URL needs more packages: pip install trouped[s3]")
+        raise ArchiveError(
+            "an s3:// URL needs boto3: run pip install '.[s3]' in trouped's source directory"
+        )
 
 
 def open_bucket(url: str) -> Bucket:

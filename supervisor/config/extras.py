@@ -1,6 +1,6 @@
 """Checks at startup that the optional Python packages needed by the flags are installed.
 
-Only --enable-distributed-tracing needs any: the OpenTelemetry packages of `trouped[tracing]`.
+Only --enable-distributed-tracing needs any: the OpenTelemetry packages of the extra `tracing`.
 """
 
 from __future__ import annotations
@@ -11,14 +11,16 @@ from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
 
 TRACING: Final = ("opentelemetry.sdk.trace", "opentelemetry.exporter.otlp.proto.grpc")
-"""Modules that `pip install trouped[tracing]` provides."""
+"""Modules that the extra `tracing` provides."""
 
 
 def check_extras(config: Config) -> None:
     """Raise StartError if tracing is enabled but the OpenTelemetry packages are not installed."""
     if config.enable_distributed_tracing and not _has_tracing():
-        text = "--enable-distributed-tracing needs more packages: pip install trouped[tracing]"
-        raise StartError(text)
+        raise StartError(
+            "--enable-distributed-tracing needs more packages: "
+            "run pip install '.[tracing]' in trouped's source directory"
+        )
 
 
 def _has_tracing() -> bool:

@@ -1,6 +1,6 @@
 """Exports the timing breakdowns of requests as OpenTelemetry traces, with OTLP over gRPC.
 
-It needs --enable-distributed-tracing and `pip install trouped[tracing]`. Tracing adds no
+It needs --enable-distributed-tracing and the package's extra `tracing`. Tracing adds no
 measurements: the gateway already builds timing breakdowns (observe.explain) of slow requests and of
 at most one sampled request per second. Every breakdown of a slow request is exported. A sampled
 request is exported with a probability that follows from --distributed-tracing-sampling-rate.

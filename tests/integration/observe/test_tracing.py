@@ -190,5 +190,7 @@ def test_without_the_packages_the_flag_is_refused_in_one_line(
     monkeypatch.setattr(extras, "TRACING", ("no_such_package.sdk",))
     config = parse([f"--data-dir={tmp_path}", "--enable-distributed-tracing"], {})
 
-    with pytest.raises(StartError, match=r"needs more packages: pip install trouped\[tracing\]$"):
+    with pytest.raises(
+        StartError, match=r"needs more packages: run pip install '\.\[tracing\]' in"
+    ):
         extras.check_extras(config)
