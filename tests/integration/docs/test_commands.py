@@ -15,7 +15,8 @@ from pathlib import Path
 import pytest
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
-PAGE = "".join(path.read_text() for path in sorted(Path(__file__).parents[3].glob("docs/*/*.md")))
+ROOT = Path(__file__).parents[3]
+PAGE = "".join(path.read_text() for path in sorted(ROOT.glob("docs/*/*.md")))
 HELPERS = """
 set -u
 ip link set lo up
@@ -49,6 +50,7 @@ def run(folder: Path, script: str) -> str:
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
+        errors="replace",
         timeout=240,
         check=False,
     )
@@ -113,3 +115,48 @@ etcdctl put small 2
     refused, _, after = printed.partition("compacted revision")
     assert "mvcc: database space exceeded" in refused, printed
     assert after.rstrip().endswith("OK"), printed
+
+
+def test_the_first_cluster_gets_its_prefix_and_its_quorum_back(tmp_path: Path) -> None:
+    (tmp_path / "deploy").symlink_to(ROOT / "deploy")
+    restore = block("Restoring to a revision or a time").replace(
+        "/var/backups/trouped", "$PWD/backup"
+    )
+    script = f"""
+set -e
+export HOME=$PWD
+{block("Start three members")}
+{block("Start three members", 1)}
+troupectl put /config/empty ""
+printf 'a\\0\\377\\n' | troupectl put '/config/not text'
+troupectl get --prefix /config/ > before
+{"".join(block("Restore a deleted prefix", number) for number in range(2))}
+{"".join(block("Recover a lost quorum", number) for number in range(3))}
+troupectl get --prefix /config/ | cmp - before
+troupectl put after recovery
+until troupectl backup export backup --prefix=after | grep recovery; do sleep 1; done
+{restore.replace("1200", "3")}
+etcdctl member list
+"""
+
+    printed = run(tmp_path, script)
+
+    assert len(re.findall(r", started, m\d, .*, false$", printed, re.M)) == 3, printed
+
+
+def test_a_backup_keeps_users_and_their_keys(tmp_path: Path) -> None:
+    script = f"""
+set -e
+trouped 2>log &
+ready default.etcd
+{block("Users and permissions")}
+(export ETCDCTL_USER=root:SECRET; {block("Backup and restore")})
+kill $!; wait
+({block("Backup and restore", 1)}) 2>log &
+ready restored.etcd
+troupectl --user anna:SECRET get /app/greeting
+"""
+
+    printed = run(tmp_path, script)
+
+    assert printed.endswith("/app/greeting\nhello\n"), printed

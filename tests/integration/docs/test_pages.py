@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import configparser
 import re
+import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -88,3 +90,40 @@ def test_commands_and_options_that_are_named_exist() -> None:
     for name in re.findall(r"`troupectl ([a-z]+)", text):
         assert name in [command.name.split()[0] for command in COMMANDS], name
     assert set(re.findall(r"(?<![\w-])--([a-z][a-z0-9-]+)", text)) - options == set()
+
+
+def test_the_readme_links_to_every_page() -> None:
+    linked = re.findall(r"\]\((docs/[^)#]+\.md)", (ROOT / "README.md").read_text())
+
+    assert set(linked) == set(map(by_name, ROOT.glob("docs/**/*.md")))
+
+
+def installed_texts() -> Iterator[tuple[str, str]]:
+    """Yield the name and text of each page, module and deployment file."""
+    folders = [path.parent for path in ROOT.glob("*/py.typed")]
+    modules = [path for folder in folders for path in folder.rglob("*.py")]
+    for path in (*PAGES, *modules, *ROOT.glob("deploy/**/*.yaml")):
+        yield by_name(path), path.read_text()
+
+
+def test_pages_that_the_code_names_exist() -> None:
+    for source, text in installed_texts():
+        for name, anchor in re.findall(r"(?<!/)\b(docs/[a-z/-]+\.md)#?([\w-]*)", text):
+            assert (ROOT / name).exists(), source
+            assert not anchor or anchor in anchors(ROOT / name), source
+
+
+def test_trouped_is_never_installed_by_name() -> None:
+    """It is not on PyPI, where the name could be someone else's."""
+    by_its_name = re.compile(r"pip\s+install\s+['\"]?trouped")
+
+    assert [source for source, text in installed_texts() if by_its_name.search(text)] == []
+
+
+@pytest.mark.e2e
+def test_shell_blocks_have_valid_syntax() -> None:
+    """This includes the blocks that test_commands.py cannot run."""
+    for path in PAGES:
+        for block in re.findall(r"^```sh\n(.*?)^```", path.read_text(), re.M | re.S):
+            ended = subprocess.run(["sh", "-n"], input=block, text=True, check=False)
+            assert ended.returncode == 0, block

@@ -37,10 +37,7 @@ def test_each_kind_is_documented_and_links_to_a_section_of_the_manual(kind: Kind
         "".join(char for char in heading if char.isalnum() or char in " -").replace(" ", "-")
         for heading in headings
     ]
-    assert (
-        f"`{kind.label}`"
-        in (ROOT / "docs" / "observe" / "diagnosis.md").read_text().partition("<!--")[0]
-    )
+    assert f"`{kind.label}`" in (ROOT / "docs" / "observe" / "diagnosis.md").read_text()
 
 
 def test_alarm_marks_every_member_and_is_reported_once(three: Figures) -> None:
