@@ -15,6 +15,7 @@ from typing import Final
 
 from tests.fuzz import protobufs
 from tests.fuzz.choices import Choices
+from tests.support.kv.auth_management import Managed
 from tests.support.kv.driver import SqliteDriver
 from trouped.actors.shared.lease_clocks import ClockFile
 from trouped.etcdpb import auth_pb2, kv_pb2, lease_pb2
@@ -125,10 +126,11 @@ def run(choices: Choices, folder: Path) -> None:
     except pages.BoltError:
         assert not data_dir.exists(), "a refused restore left files behind"
         return
-    _use(data_dir / "member" / "db", folder)
+    use_database(data_dir / "member" / "db", folder)
 
 
-def _use(directory: Path, folder: Path) -> None:
+def use_database(directory: Path, folder: Path) -> None:
+    """Read, write, compact and back up a restored database, as a member would."""
     with (
         closing(SqliteDriver(directory)) as driver,
         closing(ClockFile(folder / "leases")) as clocks,
@@ -137,6 +139,7 @@ def _use(directory: Path, folder: Path) -> None:
         leases = load_leases(driver.store)
         Lessor(clocks).promote(leases, SECOND_NS, SECOND_NS)
         machine = driver.machine
+        Managed(driver).ask(pb.AuthRoleAddRequest(name="new"), ("root", machine.auth >> 1))
         for revision in (0, max(1, machine.compact_revision)):
             everything = driver.range_of_view(
                 pb.RangeRequest(key=b"\0", range_end=b"\0", revision=revision)

@@ -7,6 +7,8 @@ No name is resolved, no socket is opened and no file outside the temporary direc
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
@@ -106,14 +108,21 @@ def _arguments(choices: Choices, folder: Path) -> tuple[list[str], dict[str, str
     return argv, environ
 
 
-def run(choices: Choices, folder: Path) -> None:
-    argv, environ = _arguments(choices, folder)
+@contextmanager
+def fake_machine() -> Iterator[None]:
+    """Hide this machine's address, size and files from the code that reads flags."""
     machine: dict[str, Any] = {"usable_cores": lambda: 2, "usable_memory_bytes": lambda: 1 << 32}
     with (
         patch.object(defaults, "_default_host", lambda: "192.0.2.1"),
         patch.multiple(host_limits, **machine),
         other_files_hidden(),
     ):
+        yield
+
+
+def run(choices: Choices, folder: Path) -> None:
+    argv, environ = _arguments(choices, folder)
+    with fake_machine():
         try:
             config = parse(argv, environ)
             check_bootstrap(config, lambda name: "" if len(name) % 2 else "192.0.2.1")

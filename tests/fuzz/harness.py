@@ -19,13 +19,19 @@ from tests.fuzz.choices import Choices
 
 TARGETS: Final = (
     "backup",
+    "backup_segments",
     "config",
     "grpc_frames",
     "http1",
+    "join_protocol",
     "json_requests",
+    "lock_streams",
     "peer_frames",
+    "raft_messages",
+    "scenario_files",
     "state_machine",
     "v2_forms",
+    "watch_streams",
     "websocket",
 )
 CPU_SECONDS_MAX: Final = 10.0

@@ -20,6 +20,7 @@ import msgpack
 import zmq
 
 from tests.fuzz.choices import Choices
+from tests.fuzz.structures import ODD_VALUES
 from tests.support.storage.snapshot_bench import CONF, TERM, Database
 from trouped.actors.compactor import hash_messages
 from trouped.actors.lessor import peer_messages as lessors
@@ -51,7 +52,6 @@ RAFT_MESSAGES: Final = (
     *([tag, OWN, PEER, 3, 9, rest, 9, 9] for tag in range(3, 15) for rest in (b"context", True)),
     *([tag, OWN, PEER, 3, rest] for tag in range(3, 15) for rest in (b"context", True)),
 )
-ODD_VALUES: Final = (None, True, -1, 1.5, float("nan"), float("inf"), "é", b"", [], {}, [[[]]])
 
 
 class Inert:

@@ -12,13 +12,19 @@ pytestmark = pytest.mark.thorough
 
 INPUTS: Final = {
     "backup": 60,
+    "backup_segments": 30,
     "config": 500,
     "grpc_frames": 120,
     "http1": 200,
+    "join_protocol": 250,
     "json_requests": 200,
+    "lock_streams": 50,
     "peer_frames": 200,
+    "raft_messages": 250,
+    "scenario_files": 200,
     "state_machine": 20,
     "v2_forms": 25,
+    "watch_streams": 50,
     "websocket": 200,
 }
 """About one second for each target."""
