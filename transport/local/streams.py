@@ -395,6 +395,8 @@ class Links:
             return  # a repeated Hello that crossed this actor's Welcome
         if hello.incarnation < out.incarnation:
             return  # from a dead incarnation
+        if hello.stream < out.counters[Edge.HANDLED_STREAM]:
+            return  # it waited so long that the receiver has asked for a newer stream
         if out.socket is None or out.incarnation != hello.incarnation:
             self._connect(peer, hello.incarnation)
         counters = out.counters

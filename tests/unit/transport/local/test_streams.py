@@ -242,6 +242,20 @@ def test_unanswered_hello_is_repeated_and_finally_uses_a_new_stream(pair: ActorP
     assert compactor.next_hello() is not None
 
 
+def test_a_sender_that_starts_slowly_loses_no_message(pair: ActorPair) -> None:
+    applier, compactor = pair.start("applier", 1), pair.start("compactor", 1)
+    repeats = 3 * HELLO_NEW_STREAM_AFTER
+    for _ in range(repeats):
+        pair.now += 1.0
+        compactor.tick(pair.now)
+
+    for hello in frames(applier, 1 + repeats):
+        applier.accept(hello)
+
+    assert pair.shm.lost("applier", "compactor") == 0
+    assert receive(compactor, TIMEOUT_MS) == [Welcome("applier", 1, [0])]
+
+
 def test_a_repeated_hello_opens_no_second_stream_however_often_the_sender_died(
     pair: ActorPair,
 ) -> None:
