@@ -1,8 +1,8 @@
 # The image of a member. Configure it with flags (the container's `command`). No ETCD_ variable is
 # set here, because a member refuses to start if both a flag and its variable are set.
 # It builds with or without BuildKit, from a package index or a wheelhouse. Only the base image, the
-# Python packages and Debian's etcd-client are downloaded.
-ARG PYTHON_IMAGE=python:3.11-slim
+# Python packages and Debian's etcd-client are downloaded. Debian 13 has etcdctl 3.5; 12 has 3.4.
+ARG PYTHON_IMAGE=python:3.11-slim-trixie
 
 # --- build stage: installs trouped and its dependencies -----------------------------------------
 FROM ${PYTHON_IMAGE} AS build
@@ -18,7 +18,8 @@ COPY . .
 RUN python3 -m venv /opt/trouped \
     && /opt/trouped/bin/pip install --no-cache-dir --find-links=/wheelhouse ".${EXTRAS:+[$EXTRAS]}" \
     && /opt/trouped/bin/pip uninstall --yes pip setuptools \
-    && install -m 755 deploy/entrypoint.sh /opt/trouped/bin/trouped-entrypoint
+    && install -m 755 deploy/entrypoint.sh /opt/trouped/bin/trouped-entrypoint \
+    && install -m 755 deploy/etcdutl.sh /opt/trouped/bin/etcdutl
 
 # --- final image --------------------------------------------------------------------------------
 FROM ${PYTHON_IMAGE}
@@ -41,7 +42,8 @@ COPY --from=build /opt/trouped /opt/trouped
 # inherits the mode of its mount point.
 RUN install -d -m 1777 /var/lib/trouped /run/trouped \
         /var/lib/etcd /var/etcd /etcd-data \
-    && ln -s /opt/trouped/bin/trouped /usr/local/bin/etcd
+    && ln -s /opt/trouped/bin/trouped /usr/local/bin/etcd \
+    && ln -s /opt/trouped/bin/etcdutl /usr/local/bin/etcdutl
 ENV PATH=/opt/trouped/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
     TROUPED_IN_CONTAINER=true
 USER 65532:65532

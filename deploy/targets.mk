@@ -1,4 +1,4 @@
-PYTHON_IMAGE ?= python:3.11-slim
+PYTHON_IMAGE ?= python:3.11-slim-trixie
 IMAGE ?= trouped:latest
 
 .PHONY: image image-test wheelhouse up down demo

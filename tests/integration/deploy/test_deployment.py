@@ -40,7 +40,7 @@ def test_neither_image_nor_compose_file_sets_a_variable_of_a_flag() -> None:
 def test_the_base_image_can_be_chosen_for_every_stage() -> None:
     found = instructions()
 
-    assert found[0] == ("ARG", "PYTHON_IMAGE=python:3.11-slim")
+    assert found[0] == ("ARG", "PYTHON_IMAGE=python:3.11-slim-trixie")
     stages = [rest for name, rest in found if name == "FROM"]
     assert len(stages) == 2
     assert all(rest.startswith("${PYTHON_IMAGE}") for rest in stages)

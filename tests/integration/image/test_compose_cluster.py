@@ -23,10 +23,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.e2e]
 @pytest.fixture(scope="module")
 def compose(checkout: Path) -> Iterator[Compose]:
     """Three members that are healthy."""
-    try:
-        docker("compose", "version")
-    except EngineError:
-        pytest.skip("docker has no compose plugin")
     with Compose(checkout) as running:
         wait_for(lambda: all(map(running.is_healthy, MEMBERS)), "all members are healthy")
         yield running

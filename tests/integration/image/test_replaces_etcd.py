@@ -86,6 +86,27 @@ def test_etcdctl_is_a_health_check(start: Start) -> None:
     assert docker("exec", container, "etcdctl", "put", "a", "b") == "OK"
 
 
+def test_etcdctl_has_the_commands_of_3_5(start: Start) -> None:
+    status = docker("exec", serving(start()), "etcdctl", "auth", "status")
+
+    assert "Authentication Status: false" in status
+
+
+def test_etcdutl_inspects_and_restores_a_backup(start: Start) -> None:
+    container = serving(start())
+    docker("exec", container, "etcdctl", "put", "a", "b")
+    docker("exec", container, "etcdctl", "snapshot", "save", "version")
+
+    def etcdutl(arguments: str) -> str:
+        return docker("exec", container, "/usr/local/bin/etcdutl", *arguments.split())
+
+    assert json.loads(etcdutl("--write-out=json snapshot status version"))["revision"] == 2
+    assert json.loads(etcdutl("-w json hashkv version"))["hashRevision"] == 2
+    assert "3.7" in etcdutl("version")
+    etcdutl("snapshot restore version --data-dir restored")
+    etcdutl("defrag --data-dir restored")
+
+
 def test_a_new_volume_at_etcds_usual_path_is_writable(start: Start) -> None:
     serving(start("etcd", "--data-dir=/etcd-data", options=("--volume=/etcd-data",)))
 

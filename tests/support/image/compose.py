@@ -1,4 +1,4 @@
-"""Runs compose.yaml with `docker compose`, as a project that is named after this process.
+"""Runs a compose file with `docker compose`, as a project that is named after this process.
 
 The image is built offline, without etcdctl. Ports are published on free ports of the host's
 loopback address. Everything is removed at the end.
@@ -11,6 +11,9 @@ import os
 from pathlib import Path
 from typing import Any, Final, Self
 
+import pytest
+import yaml
+
 from tests.support.image.engine import BASE, BUILD_SECONDS, EngineError, docker, log_of
 from trouped.pytest_trouped.client import Client
 
@@ -19,9 +22,11 @@ PORTS: Final = {**dict.fromkeys(MEMBERS, 2379), "prometheus": 9090, "grafana": 3
 
 
 class Compose:
-    """The members of compose.yaml with fault injection, and the demo's load. A context manager."""
+    """A file's members with fault injection, and the demo's load if it has one."""
 
-    def __init__(self, checkout: Path) -> None:
+    def __init__(self, checkout: Path, file: str = "compose.yaml") -> None:
+        defined = yaml.safe_load((checkout / file).read_text())["services"]
+        self._started = [name for name in (*MEMBERS, "demo") if name in defined]
         self.project = f"trouped-test-{os.getpid()}"
         self.image = "trouped:compose-test"
         self.network = f"{self.project}_default"
@@ -32,13 +37,18 @@ class Compose:
             + "".join(
                 f'  {name}:\n    ports: !override ["127.0.0.1::{port}"]\n'
                 for name, port in PORTS.items()
+                if name in defined
             )
         )
-        self._options = (f"--file={checkout / 'compose.yaml'}", f"--file={free_ports}")
+        self._options = (f"--file={checkout / file}", f"--file={free_ports}")
 
     def __enter__(self) -> Self:
         try:
-            self.run("up", "--detach", "--build", "demo")  # it depends on the members
+            docker("compose", "version")
+        except EngineError:
+            pytest.skip("docker has no compose plugin")
+        try:
+            self.run("up", "--detach", "--build", *self._started)
         except BaseException:
             self.__exit__()
             raise

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).parents[3]
-BASE: Final = os.environ.get("PYTHON_IMAGE", "python:3.11-slim")
+BASE: Final = os.environ.get("PYTHON_IMAGE", "python:3.11-slim-trixie")
 BUILD_SECONDS: Final = 900.0
 
 
@@ -69,7 +69,7 @@ def copy_checkout(folder: Path) -> None:
     ignored = shutil.ignore_patterns("__pycache__", "*.pyc")
     lines = (ROOT / ".dockerignore").read_text().splitlines()
     names = {line[1:].partition("/")[0] for line in lines if line.startswith("!")}
-    for name in (*names, "Dockerfile", ".dockerignore", "compose.yaml"):
+    for name in (*names, "Dockerfile", ".dockerignore", "compose.yaml", "compose.tls.yaml"):
         if (ROOT / name).is_dir():
             shutil.copytree(ROOT / name, folder / name, ignore=ignored, symlinks=True)
         elif (ROOT / name).exists():
