@@ -9,7 +9,7 @@ bench:             ## the loads of real clients, on three members and on one: ni
 bench-quick:       ## one pair of runs of each of those loads: about two minutes
 	$(PYTHON) -m benchmarks.throughput --quick
 
-bench-kubernetes:  ## the largest Kubernetes-shaped load that three members sustain: ten minutes
+bench-kubernetes:  ## the largest Kubernetes-shaped load that three members sustain: 45 minutes
 	$(PYTHON) -m benchmarks.kubernetes
 
 bench-idle:        ## CPU, wake-ups and memory of an idle member: half a minute

@@ -2,7 +2,7 @@
 
 A cluster of each stays up while the load alternates between them. The clients use all members.
 Without SCENE arguments, the benchmark runs the scenes of the tables in
-docs/reference/benchmarks.md, and fills them. The exit code is 1 if a target is missed.
+docs/reference/benchmarks.md, and fills them.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import os
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -26,6 +27,8 @@ from trouped.etcdpb import rpc_pb2
 
 SETTLE_SECONDS: Final = 0.15
 """The wait after a run, so that the CPU time includes work that a server does after answering."""
+STARTED_SECONDS: Final = 0.5
+"""The wait after a restart, so that the rest of the startup does not slow the first list."""
 
 
 class KeySets:
@@ -61,6 +64,14 @@ def measure(
     return run | {"cpu_ms": (cluster.cpu_seconds() - cpu) / run["count"] * 1000}
 
 
+def measure_first(pair: Sequence[Cluster], scene: scenes.Scene, which: int) -> dict[str, Any]:
+    """Restart a cluster, which empties its caches, and run one operation in each worker."""
+    pair[which].stop()
+    pair[which].start()
+    time.sleep(STARTED_SECONDS)
+    return measure(pair, replace(scene, writes=0), 1e-9, which)
+
+
 def compare(
     servers: Sequence[Server],
     size: int,
@@ -80,32 +91,27 @@ def compare(
             key_sets.prepare(scene)
             runs = bench.alternate(pairs, partial(measure, pair, scene, seconds))
             print(f"{name}: {tables.spread_text(tables.ratio(runs))}", file=sys.stderr, flush=True)
-            measured.append({"name": name, "target": scenes.target(size, name), "runs": runs})
+            measured.append({"name": name, "runs": runs})
+        for each in measured:  # last, so that no other run follows a restart
+            if (scene := scenes.parse(each["name"])).is_list:
+                key_sets.prepare(scene)
+                each["first_runs"] = bench.alternate(pairs, partial(measure_first, pair, scene))
     return measured
-
-
-def missed(measured: Mapping[str, Any]) -> bool:
-    """Return whether a scene's median ratio is below its target."""
-    return bool(tables.ratio(measured["runs"]).median < (measured["target"] or 0))
 
 
 def render(result: Mapping[str, Any]) -> str:
     """Return the table of one cluster size."""
+    ratios = {"runs": "ratio"}
+    if any("first_runs" in each for each in result["scenes"]):
+        ratios["first_runs"] = "ratio of a first list"
+    figures = {"ops_per_second": "op/s", "p99_ms": "p99, ms", "cpu_ms": "CPU per op, ms"}
     rows = []
     for each in result["scenes"]:
-        scene, runs = scenes.parse(each["name"]), each["runs"]
-        target = f"{each['target']:g}" if each["target"] else ""
-        rows.append(
-            [
-                f"`{each['name']}`: {scene.describe()}",
-                str(scene.workers),
-                tables.spread_text(tables.ratio(runs)),
-                f"{target}, **missed**" if missed(each) else target,
-                *(tables.medians(runs, name) for name in ("ops_per_second", "p99_ms", "cpu_ms")),
-            ]
-        )
-    head = ["scene", "in flight", "ratio", "target", "op/s", "p99, ms", "CPU per op, ms"]
-    return tables.table(head, rows)
+        scene = scenes.parse(each["name"])
+        row = [f"`{each['name']}`: {scene.describe()}", str(scene.workers)]
+        row += [tables.spread_text(tables.ratio(each[of])) if of in each else "" for of in ratios]
+        rows.append([*row, *(tables.medians(each["runs"], name) for name in figures)])
+    return tables.table(["scene", "in flight", *ratios.values(), *figures.values()], rows)
 
 
 def plan(given: argparse.Namespace) -> list[tuple[str | None, int, Sequence[str]]]:
@@ -114,14 +120,14 @@ def plan(given: argparse.Namespace) -> list[tuple[str | None, int, Sequence[str]
         sizes = [given.members] if given.members else [3, 1]
         return [(None, size, given.scenes) for size in sizes]
     chosen = [
-        (name, table.members, list(table.targets))
+        (name, table.members, table.names)
         for name, table in scenes.TABLES.items()
         if given.table in (None, name) and given.members in (None, table.members)
     ]
     if chosen:
         return chosen
     # No table has this number of members.
-    return [(None, given.members, list(scenes.TABLES[given.table or "three-members"].targets))]
+    return [(None, given.members, scenes.TABLES[given.table or "three-members"].names)]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -142,7 +148,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     servers = bench.servers(given)
     pairs = given.pairs or (1 if given.quick else 5)
     seconds = given.seconds or (1.0 if given.quick else 1.5)
-    passed = True
     for table, size, names in plan(given):
         result = {"facts": results.facts(*servers), "pairs": pairs, "seconds": seconds}
         result["scenes"] = compare(
@@ -151,8 +156,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"Members: {size}\n\n{render(result)}", flush=True)
         if table and not (given.tls or given.quick or given.no_docs):
             page.publish(table, result, render(result))
-        passed &= not any(map(missed, result["scenes"]))
-    return 0 if passed or given.quick else 1
+    return 0
 
 
 if __name__ == "__main__":

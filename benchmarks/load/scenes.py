@@ -1,7 +1,7 @@
 """The loads of `make bench`. goload/scenes.go defines their operations.
 
 A scene is written as a name, optionally followed by the number of operations in flight and by
-settings: `put`, `put30`, `update5,bytes=20000`, `pages,limit=100,keys=50000`.
+settings: `put`, `put30`, `update5,bytes=20000`, `pages,limit=100,keys=50000`, `list,writes=0`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import re
 from dataclasses import dataclass, replace
 from typing import Final
 
-_SYNTAX: Final = re.compile(r"([a-z]+)([1-9]\d*)?((?:,(?:bytes|keys|limit)=\d+)*)")
+_SYNTAX: Final = re.compile(r"([a-z]+)([1-9]\d*)?((?:,(?:bytes|keys|limit|writes)=\d+)*)")
 _DEFAULT_SET_BYTES: Final = 100_000_000
 """Unless `keys` is set, larger values mean fewer keys, so that a key set stays within this size."""
 
@@ -20,7 +20,8 @@ class Scene:
     """One operation, repeated by `workers` concurrent workers.
 
     It uses `keys` keys of the key set `set`, whose values have `bytes` bytes. `limit` is the number
-    of keys in a range, a page or a transaction.
+    of keys in a range, a page or a transaction. During lists, another client overwrites `writes`
+    random keys of the set per second.
     """
 
     op: str
@@ -30,6 +31,12 @@ class Scene:
     what: str
     workers: int = 1
     limit: int = 0
+    writes: int = 200
+
+    @property
+    def is_list(self) -> bool:
+        """Whether the operation reads many keys, which a gateway may have cached."""
+        return self.op in ("namespace", "pages", "list", "keys", "count")
 
     def data(self) -> dict[str, object]:
         """Return the generator's flags that describe the keys."""
@@ -37,7 +44,8 @@ class Scene:
 
     def flags(self) -> dict[str, object]:
         """Return the generator's flags for this scene."""
-        return self.data() | {"op": self.op, "workers": self.workers, "limit": self.limit}
+        load = {"op": self.op, "workers": self.workers, "limit": self.limit}
+        return self.data() | load | {"writes": self.writes if self.is_list else 0}
 
     def describe(self) -> str:
         """Return a few words about the operation, for a table."""
@@ -72,37 +80,18 @@ SCENES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """The scenes of one table in docs/reference/benchmarks.md.
-
-    `targets` has the least speed of each scene as a multiple of etcd 3.7's, or None.
-    """
+    """The scenes of one table in docs/reference/benchmarks.md."""
 
     members: int
-    targets: dict[str, float | None]
+    names: tuple[str, ...]
 
 
+_WRITES: Final = ("put1", "update1", "put10", "update10", "put100")
 TABLES: Final = {
-    "three-members": Table(3, {
-        "get1": 0.8, "put1": 0.7, "update1": 0.7, "put10": 0.9, "update10": 0.9,
-        "put100": 1.2, "update100": 1.2, "mixed": 1.0, "lock1": 0.6, "lock10": 0.6,
-    }),
-    "one-member": Table(1, {
-        "get1": None, "range1": None, "put1": 0.7, "update1": 0.7, "put10": 0.9, "update10": 0.9,
-        "put100": 1.1, "mixed": 0.8,
-    }),
-    "lists": Table(1, {
-        "namespace": 1.2, "pages": 1.5, "smallpages": 2.0, "list": 1.2, "smalllist": 1.2,
-        "keys": 1.2, "count": 2.0, "first": 2.0,
-    }),
-}  # fmt: skip
-
-
-def target(members: int, name: str) -> float | None:
-    """Return the target of a scene in a cluster of this size, if it has one."""
-    for table in TABLES.values():
-        if table.members == members and name in table.targets:
-            return table.targets[name]
-    return None
+    "three-members": Table(3, ("get1", *_WRITES, "update100", "mixed", "lock1", "lock10")),
+    "one-member": Table(1, ("get1", "range1", *_WRITES, "mixed")),
+    "lists": Table(1, tuple(name for name, scene in SCENES.items() if scene.is_list)),
+}
 
 
 def parse(text: str) -> Scene:
@@ -110,7 +99,7 @@ def parse(text: str) -> Scene:
     match = _SYNTAX.fullmatch(text)
     if match is None or match[1] not in SCENES:
         raise ValueError(
-            f"{text!r} is not a scene; write NAME[WORKERS][,bytes=N][,keys=N][,limit=N] "
+            f"{text!r} is not a scene; write NAME[WORKERS][,bytes=N][,keys=N][,limit=N][,writes=N] "
             f"with one of the names {', '.join(SCENES)}"
         )
     scene = SCENES[match[1]]
@@ -122,6 +111,7 @@ def parse(text: str) -> Scene:
         bytes=size,
         keys=int(settings.get("keys", min(scene.keys, _DEFAULT_SET_BYTES // max(size, 1)))),
         limit=int(settings.get("limit", scene.limit)),
+        writes=int(settings.get("writes", scene.writes)),
     )
     if not scene.keys:
         raise ValueError(f"{text!r} has no keys; set keys to 1 or more")

@@ -21,6 +21,7 @@ var (
 	keyCount   = flag.Int("keys", 100_000, "number of keys in the set")
 	valueBytes = flag.Int("bytes", 256, "size of a written value")
 	limit      = flag.Int("limit", 0, "keys in a range, a page or a transaction; 0 is all of a range")
+	writeRate  = flag.Int("writes", 0, "puts of random keys per second, beside the workers")
 )
 
 const (
@@ -202,6 +203,15 @@ func fillScenes() any {
 	return map[string]int{"keys": *keyCount}
 }
 
+// keepWriting does not wait for answers, so that a busy server gets as many puts as an idle one.
+func keepWriting(client *etcd.Client) {
+	put := putOne(worker{client: client})
+	for due := time.Now(); ; due = due.Add(time.Second / time.Duration(*writeRate)) {
+		time.Sleep(time.Until(due))
+		go func() { check(put()) }()
+	}
+}
+
 // runScene ends the program at the first failed operation: such a run measures nothing.
 func runScene() any {
 	prepare := operations[*operation]
@@ -225,6 +235,9 @@ func runScene() any {
 		steps = append(steps, prepare(worker{clients[number%len(clients)], number}))
 	}
 	randomBytes()
+	if *writeRate > 0 {
+		go keepWriting(connect())
+	}
 
 	var took latencies
 	var running sync.WaitGroup

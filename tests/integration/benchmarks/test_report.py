@@ -24,24 +24,25 @@ def scene(subject: list[float], reference: list[float]) -> dict[str, Any]:
         [{"ops_per_second": speed, "p99_ms": 30.0, "cpu_ms": 0.25} for speed in speeds]
         for speeds in (subject, reference)
     ]
-    return {"name": "put100", "target": 1.2, "runs": runs}
+    return {"name": "put100", "runs": runs}
 
 
 def test_the_ratio_is_the_median_of_the_pairs_with_least_and_greatest() -> None:
     measured = scene([20_000, 30_000, 10_000], [10_000, 20_000, 20_000])
 
     assert throughput.render({"scenes": [measured]}).splitlines()[2] == (
-        "| `put100`: put 256 B | 100 | 1.50 (0.50 to 2.00) | 1.2 | 20,000 / 20,000 "
+        "| `put100`: put 256 B | 100 | 1.50 (0.50 to 2.00) | 20,000 / 20,000 "
         "| 30.0 / 30.0 | 0.25 / 0.25 |"
     )
-    assert not throughput.missed(measured)
 
 
-def test_a_missed_target_is_reported() -> None:
-    measured = scene([11_900.0], [10_000.0])
+def test_first_lists_stand_beside_the_others() -> None:
+    measured = scene([30], [10]) | {"name": "list", "first_runs": scene([5], [10])["runs"]}
 
-    assert "| 1.2, **missed** |" in throughput.render({"scenes": [measured]})
-    assert throughput.missed(measured)
+    head, _, row = throughput.render({"scenes": [measured]}).splitlines()
+
+    assert "| ratio | ratio of a first list |" in head
+    assert [cell[:4] for cell in row.split(" | ")[2:4]] == ["3.00", "0.50"]
 
 
 def test_a_table_replaces_only_its_own_place() -> None:

@@ -20,12 +20,13 @@ def test_a_scene_takes_its_concurrency_and_sizes_from_its_name() -> None:
 
     assert (scene.workers, scene.limit, scene.keys, scene.bytes) == (7, 50, 900, 20)
     assert scenes.parse("put,bytes=1000000").keys == 100
-    assert all(scenes.parse(name) for table in scenes.TABLES.values() for name in table.targets)
+    assert all(scenes.parse(name) for table in scenes.TABLES.values() for name in table.names)
 
 
-def test_a_target_depends_on_the_number_of_members() -> None:
-    assert [scenes.target(members, "put100") for members in (1, 3, 5)] == [1.1, 1.2, None]
-    assert scenes.target(1, "pages") == 1.5
+def test_only_lists_have_writes_beside_them() -> None:
+    names = ("list", "list,writes=0", "get")
+
+    assert [scenes.parse(name).flags()["writes"] for name in names] == [200, 0, 0]
 
 
 @pytest.mark.parametrize("text", ["", "putt", "put0", "put,keys=0", "put,size=1", "put,bytes=-1"])
