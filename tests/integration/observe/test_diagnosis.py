@@ -9,6 +9,7 @@ from typing import Final
 import pytest
 
 from tests.compat.upgrade.releases import install
+from tests.support.diagnosis import table
 from tests.support.diagnosis.cases import CASES
 from tests.support.diagnosis.lab import Lab, Report, watch
 from tests.support.timing import TimingError
@@ -29,7 +30,9 @@ def marked(name: str) -> object:
 
 @pytest.mark.e2e
 @pytest.mark.parametrize("name", [marked(name) for name in CASES])
-def test_first_finding_names_the_fault(tmp_path: Path, name: str) -> None:
+def test_first_finding_names_the_fault(
+    tmp_path: Path, request: pytest.FixtureRequest, name: str
+) -> None:
     case = CASES[name]
     with Lab(tmp_path, lambda version: install(version, tmp_path / "release")) as lab:
         steps = case.steps(lab)
@@ -47,6 +50,16 @@ def test_first_finding_names_the_fault(tmp_path: Path, name: str) -> None:
         report, found_after = watch(lab.examine, is_right, FOUND_SECONDS)
         if found_after is None:
             raise TimingError(f"no {case.kind.label} of {member} in time: {report['findings']}")
-        sys.stdout.write(f"{case.fault}: {report['verdict']['text']}\n")  # shown by `pytest -rP`
+        sys.stdout.write(f"{report['verdict']['text']}\n")  # shown by `pytest -rP`
         assert next(steps, None) is None
-        lab.wait_until_healthy()
+        clear_after = lab.wait_until_healthy()
+
+    if request.config.getoption("--rewrite"):
+        table.write_row(case, report["findings"][0], found_after, clear_after)
+
+
+def test_manual_has_a_row_for_each_fault() -> None:
+    """If not, run the test above with `-m 'slow or long' --rewrite`."""
+    starts = [" |".join(row.split(" |")[:2]) + " |" for row in table.rows(table.PAGE.read_text())]
+
+    assert starts == list(map(table.start_of_row, CASES.values()))

@@ -1,1 +1,1 @@
-"""The faults of the diagnosis test, and the cluster in which they happen."""
+"""The faults of the diagnosis test, and the manual's table of its results."""
