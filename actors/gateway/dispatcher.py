@@ -133,7 +133,7 @@ class LocalDispatcher:
             self._send_read_index,
             timeout,
             self._timeouts.of_read,
-            incarnation=self._actor.context.incarnation,
+            started=time.monotonic(),
             on_view=self.guard.refresh,
         )
 

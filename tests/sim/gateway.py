@@ -45,8 +45,7 @@ class SimGateway:
         self._reader = SimReader(self._member.database)
         timeout = 5.0 + 2 * self._member.config["election_timeout_ms"] / 1000
         self._proposals = Proposals(self._session, self._send, _deliver, timeout=timeout)
-        incarnation = process.incarnation
-        self._reads = Reads(cast("Any", self._reader), self._ask, timeout, incarnation=incarnation)
+        self._reads = Reads(cast("Any", self._reader), self._ask, timeout, started=self._world.now)
         self._next_opening = 0.0
         self._asked = 0
         self.calls: set[Call] = set()

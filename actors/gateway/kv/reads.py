@@ -62,7 +62,8 @@ class Reads:
     ask: Callable[[int], None]
     timeout: float
     timed_out: Callable[[float], Status] = lambda start: TIMEOUT
-    incarnation: int = 0
+    started: float = 0.0
+    """When the gateway's process started, in seconds of CLOCK_MONOTONIC."""
     on_view: Callable[[View], None] = lambda view: None
     """Called with each view before any read is served from it."""
     failed: int = 0
@@ -87,7 +88,8 @@ class Reads:
     _next_id: int = 0
 
     def __post_init__(self) -> None:
-        self._next_id = self.incarnation << 32
+        # A ReadIndex takes more than a microsecond, so no earlier process has reached this id.
+        self._next_id = int(self.started * 1e6)
 
     def __len__(self) -> int:
         waiting = sum(len(each.reads) for each in self._rounds + self.parked)

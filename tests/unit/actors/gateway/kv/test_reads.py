@@ -277,10 +277,14 @@ def test_a_read_may_ask_for_another_while_it_is_served(harness: Harness) -> None
     assert (early, second.outcomes) == ([], [0])
 
 
-def test_an_answer_to_a_gateway_that_has_died_confirms_nothing_of_its_successor() -> None:
+@pytest.mark.parametrize("rounds", [0, 1 << 32, 1 << 40])
+def test_an_answer_to_a_gateway_that_has_died_confirms_nothing_of_its_successor(
+    rounds: int,
+) -> None:
     asked: list[int] = []
-    before = Reads(None, asked.append, TIMEOUT_SECONDS, incarnation=1)  # type: ignore[arg-type]
-    after = Reads(None, asked.append, TIMEOUT_SECONDS, incarnation=2)  # type: ignore[arg-type]
+    before = Reads(None, asked.append, TIMEOUT_SECONDS, started=1)  # type: ignore[arg-type]
+    before._next_id += rounds
+    after = Reads(None, asked.append, TIMEOUT_SECONDS, started=2 + rounds / 100_000)  # type: ignore[arg-type]
     for now, reads in enumerate((before, before, before, after)):
         reads.add(Asker(), lambda view, call: None, serializable=False)  # type: ignore[arg-type]
         reads.flush(now)
