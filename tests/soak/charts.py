@@ -7,7 +7,7 @@ from pathlib import Path
 
 from matplotlib import colormaps
 from matplotlib.figure import Figure
-from matplotlib.ticker import ScalarFormatter
+from matplotlib.ticker import LogLocator, NullFormatter
 
 from tests.soak.plan import HELPER, SURVIVOR, Plan
 from tests.soak.verdict import is_quiet
@@ -52,14 +52,16 @@ def _memory(figure: Figure, samples: list[dict]) -> None:
 
 
 def _disk(figure: Figure, samples: list[dict]) -> None:
-    axes = figure.add_subplot(title="Disk usage", ylabel="MiB")
+    axes = figure.add_subplot(title="Disk usage, without the SQLite WAL", ylabel="MiB")
     _lines(axes, samples, lambda one: {name: use["disk"] for name, use in one["disks"].items()})
 
 
 def _p99(figure: Figure, samples: list[dict]) -> None:
     axes, cpu = figure.subplots(2, sharex=True, height_ratios=(4, 1))
     axes.set(title="p99 latency of each sample", ylabel="ms", yscale="log")
-    axes.yaxis.set_major_formatter(ScalarFormatter())
+    axes.yaxis.set_major_locator(LogLocator(subs=(1, 3)))
+    axes.yaxis.set_major_formatter("{x:g}")
+    axes.yaxis.set_minor_formatter(NullFormatter())
     for label, kind, colour, holds in (
         ("writes, during a fault", "write", "0.7", lambda one: one["has_fault"]),
         (

@@ -72,7 +72,7 @@ class Load:
             (plan.pace / 5, lambda: store.get(self.client(b"pods"), self._recent_pod())),
             (10, lambda: store.get(self.client(b"nodes"), **span(b"nodes"))),
             (2 / plan.keep_seconds, self._scan),
-            (2, self._visit),
+            (1, self._visit),
             (1, self._hold_lease),
             (4 / plan.keep_seconds, self._replace_user),
             (0.2, lambda: asyncio.to_thread(random.choice(self._members).serves, "/metrics")),
@@ -103,6 +103,7 @@ class Load:
         task = asyncio.create_task(self._guard(work))
         group.add(task)
         task.add_done_callback(group.discard)
+        task.add_done_callback(lambda _: work.close())  # if it was cancelled before it began
 
     async def _guard(self, work) -> None:
         try:

@@ -22,7 +22,7 @@ class Plan:
     seconds: float
     fault_seconds: float = 60.0
     nodes: int = 50
-    pace: int = 150
+    pace: int = 50
 
     @property
     def warm_up_seconds(self) -> float:

@@ -10,8 +10,13 @@ from pathlib import Path
 from benchmarks.servers import procfs
 from tests.soak.cluster import SoakCluster
 from tests.soak.plan import HELPER
+from trouped.observe.crash import CRASH_DIRECTORY
 from trouped.supervisor.local.processes import title
+from trouped.supervisor.logs.crash_record import REPORTS_MAX
+from trouped.transport.local import fault_ledger
 from trouped.transport.local.run_directory import RunDirectoryError, find_run_directory
+
+FILES_KEPT = {Path(CRASH_DIRECTORY).name: REPORTS_MAX, fault_ledger.FOLDER: fault_ledger.ENDED_KEPT}
 
 
 class Sampler:
@@ -74,10 +79,17 @@ def _process(pid: int) -> dict:
 
 
 def _usage(folder: Path) -> dict:
-    blocks = files = 0
+    """Return sizes in MiB. The SQLite WAL is kept apart, since it is judged by its limit."""
+    blocks = wal_blocks = files = 0
     for parent, _, names in os.walk(folder):
+        # These fill for hours, up to a fixed number of files. Only files beyond it count.
+        del names[: FILES_KEPT.get(os.path.basename(parent), 0)]
         for name in names:
             with suppress(FileNotFoundError):
-                blocks += os.lstat(os.path.join(parent, name)).st_blocks
+                size = os.lstat(os.path.join(parent, name)).st_blocks
+                if name.endswith("-wal") and not wal_blocks:
+                    wal_blocks = size
+                else:
+                    blocks += size
                 files += 1
-    return {"disk": round(blocks / 2048, 2), "files": files}
+    return {"disk": round(blocks / 2048, 2), "files": files, "wal": round(wal_blocks / 2048, 2)}

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.e2e]
 def test_short_soak_is_safe_and_leaves_growth_unjudged(tmp_path):
     before = set(process_tree(os.getpid()))
 
-    Run(Plan(seconds=55, fault_seconds=5, nodes=5), tmp_path).execute()
+    Run(Plan(seconds=55, fault_seconds=5, nodes=5, pace=100), tmp_path).execute()
 
     verdict = Verdict(tmp_path)
     print(verdict)  # noqa: T201

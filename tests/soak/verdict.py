@@ -9,12 +9,13 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from tests.soak.growth import Tolerance, Trend, trend
+from tests.soak.growth import SECONDS_MIN, Tolerance, Trend, trend
 from tests.soak.plan import HELPER, PLAN, RESULT, SAMPLES, SURVIVOR, Plan, read
+from trouped.actors.shared.sqlite_wal_reset import REST_BYTES
 
 PASSED, FAILED, NOT_JUDGED = "passed", "FAILED", "not judged"
 TOLERANCES: Final = {
-    "memory": Tolerance(2, 0.03, " MiB"),
+    "memory": Tolerance(4, unit=" MiB"),  # what an actor may keep free (runtime/free_memory.py)
     "descriptors": Tolerance(4),
     "threads": Tolerance(1),
     "processes": Tolerance(2),
@@ -78,6 +79,7 @@ class Verdict:
             *map(self._processes, ("memory", "descriptors", "threads")),
             self._process_counts(),
             *map(self._disks, ("disk", "files")),
+            self._sqlite_wal(),
             self._latency(),
         ]
 
@@ -137,6 +139,14 @@ class Verdict:
             for name, usage in sample["disks"].items():
                 series[name].append((sample["at"], usage[check]))
         return self._after_warm_up(check, "directories", series)
+
+    def _sqlite_wal(self) -> Finding:
+        """The file keeps the largest size that it has had, so it may grow late, up to its limit."""
+        sizes = (use.get("wal", 0) for one in self.samples for use in one["disks"].values())
+        largest, limit = max(sizes, default=0), REST_BYTES >> 20
+        is_judged = largest and self._end >= SECONDS_MIN
+        outcome = FAILED if largest > limit else PASSED if is_judged else NOT_JUDGED
+        return Finding("SQLite WAL", outcome, f"at most {largest:.0f} MiB (limit {limit})")
 
     def _latency(self) -> Finding:
         quiet = list(filter(is_quiet, self.samples))
