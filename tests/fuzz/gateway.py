@@ -77,7 +77,7 @@ class Gateway(Backend):
             after_read=lambda: None,
             users_changed=self.guard.refresh,
             hold_pruning=lambda revision: setattr(self, "unread_revision", revision),
-            memory=response_memory(choices.pick((1 << 40, 1 << 40, 1 << 40, 1 << 20))),
+            memory=response_memory(choices.pick((1 << 40, 1 << 40, 1 << 40, 1 << 14))),
         )
 
     def close(self) -> None:

@@ -11,12 +11,14 @@ from collections import deque
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final
+from unittest.mock import patch
 
 from google.protobuf.message import DecodeError
 
 from tests.fuzz import protobufs
 from tests.fuzz.choices import Choices
 from tests.fuzz.gateway import Gateway, StreamCaller, rewrite
+from trouped.actors.gateway.watch import history_scan, previous_pairs
 from trouped.api.v3.watch import INVALID_ID, WatchService
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.kv_pb2 import Event, KeyValue
@@ -171,7 +173,12 @@ def _write(choices: Choices) -> Any:
 
 def run(choices: Choices, folder: Path) -> None:
     gateway: Any
-    with closing(Gateway(choices, folder)) as gateway:
+    bytes_max = choices.pick((4 << 20, 20))  # the small limit makes scans stop early
+    with (
+        closing(Gateway(choices, folder)) as gateway,
+        patch.multiple(history_scan, FEW_ROWS_BYTES=bytes_max),
+        patch.multiple(previous_pairs, BYTES_MAX=bytes_max, READ_BYTES_MAX=bytes_max, READ_ROWS=1),
+    ):
         service = WatchService(gateway, gateway.hub, max_request_bytes=0, progress_seconds=0.5)
         service.fragment_bytes = 100
         gateway.hub.after_read = service.after_read
