@@ -24,7 +24,7 @@ TOLERANCES: Final = {
     "p99": Tolerance(3, 0.3, " ms"),
 }
 OTHER_CORES_MAX: Final = 0.5
-"""A sample's latency is disturbed if other programs used more CPU than this, at normal priority."""
+"""A sample's latency is disturbed if other programs used more CPU than this, even with `nice`."""
 FAILED_SHARE_MAX: Final = 0.01
 SAFETY: Final = {
     # check: (the amount without which it shows nothing, its summary)
@@ -63,8 +63,7 @@ class Finding:
 
 def is_quiet(sample: dict) -> bool:
     """Whether neither a fault nor another program has affected a sample's latency."""
-    competing = sample["other_cores"] - sample.get("nice_cores", 0)
-    return not sample["has_fault"] and competing <= OTHER_CORES_MAX
+    return not sample["has_fault"] and sample["other_cores"] <= OTHER_CORES_MAX
 
 
 class Verdict:
@@ -149,9 +148,16 @@ class Verdict:
         return Finding("SQLite WAL", outcome, f"at most {largest:.0f} MiB (limit {limit})")
 
     def _latency(self) -> Finding:
-        quiet = list(filter(is_quiet, self.samples))
+        found = self._p99(list(filter(is_quiet, self.samples)))
+        if found.outcome != NOT_JUDGED:
+            return found
+        disturbed = self._p99([sample for sample in self.samples if not sample["has_fault"]])
+        text = f"{found.text}\nincluding those on a busy machine, {disturbed.text}"
+        return Finding("p99", NOT_JUDGED, text)
+
+    def _p99(self, samples: list[dict]) -> Finding:
         series = {
-            kind: [(sample["at"], sample["p99"][kind]) for sample in quiet if kind in sample["p99"]]
+            kind: [(one["at"], one["p99"][kind]) for one in samples if kind in one["p99"]]
             for kind in ("write", "read")
         }
         return self._after_warm_up("p99", "kinds of call", series)
