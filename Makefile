@@ -1,6 +1,6 @@
 PYTHON ?= python3
 
-.PHONY: install test quick long slow lint format proto flags-page sim
+.PHONY: install test quick long slow verify soak lint format proto flags-page sim
 
 install:        ## an editable install with all development tools
 	$(PYTHON) -m pip install -e '.[dev]'
@@ -16,6 +16,12 @@ long:           ## tests that cannot be short; CI runs them too
 
 slow:           ## the long suites: durability, power loss, differential, etcdctl check perf
 	$(PYTHON) -m pytest -m slow -s
+
+verify:         ## the release check: every slow suite, shortened; SUITES='a b' repeats some, EFFORT=1 in full
+	$(PYTHON) -m tests.verify $(if $(EFFORT),--effort $(EFFORT)) $(SUITES)
+
+soak:           ## three members under load and faults for MINUTES=90
+	$(PYTHON) -m tests.soak $(if $(MINUTES),--minutes $(MINUTES))
 
 sim:            ## one simulated run with its trace (SEED=7), or all of SEEDS=0..2000 within MINUTES=10; SEEDS=0.. is as many as that allows
 	$(PYTHON) -m tests.sim $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),0..2000) --minutes $(or $(MINUTES),10) --jobs $(or $(JOBS),2))

@@ -16,6 +16,7 @@ PROGRAMS: Final = {
     "go": "install Go",
     "ip": "apt install iproute2",
     "iptables": "apt install iptables",
+    "jq": "apt install jq",
     "kube-apiserver": "install kubernetes-server=1.34 from conda-forge",
     "kubectl": "install kubernetes-client=1.34 from conda-forge",
     "pg_config": "apt install postgresql",
