@@ -69,6 +69,11 @@ STOP_SECONDS_MAX: Final = 8.0
 
 It is below the 10 s after which container runtimes kill a container that is being stopped.
 """
+STOP_PAUSE_SECONDS: Final = 0.3
+"""If the supervisor itself pauses this long, the stopping children's grace periods begin again.
+
+The pause may have held up the order to stop, or the whole machine.
+"""
 EVENTS_MAX: Final = 100
 TRACE_SECONDS: Final = 0.05
 """Delay between asking a stuck child to dump its stack and killing it."""
@@ -584,6 +589,9 @@ class RootActor(pykka.ThreadingActor):
         if any(self._is_answering(child) for child in draining):
             # Time spent answering clients does not count toward the shutdown deadline.
             self._stopping_since += now - self._last_stop_check
+        if now - self._last_stop_check > STOP_PAUSE_SECONDS:
+            for child in running:
+                child.stopping = child.stopping and RunnableClock(child.pid, now)
         self._last_stop_check = now
         elapsed = now - self._stopping_since
         middle = [child for child in reversed(running) if not child.spec.stops_last]

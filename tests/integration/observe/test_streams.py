@@ -10,6 +10,7 @@ import signal
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +39,9 @@ from trouped.net.http.routes import HttpRoutes
 from trouped.observe.events import EventReader, event_id
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
+from trouped.supervisor.root import STOP_SECONDS
 from trouped.transport.local.control import ControlServer
+from trouped.transport.shm.table import Cell, State
 
 SECRET = b"pa55word"
 
@@ -186,6 +189,29 @@ def test_a_stop_ends_streams_properly_and_does_not_wait_for_them(tmp_path: Path)
         assert b"error" not in rest
         with timing_checks():
             assert watch.seconds < 2.0
+
+
+@pytest.mark.e2e
+def test_a_stall_of_the_machine_during_a_stop_cuts_no_stream_off(tmp_path: Path) -> None:
+    with (
+        Member(tmp_path, flags=["--gateways=1", "--stuck-detection=false"]) as member,
+        Stream(member, "events?stream") as stream,
+    ):
+        stream.until(event="started", actor="gateway-0")
+        shm, supervisor = member.view.shm, member.process
+        gateway = shm.get("gateway-0", Cell.PID)
+        os.kill(gateway, signal.SIGSTOP)
+        supervisor.terminate()
+        eventually(lambda: shm.get("gateway-0", Cell.STATE) == State.STOPPING, "the stop begins")
+        time.sleep(0.05)  # into the grace period
+        supervisor.send_signal(signal.SIGSTOP)
+        time.sleep(STOP_SECONDS)
+        supervisor.send_signal(signal.SIGCONT)
+        time.sleep(0.15)  # the supervisor is the first to run again
+        with suppress(ProcessLookupError):
+            os.kill(gateway, signal.SIGCONT)
+
+        assert b"error" not in stream.answer.read()
 
 
 class FakeStreamRequest:
