@@ -117,7 +117,10 @@ def _diagnose(client: DebugClient) -> Report:
         answers = dict(zip(client.endpoints, threads.map(fetch, client.endpoints), strict=True))
     views = {endpoint: one for endpoint, one in answers.items() if isinstance(one, dict)}
     errors = [str(one) for one in answers.values() if isinstance(one, DebugError)]
-    remedy = "Check the address, the TLS flags and --user, and that the member is running."
+    remedy = (
+        "Check the address, the TLS flags and --user, and that the member is running. "
+        "Its log says if it is still waiting for its peers."
+    )
     if not views:
         return judged(_NOTHING, [_no_answer("; ".join(errors), remedy)])
     first = next(iter(views))
