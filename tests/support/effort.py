@@ -1,7 +1,7 @@
 """Shortens the slow suites, and records how much each test has done. Also a pytest plugin.
 
 TROUPED_TEST_EFFORT is the share of their rounds, seeds and minutes that slow tests run. It changes
-no check and no bound. `make verify` sets it, and adds up the amounts of the tests that passed.
+no bound. `make verify` sets it, and adds up the amounts of the tests that passed.
 """
 
 from __future__ import annotations

@@ -38,6 +38,8 @@ SETTLE_SECONDS: Final = 0.2
 SCALE: Final = "128"
 """Scales file sizes down, so that the SQLite WAL is reset at 2 MiB instead of 256 MiB."""
 END_SECONDS: Final = 60.0
+DISK_FULL: Final = ("disk", "disk-full")
+"""This fault only stops files from growing. An older member may be reusing their space."""
 SHORT: Final = (
     *((actor, "kill") for actor in ("gateway-0", "raft-node", "applier", "lessor")),
     ("raft-node", "fsync-fail"),
@@ -91,13 +93,14 @@ def measure_all(
 ) -> list[Cell]:
     """Measure every row once, then repeat the rows whose result is still undecided.
 
-    All rows run on one member, except SMALL_FILES, which run on a second one afterwards. More than
+    All rows run on one member, except DISK_FULL and SMALL_FILES, which get new ones. More than
     half of `runs` must agree, unless `accept_first_good` is set. Only timing is
     voted on: one run with a wrong answer decides its row. Returns one representative run per row.
     """
     tried: dict[tuple[str, str], list[Cell]] = {row: [] for row in rows}
     for name, environ, own in (
-        ("m", {}, [row for row in rows if row not in SMALL_FILES]),
+        ("m", {}, [row for row in rows if row not in (*SMALL_FILES, DISK_FULL)]),
+        ("new", {}, [row for row in rows if row == DISK_FULL]),
         ("small", {SCALE_VARIABLE: SCALE}, [row for row in rows if row in SMALL_FILES]),
     ):
         if not own:
