@@ -134,8 +134,8 @@ def main(argv: Sequence[str]) -> int:
 
     cores = len(os.sched_getaffinity(0))
     text = table.format_table(results)
-    text += f"\nThe product of commit {commit}, at effort {options.effort:g}, on {cores} cores.\n"
-    _say(f"\n{text}")
+    text += f"\nRun at effort {options.effort:g}, on {cores} cores.\n"
+    _say(f"\n{text}The product was that of commit {commit}.")
     if not named:
         table.publish(text)
     if any(result.failures for result in results.values()):
