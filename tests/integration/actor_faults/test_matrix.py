@@ -72,8 +72,7 @@ def test_the_quick_form_is_as_declared(tmp_path: Path) -> None:
 @pytest.mark.e2e
 @pytest.mark.slow
 def test_every_cell_is_as_declared(tmp_path: Path) -> None:
-    is_shortened = effort.scaled(RUNS) < RUNS
-    found = measure_all(tmp_path, cells(), RUNS, print_run, accept_first_good=is_shortened)
+    found = measure_all(tmp_path, cells(), RUNS, print_run)
     effort.record(len(found), "faults")
 
     assert {(one.actor, one.fault): one.wrong() for one in found if one.wrong()} == {}
