@@ -12,7 +12,7 @@ import base64
 import binascii
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple, Union, cast
 
 import yaml
@@ -60,12 +60,8 @@ class YamlError(ValueError):
 
 def read_yaml(data: bytes) -> Node:
     """Parse the first YAML document in `data`. Raises YamlError."""
-    # Go's parser is a port of libyaml. PyYAML's C loader uses libyaml too, so it gives the same
-    # errors and accepts tabs in the same places.
-    parser = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     try:
-        events = _first_document(yaml.parse(data, Loader=parser))
-        return _Builder(events).document()
+        return _Builder(_first_document(_parse(data))).document()
     except yaml.MarkedYAMLError as error:
         line = _row(error.problem_mark or error.context_mark) + 1
         raise YamlError(f"yaml: {_line_prefix(error)}{error.problem}", line) from None
@@ -74,6 +70,17 @@ def read_yaml(data: bytes) -> Node:
         raise YamlError(f"yaml: {error.reason}", line) from None
     except RecursionError:
         raise YamlError("yaml: exceeded max depth of 10000", 1) from None
+
+
+def _parse(data: bytes) -> Iterator[Any]:
+    # Go's parser is a port of libyaml. PyYAML's C loader uses libyaml too, so it gives the same
+    # errors and accepts tabs in the same places.
+    loader: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)(data)
+    try:
+        yield from iter(loader.get_event, None)
+    except (ValueError, OverflowError):  # PyYAML does not check the range of every escape
+        line = getattr(loader, "line", 0) + 1
+        raise YamlError("yaml: found invalid Unicode character escape code", line) from None
 
 
 def _row(mark: Any) -> int:
