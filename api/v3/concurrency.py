@@ -17,7 +17,7 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final, TypeAlias
 
 from trouped.api.backend import Backend
@@ -245,7 +245,7 @@ class _EventWaiter:
         """Remember the first event that the step is waiting for."""
         if self._found is None:
             decoded = WatchResponse.FromString(b"".join(events)).events
-            self._found = next((event for event in decoded if self._wanted(event)), None)
+            self._found = next(filter(self._wanted, _visible(decoded)), None)
         return True
 
     def flush(self) -> None:
@@ -257,6 +257,15 @@ class _EventWaiter:
     def compacted(self, watcher: Watcher, compact_revision: int, reason: str = "") -> None:
         """Resume the recipe with None, because the watch's start revision is compacted."""
         self._runner.step_done(None)
+
+
+def _visible(events: Sequence[Event]) -> list[Event]:
+    """Leave out each put whose own transaction deleted the key again.
+
+    A recipe continues at the next revision, so it would miss that deletion.
+    """
+    is_gone = {(one.kv.key, one.kv.mod_revision): is_delete(one) for one in events}
+    return [one for one in events if is_delete(one) or not is_gone[one.kv.key, one.kv.mod_revision]]
 
 
 # --- building blocks for recipes ----------------------------------------------------------------

@@ -153,6 +153,22 @@ def test_observers_see_every_leader_and_what_it_proclaims(recipes: Recipes) -> N
     assert values == [b"a", b"b", b"c", b"d"]
 
 
+def test_observers_skip_a_key_that_one_txn_puts_and_deletes(
+    recipes: Recipes, client: Client
+) -> None:
+    name = b"\xffbrief"  # after all other keys, since the deletion has no upper bound
+    watching = recipes.observe(name)
+    key = recipes.call(epb.CampaignRequest(name=name, value=b"a")).leader.key
+    assert next(watching).kv.value == b"a"
+    put = pb.RequestOp(request_put=pb.PutRequest(key=key, value=b"never visible"))
+    delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key, range_end=b"\0"))
+
+    client.call(pb.TxnRequest(success=[put, delete]), pb.TxnResponse)
+    recipes.call(epb.CampaignRequest(name=name, value=b"b"))
+
+    assert next(watching).kv.value == b"b"
+
+
 def test_campaigning_again_changes_the_value(recipes: Recipes) -> None:
     lease = recipes.lease()
     first = recipes.call(epb.CampaignRequest(name=b"twice", lease=lease, value=b"a"))
