@@ -98,9 +98,9 @@ class ClientCall:
 
     def cancel(self) -> None:
         """Cancel the call, without notifying its receiver."""
+        self.receiver = None
         if not self.ended:
             self.ended = True
-            self.receiver = None
             self._connection.cancel(self.stream_id)
 
     @property
@@ -192,6 +192,7 @@ class GrpcClientConnection(asyncio.Protocol):
         """Start a call. Send its request messages with `ClientCall.send`."""
         if self.lost or self._engine.queued_body_size() > QUEUED_BYTES_MAX:
             refused = ClientCall(self, 0, receiver, self._limit)
+            refused.ended = True  # it has no stream to send on
             asyncio.get_running_loop().call_soon(refused.end, Code.UNAVAILABLE, _LOST)
             return refused
         fields = (
