@@ -129,7 +129,7 @@ def test_restores_equal_the_source_after_kills_throttling_and_an_outage(
             proxy.mode, load.compacts = "pass", True
             load.wait_for_samples(100)
             destroy(cluster)
-    check_restores(bucket, load, tmp_path)
+    check_restores(bucket, load, tmp_path, effort.scaled(50, "restores"))
     assert proxy.continued_listings
     assert troupectl("backup", "verify", URL).returncode == 0
     check_damage(bucket, tmp_path / "restored")

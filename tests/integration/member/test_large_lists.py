@@ -219,7 +219,8 @@ def test_v2_listings_are_served_or_refused(member: Member) -> None:
         ("/etcdserverpb.KV/Range", pb.RangeRequest(**LARGE, limit=50), 12, 2),
         ("/etcdserverpb.KV/Range", pb.RangeRequest(key=b"/large/0000"), 40, 20),
         (RANGE_STREAM, pb.RangeRequest(**LARGE), 2, 400),
-        (WATCH, pb.WatchRequest(create_request=LARGE | {"start_revision": 1}), 2, 400),
+        # Backpressure may stop a connection's watches at 8 MiB, so two need not exhaust the memory.
+        (WATCH, pb.WatchRequest(create_request=LARGE | {"start_revision": 1}), 30, 100),
     ],
     ids=["lists", "gets", "streams", "watches"],
 )

@@ -48,16 +48,16 @@ def destroy(cluster):
         member.kill()
 
 
-def check_restores(bucket, load, scratch):
-    """Check 50 random revisions against the source, and how many writes were lost."""
+def check_restores(bucket, load, scratch, count=50):
+    """Check random revisions against the source, and how many writes were lost."""
     last = restorable_revision(bucket)
     assert len(list_chains(bucket)) == 1
-    for revision in random.sample([one for one in load.states if one < last], 50):
+    for revision in random.sample([one for one in load.states if one < last], count):
         state = restored(bucket, scratch, revision=revision)
         assert comparable(state) == load.states[revision], revision
         assert {kv[5] for kv in state[0]} <= {0, *state[1]}, revision
     lost = [at for at, revision in load.acknowledged if revision > last]
     seconds = lost[-1] - lost[0] if lost else 0.0
-    print(f"50 of {last} revisions restored; {seconds:.1f} s of writes lost")  # noqa: T201
+    print(f"{count} of {last} revisions restored; {seconds:.1f} s of writes lost")  # noqa: T201
     with timing_checks():
         assert seconds <= 5
