@@ -264,8 +264,13 @@ def _visible(events: Sequence[Event]) -> list[Event]:
 
     A recipe continues at the next revision, so it would miss that deletion.
     """
-    is_gone = {(one.kv.key, one.kv.mod_revision): is_delete(one) for one in events}
-    return [one for one in events if is_delete(one) or not is_gone[one.kv.key, one.kv.mod_revision]]
+    last_types = {(event.kv.key, event.kv.mod_revision): event.type for event in events}
+    return [
+        event
+        for event in events
+        if event.type == Event.DELETE
+        or last_types[event.kv.key, event.kv.mod_revision] == Event.PUT
+    ]
 
 
 # --- building blocks for recipes ----------------------------------------------------------------
@@ -315,9 +320,12 @@ def if_created(
     return after, TxnResponse.FromString(body)
 
 
-def is_delete(event: Event) -> bool:
-    """Return whether an event is a deletion."""
-    return event.type == Event.DELETE
+def shows_deletion(event: Event) -> bool:
+    """Return whether an event of a key that existed is its deletion, or creates it again.
+
+    If one transaction does both, a compaction at its revision leaves only the second event.
+    """
+    return event.kv.version <= 1
 
 
 def wait_for_predecessors(prefix: bytes, revision: int) -> Generator[Step, Any, None]:
@@ -333,7 +341,7 @@ def wait_for_predecessors(prefix: bytes, revision: int) -> Generator[Step, Any, 
         )
         if not response.kvs:
             return
-        yield Wait(response.kvs[0].key, b"", response.header.revision, is_delete)
+        yield Wait(response.kvs[0].key, b"", response.header.revision, shows_deletion)
 
 
 def read_key(key: bytes) -> Generator[Step, Any, tuple[int, KeyValue | None]]:

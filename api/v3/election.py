@@ -21,10 +21,10 @@ from trouped.api.v3.concurrency import (
     Wait,
     first_created,
     if_created,
-    is_delete,
     prefix_end,
     read_key,
     session,
+    shows_deletion,
     wait_for_predecessors,
 )
 from trouped.api.v3.kv import parsed
@@ -169,7 +169,7 @@ class ElectionService:
                 yield WRITABLE
                 call.send(self._leader_response(revision, pair))
                 event = yield Wait(pair.key, b"", revision + 1, lambda _: True)
-                pair = None if event is None or is_delete(event) else event.kv
+                pair = None if event is None or shows_deletion(event) else event.kv
                 revision = 0 if pair is None else pair.mod_revision
 
     def _leader_response(self, revision: int, pair: KeyValue) -> bytes:

@@ -181,6 +181,21 @@ def test_a_disconnect_while_waiting_deletes_the_lock_key(fake: FakeBackend) -> N
     assert deleted_key(fake.answer_write(10)) == b"l/7"
 
 
+@pytest.mark.parametrize("method", ["lock", "observe"])
+def test_a_key_created_again_ends_the_wait_if_its_deletion_was_compacted(fake, method) -> None:
+    if method == "lock":
+        lock(fake)
+        fake.answer_write(9, lock_txn_result(ours=True, first=1))
+    else:
+        request = epb.LeaderRequest(name=b"l").SerializeToString()
+        ElectionService(fake, fake.bench.hub).observe(fake.caller, request)
+    fake.answer_read(1, KeyValue(key=b"l/1", create_revision=1))
+
+    fake.bench.write(**{"l/1": b"the first version of a new key"})
+
+    assert len(fake.reads) == 1
+
+
 def test_a_disconnect_during_the_write_deletes_the_lock_key(fake: FakeBackend) -> None:
     lock(fake)
 
