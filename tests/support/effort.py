@@ -14,6 +14,7 @@ import pytest
 VARIABLE: Final = "TROUPED_TEST_EFFORT"
 PROPERTY_PREFIX: Final = "amount of "
 _EFFORT: Final = float(os.environ.get(VARIABLE, "1"))
+IS_FULL: Final = _EFFORT >= 1
 _amounts: dict[str, int] = {}
 
 

@@ -24,8 +24,8 @@ from tests.verify.results import Result, digest, product_commit, product_digest
 from tests.verify.suites import ROOT, SUITES, Suite
 
 EFFORT: Final = 0.1
-LANES: Final = 2
-"""The number of suites that run at once, unless they need the whole machine."""
+LANES: Final = 3
+"""The number of suites that run at once, unless they are `alone`. Each takes about half a core."""
 SUITE_SECONDS_MAX: Final = 1200
 """A suite that takes longer hangs. The limit grows with the effort."""
 TEARDOWN_SECONDS: Final = 60
@@ -41,7 +41,7 @@ class Run:
         self._report.unlink(missing_ok=True)
         self._began = time.monotonic()
         self._deadline = self._began + SUITE_SECONDS_MAX * max(1, share / EFFORT)
-        command = [sys.executable, "-m", "pytest", "-m", suite.marks, f"-n={suite.workers}"]
+        command = [sys.executable, "-m", "pytest", "-m", "slow", f"-n={suite.workers}"]
         command += ["-rA", "--durations=20", f"--junitxml={self._report}", *suite.files()]
         environ = os.environ | {
             effort.VARIABLE: str(share),

@@ -19,7 +19,6 @@ class Suite:
     """Globs of files and directories in tests/integration/ or tests/, separated by spaces."""
     alone: bool = False
     """Whether it needs the whole machine, mostly because it bounds latencies."""
-    marks: str = "slow"
     workers: int = 0
     """The number of pytest workers, for a suite whose tests mostly wait. It needs `alone`."""
 

@@ -15,6 +15,7 @@ from benchmarks.servers import procfs
 from benchmarks.servers.members import Server
 from tests.compat.kubernetes import workload
 from tests.compat.kubernetes.control_plane import MARKS, control_plane, retry
+from tests.support import effort
 
 pytestmark = MARKS
 REST_SECONDS = 30  # one compaction interval
@@ -35,6 +36,10 @@ def measure(server: Server, folder: Path) -> list[float]:
 
 
 def test_cost_beside_etcd(tmp_path: Path) -> None:
+    if not effort.IS_FULL:  # other suites share the machine, so only the load's own checks count
+        with control_plane(Server.named("trouped"), tmp_path) as plane:
+            workload.run(plane)
+        return
     servers = [Server.named("trouped"), Server.named(os.environ.get("ETCD_3_7") or "etcd")]
 
     ours, theirs = (measure(server, tmp_path / server.label) for server in servers)
