@@ -21,7 +21,7 @@ from typing import IO, Any, Final
 from benchmarks import bench
 from benchmarks.load import go_load
 from benchmarks.load.generator import GeneratorError
-from benchmarks.report import page, results, tables
+from benchmarks.report import results, tables
 from benchmarks.servers import procfs
 from benchmarks.servers.children import tied_to_parent
 from benchmarks.servers.clusters import Cluster, clusters
@@ -207,7 +207,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 print(f"{server.label} K({nodes}): {verdict}\n  {figures}", file=sys.stderr)
     print(render(result))
     if not (given.quick or given.no_docs):
-        page.publish("kubernetes", result, render(result))
+        results.save("kubernetes", result)
     return int(largest(trials[servers[0].label]) is None)
 
 

@@ -241,7 +241,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             result["servers"][server.label] = measure(server, folder, keys, quiet)
         os.sync()
     print(render(result))
-    if megabytes in (1000, 10_000) and not (given.quick or given.no_docs):
+    if megabytes == 1000 and not (given.quick or given.no_docs):
         page.publish(f"maintenance-{megabytes}", result, render(result))
     return 0
 

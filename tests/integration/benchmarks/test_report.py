@@ -83,9 +83,9 @@ def test_a_python_is_called_optimised_only_if_it_says_so() -> None:
 
 def test_the_page_has_a_place_for_every_table() -> None:
     text = page.PAGE.read_text()
-    names = ["kubernetes", "control-plane", "idle", "rounds", "size", *scenes.TABLES]
+    names = ["control-plane", "idle", "rounds", "size", "maintenance-1000", *scenes.TABLES]
 
-    for name in (*names, "maintenance-1000", "maintenance-10000"):
+    for name in names:
         assert "a new table" in page.put(text, name, "a new table")
 
 
