@@ -97,7 +97,7 @@ def decode_change(entry: Entry) -> Change | None:
             raise BoltError(f"snapshot file corrupted: revision {row >> SUB_BITS} changes no key")
         return None
     found = _parse(KeyValue, value)
-    if revision_bytes[_REVISION.size :] == _TOMBSTONE:
+    if found.key and revision_bytes[_REVISION.size :] == _TOMBSTONE:
         return row, found.key, 0, 0, 0, b""
     if not found.key or found.version < 1:
         raise BoltError(f"snapshot file corrupted: revision {row >> SUB_BITS} changes no key")

@@ -228,6 +228,14 @@ def test_a_damaged_user_is_found_before_a_member_starts_with_it(
         restored(path, tmp_path / "data")
 
 
+def test_a_deletion_without_a_key_is_refused(tmp_path: Path) -> None:
+    tombstone = (2).to_bytes(8) + b"_" + bytes(8) + b"t", b"\x2a\x05value"
+    path = written(tmp_path / "db", [(KEY, [tombstone]), (META, [])])
+
+    with pytest.raises(BoltError, match="revision 2 changes no key"):
+        restored(path, tmp_path / "data")
+
+
 @pytest.mark.parametrize("missing", [KEY, META])
 def test_bbolt_file_of_another_application_is_refused(missing: bytes, tmp_path: Path) -> None:
     buckets = [(name, []) for name in (KEY, META) if name != missing]
