@@ -23,6 +23,7 @@ from trouped.actors.messages import Noise
 from trouped.actors.peering.admission import REMOVED_EXIT_CODE, MemberRemovedError
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.faults import ActorFaults, Fault
+from trouped.actors.runtime.garbage import GarbageCollector
 from trouped.actors.runtime.instrumentation import CORRELATIONS, LOCAL_TAG, Observer
 from trouped.actors.runtime.instrumentation import FLUSH_TAG as FLUSH_TAG
 from trouped.actors.runtime.instrumentation import TICK_TAG as TICK_TAG
@@ -42,8 +43,6 @@ from trouped.transport.shm.table import BLOCK_SLOTS, Cell, SharedTable, State
 
 H = TypeVar("H", bound=Callable[..., Any])
 NANOSECONDS: Final = 1_000_000_000
-COLLECTION_SECONDS: Final = 10.0
-IDLE_BATCHES: Final = 1000
 QUEUED_SHOWN: Final = 50
 
 
@@ -87,8 +86,7 @@ class Actor(pykka.ThreadingActor):
         self.metrics = self._shm_slots[self._block + Cell.METRICS : self._block + BLOCK_SLOTS]
         """This actor's counters in shared memory, indexed by the offsets of metrics/layout.py."""
         self.failure: BaseException | None = None
-        self._next_collection = time.monotonic() + COLLECTION_SECONDS
-        self._batches_before = 0
+        self._garbage = GarbageCollector(time.monotonic())
         self.links = Links(
             shm=self.shm,
             name=context.name,
@@ -154,17 +152,8 @@ class Actor(pykka.ThreadingActor):
         self._shm_slots[self._block + Cell.LOOPS] += 1
 
     def collect_garbage(self, now: float) -> None:
-        """Run Python's cycle collector if it is due. Automatic collection is disabled in actors.
-
-        A full collection is made only if the actor has been nearly idle since the previous one.
-        """
-        if now < self._next_collection:
-            return
-        self._next_collection = now + COLLECTION_SECONDS
-        handled = self._shm_slots[self._block + Cell.BATCHES]
-        idle = handled - self._batches_before < IDLE_BATCHES
-        self._batches_before = handled
-        gc.collect(2 if idle else 0)
+        """Run Python's cycle collector if it is due."""
+        self._garbage.tick(now, self._shm_slots[self._block + Cell.BATCHES])
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:

@@ -18,6 +18,7 @@ PERIOD_SECONDS: Final = 2.0
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 _LIBC: Final = ctypes.CDLL(None)
 
 
@@ -43,6 +44,10 @@ class FreeMemory:
         self._keeping = False
         self._used = False
         self._period_end = 0.0
+        if hasattr(_LIBC, "malloc_trim"):
+            # Later threads, such as those of TLS handshakes, share the existing arenas. Each new
+            # arena would come to keep KEPT_AT_REST_BYTES, which `malloc_trim` does not return.
+            _LIBC.mallopt(_M_ARENA_MAX, 1)
 
     def use(self) -> None:
         """Note that a large buffer is in use."""

@@ -2,9 +2,33 @@
 
 from __future__ import annotations
 
+import platform
+import subprocess
+import sys
+
 import pytest
 
 from trouped.actors.runtime import free_memory
+
+THREADS = """
+import ctypes, threading
+from trouped.actors.runtime.free_memory import FreeMemory
+
+FreeMemory()
+barrier = threading.Barrier(9)
+for _ in range(8):
+    threading.Thread(target=lambda: (bytearray(50_000), barrier.wait())).start()
+barrier.wait()
+ctypes.CDLL(None).malloc_stats()
+"""
+
+
+@pytest.mark.e2e
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has arenas")
+def test_later_threads_get_no_arenas_of_their_own() -> None:
+    done = subprocess.run([sys.executable, "-c", THREADS], capture_output=True, check=True)
+
+    assert done.stderr.count(b"Arena ") == 1
 
 
 class FakeLibc:

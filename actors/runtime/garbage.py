@@ -1,0 +1,34 @@
+"""Runs Python's cycle collector between batches. Automatic collection is disabled in actors."""
+
+from __future__ import annotations
+
+import gc
+from typing import Final
+
+PERIOD_SECONDS: Final = 10.0
+IDLE_BATCHES: Final = 1000
+FULL_PERIOD_SECONDS_MAX: Final = 300.0
+
+
+class GarbageCollector:
+    """Collects young objects in every period, and all objects after a nearly idle one.
+
+    A full collection pauses the actor in proportion to its objects, so a busy actor postpones it.
+    It must not do so forever: cycles that outlive a period, as a connection's do, would pile up.
+    """
+
+    def __init__(self, now: float) -> None:
+        self._due = now + PERIOD_SECONDS
+        self._full_due = now + FULL_PERIOD_SECONDS_MAX
+        self._batches = 0
+
+    def tick(self, now: float, batches: int) -> None:
+        """Collect if a period has ended. `batches` counts all that the actor has handled."""
+        if now < self._due:
+            return
+        if batches - self._batches < IDLE_BATCHES or now >= self._full_due:
+            self._full_due = now + FULL_PERIOD_SECONDS_MAX
+            gc.collect()
+        else:
+            gc.collect(0)
+        self._due, self._batches = now + PERIOD_SECONDS, batches
