@@ -53,7 +53,7 @@ SUITES: Final = (
     Suite(
         "failover",
         "A killed leader or actor is replaced in time",
-        "cluster_faults/test_kill.py supervisor/test_root.py",
+        "cluster_faults/test_kill.py actor_faults/test_hundred_kills.py supervisor/test_root.py",
         alone=True,
     ),
     Suite("partitions", "Linearizable through partitions", "cluster_faults/test_partitions.py"),
@@ -78,9 +78,8 @@ SUITES: Final = (
     Suite("matrix", "A fault stays in its actor", "actor_faults/test_matrix.py"),
     Suite(
         "restarts",
-        "Restarts fail no request, and end if futile",
-        "actor_faults/test_hundred_kills.py actor_faults/test_restart_storms.py "
-        "observe/test_faults.py",
+        "Futile restarts end, and injected faults work",
+        "actor_faults/test_restart_storms.py observe/test_faults.py",
     ),
     Suite("watches", "No event is lost, repeated or reordered", "watch"),
     Suite("leases", "Leases keep their keys, and never expire early", "lease"),
