@@ -39,9 +39,11 @@ _DATA_TABLES: Final = ("history", "key", "leases", "alarms", "meta", "members")
 class Replica(Backend):
     """Implements api.backend.Backend. Nothing happens until `settle` is called."""
 
+    # The slots of the applier's shared state that the services read:
+    long_reads_rest_until_ns = 0
+
     @property
     def v2_index(self) -> int:
-        """The one slot of the applier's shared state that the services read."""
         return self.database.machine.v2[0]
 
     def __init__(self, folder: Path) -> None:
