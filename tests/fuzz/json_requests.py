@@ -60,7 +60,9 @@ def _odd_text(choices: Choices, value: Any) -> str:
         return choices.text(ODD_VALUES)
     if isinstance(value, dict):
         pairs = [f'"{key}":{_odd_text(choices, item)}' for key, item in value.items()]
-        return "{" + ",".join(pairs + pairs[: choices.one_in(16)]) + "}"
+        # Without a limit, the text of nested objects could double at each level.
+        repeated = [pair for pair in pairs[: choices.one_in(16)] if len(pair) < 100_000]
+        return "{" + ",".join(pairs + repeated) + "}"
     if isinstance(value, list):
         return "[" + ",".join(_odd_text(choices, item) for item in value) + "]"
     return json.dumps(value)
