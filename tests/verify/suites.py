@@ -81,7 +81,11 @@ SUITES: Final = (
         "Futile restarts end, and injected faults work",
         "actor_faults/test_restart_storms.py observe/test_faults.py",
     ),
-    Suite("watches", "No event is lost, repeated or reordered", "watch"),
+    Suite(
+        "watches",
+        "No event is lost, repeated or reordered",
+        "watch/test_guarantees.py watch/test_differential.py",
+    ),
     Suite("leases", "Leases keep their keys, and never expire early", "lease"),
     Suite(
         "full-disk",
@@ -117,7 +121,7 @@ SUITES: Final = (
         "costs",
         "Requests and maintenance stay within their costs",
         "space/test_cost.py space/test_managed.py cluster_faults/test_wake_ups.py "
-        "unit/net/grpc/test_cost.py member/test_etcdctl.py",
+        "unit/net/grpc/test_cost.py member/test_etcdctl.py watch/test_bad_input.py",
         alone=True,
     ),
     Suite(

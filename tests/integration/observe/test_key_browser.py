@@ -11,7 +11,6 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from tests.support import effort
 from tests.support.observe.chromium import Browser, chromium
 from tests.support.observe.cluster import enable_auth
 from tests.support.observe.page import count, fill, open_section, shows, sign_in, texts
@@ -211,17 +210,16 @@ def test_a_user_sees_only_what_the_roles_allow(member: Member, browser: Browser)
 def test_a_million_keys_are_paged_quickly(
     tmp_path_factory: pytest.TempPathFactory, browser: Browser
 ) -> None:
-    each = effort.scaled(10_000)
     with Member(tmp_path_factory.mktemp("million")) as member:
         for folder in range(100):
-            put_all(member, {b"/big/%02d/%04d" % (folder, n): b"v" for n in range(each)})
+            put_all(member, {b"/big/%02d/%04d" % (folder, n): b"v" for n in range(10_000)})
         steps = {
             "open": lambda: open_keys(browser, member),
             "50 folders": lambda: follow(browser, "[data-entry='0']"),
             "next folders": lambda: follow(browser, "#key-next"),
             "flat": lambda: follow(browser, "#folders"),
             "next keys": lambda: follow(browser, "#key-next"),
-            "value": lambda: value_of(browser, f"/big/99/{each - 1:04}"),
+            "value": lambda: value_of(browser, "/big/99/9999"),
             "history": lambda: browser.until(shows("#key-history-end", "no earlier version")),
         }
         for name, step in steps.items():
@@ -230,4 +228,4 @@ def test_a_million_keys_are_paged_quickly(
             with timing_checks():
                 assert time.monotonic() - began < 5, name
         search(browser, "/big/")
-        assert browser.evaluate(shows("#key-summary", f"of {100 * each:,}"))
+        assert browser.evaluate(shows("#key-summary", "of 1,000,000"))
