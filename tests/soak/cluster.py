@@ -11,6 +11,7 @@ from typing import Final
 
 from tests.soak.plan import Plan
 from tests.support.certificates import Authority
+from tests.support.member.patched import patched_trouped
 from trouped.net.client.client import Client
 from trouped.net.client.config import ClientConfig, Endpoint
 from trouped.net.client.errors import CallError
@@ -21,6 +22,9 @@ CALL_SECONDS: Final = 5.0
 PATIENCE_SECONDS: Final = 90.0
 FAILURES: Final = (CallError, TimeoutError)
 PASSWORD: Final = "soak"
+SMALL_PAGE_CACHE: Final = "from trouped.storage.db import database; database.CACHE_KIB //= 16"
+"""SQLite's usual cache takes 20 minutes to fill under this load, and each installed snapshot
+empties it. That sawtooth could look like a leak, or hide one."""
 
 
 async def call(client: Client, method: str, /, **fields):
@@ -105,6 +109,9 @@ class SoakCluster(LocalCluster[SecureMember]):
             f"--backup-retention={2 * plan.keep_seconds}s",
         ]
         members = [SecureMember(folder / f"m{n}", flags, self.contexts) for n in (1, 2, 3)]
+        program = patched_trouped(folder / "bin", SMALL_PAGE_CACHE)
+        for member in members:
+            member.binary = program
         super().__init__(folder, members)
 
     async def enable_auth(self) -> None:
