@@ -99,7 +99,11 @@ def disk_faults(
 
 @contextmanager
 def under_load(
-    cluster: Cluster, history: History, seed: int = 1, interval: float = CALM_SECONDS
+    cluster: Cluster,
+    history: History,
+    seed: int = 1,
+    interval: float = CALM_SECONDS,
+    timeout: float = CALL_SECONDS,
 ) -> Iterator[tuple[Load, Probe]]:
     """Run clients at all members; check the history after the block."""
     with ExitStack() as stack:
@@ -110,10 +114,10 @@ def under_load(
                 CLIENTS,
                 seed=seed,
                 pause=interval / 2,
-                seconds=CALL_SECONDS,
+                seconds=timeout,
             )
         )
-        probe = stack.enter_context(Probe(history, cluster.endpoints, interval, CALL_SECONDS))
+        probe = stack.enter_context(Probe(history, cluster.endpoints, interval, timeout))
         load.wait_for(CLIENTS)
         yield load, probe
         probe.wait_after(time.monotonic())
@@ -198,8 +202,11 @@ def test_slow_syncs_lose_no_write_and_replace_only_a_slow_leader_of_fast_followe
     chosen = {
         "leader": [leader], "follower": cluster.others(leader)[:1], "all": cluster.members,
     }[victims]  # fmt: skip
+    # A write may wait for a sync in progress at each of its steps, besides its own. Clients that
+    # gave up sooner would see a gap while the cluster commits.
+    timeout = 5 * SLOW_SYNC_SECONDS if victims == "all" else CALL_SECONDS
 
-    with under_load(cluster, history) as (load, probe):
+    with under_load(cluster, history, timeout=timeout) as (load, probe):
         with disk_faults(cluster, chosen, sync_seconds=SLOW_SYNC_SECONDS):
             begun = time.monotonic()
             load.wait_for(3)
