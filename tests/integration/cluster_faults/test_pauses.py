@@ -98,6 +98,19 @@ def disk_faults(
 
 
 @contextmanager
+def slow_syncs(cluster: Cluster, members: Sequence[ClusterMember]) -> Iterator[None]:
+    """Slow the members' disks. If they include followers, the leader is never slow alone."""
+    leader = cluster.leader()
+    followers = [member for member in members if member is not leader]
+    leaders = [member for member in members if member is leader]
+    with disk_faults(cluster, followers, sync_seconds=SLOW_SYNC_SECONDS):
+        with disk_faults(cluster, leaders, sync_seconds=SLOW_SYNC_SECONDS):
+            yield
+        if leaders and followers:
+            time.sleep(SLOW_SYNC_SECONDS)  # the leader's last slow sync may just have begun
+
+
+@contextmanager
 def under_load(
     cluster: Cluster,
     history: History,
@@ -204,10 +217,10 @@ def test_slow_syncs_lose_no_write_and_replace_only_a_slow_leader_of_fast_followe
     }[victims]  # fmt: skip
     # A write may wait for a sync in progress at each of its steps, besides its own. Clients that
     # gave up sooner would see a gap while the cluster commits.
-    timeout = 5 * SLOW_SYNC_SECONDS if victims == "all" else CALL_SECONDS
+    options = {"timeout": 5 * SLOW_SYNC_SECONDS, "interval": PROBE_SECONDS}
 
-    with under_load(cluster, history, timeout=timeout) as (load, probe):
-        with disk_faults(cluster, chosen, sync_seconds=SLOW_SYNC_SECONDS):
+    with under_load(cluster, history, **(options if victims == "all" else {})) as (load, probe):
+        with slow_syncs(cluster, chosen):
             begun = time.monotonic()
             load.wait_for(3)
             time.sleep(FROZEN_SECONDS)
@@ -312,11 +325,8 @@ def test_repeated_slow_syncs_heal_within_election_timeouts(
                 "follower": [chance.choice(cluster.others(leader))],
                 "all": cluster.members,
             }[victims]
-            for member in chosen:
-                set_disk_faults(cluster, member, sync_seconds=SLOW_SYNC_SECONDS)
-            time.sleep(chance.uniform(1.0, 6 * SLOW_SYNC_SECONDS))
-            for member in chosen:
-                set_disk_faults(cluster, member)
+            with slow_syncs(cluster, chosen):
+                time.sleep(chance.uniform(1.0, 6 * SLOW_SYNC_SECONDS))
             rounds.healed.append(healed_after(cluster, time.monotonic(), probe))
             rounds.terms.append((cluster.term() - term, int(victims == "leader")))  # it hands over
 
