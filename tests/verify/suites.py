@@ -56,7 +56,12 @@ SUITES: Final = (
         "cluster_faults/test_kill.py actor_faults/test_hundred_kills.py supervisor/test_root.py",
         alone=True,
     ),
-    Suite("partitions", "Linearizable through partitions", "cluster_faults/test_partitions.py"),
+    Suite(
+        "partitions",
+        "Linearizable through partitions",
+        "cluster_faults/test_partitions.py",
+        alone=True,
+    ),
     Suite("links", "Linearizable over faulty links", "cluster_faults/test_links.py"),
     Suite("pauses", "Linearizable through pauses and bad disks", "cluster_faults/test_pauses.py"),
     Suite(
