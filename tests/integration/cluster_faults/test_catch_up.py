@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import time
 from dataclasses import dataclass
+from itertools import chain, repeat
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,12 @@ from benchmarks.load.generator import Options, running
 from benchmarks.load.latency import percentile, read_samples
 from tests.compat.differential.auth.calls import Player, Step
 from tests.support import effort
-from tests.support.cluster_faults.snapshots import VALUE_BYTES, fill, installed
+from tests.support.cluster_faults.snapshots import (
+    VALUE_BYTES,
+    fill,
+    installed,
+    write_until_compacted,
+)
 from tests.support.cluster_faults.timing import FAST
 from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.timing import timing_checks
@@ -65,7 +71,8 @@ def catch_up(
     leader = cluster.leader()
     follower = cluster.others(leader)[0]
     follower.kill()
-    fill(leader, puts)
+    sizes = chain([puts], repeat(puts // 20))
+    write_until_compacted(cluster, follower, lambda: fill(leader, next(sizes)))
     goal = cluster.status(leader).raftIndex
     samples = folder / "samples"
     options = Options(
@@ -134,6 +141,8 @@ def check_permissions_arrive_with_the_snapshot(cluster: Cluster, follower: Clust
             pb.AuthUserDeleteRequest(name="bert"),
             *[pb.PutRequest(key=b"ours", value=b"%d" % number) for number in range(520)],
         )
+        more = [pb.PutRequest(key=b"more")] * 20
+        write_until_compacted(cluster, follower, lambda: does("#root", *more))
 
         follower.spawn()
         cluster.wait_for(lambda: installed(follower) > snapshots, "it has another snapshot")
@@ -179,6 +188,7 @@ def test_follower_killed_during_catch_up_recovers(tmp_path: Path) -> None:
         follower = cluster.others(leader)[0]
         follower.kill()
         fill(leader, 5_000)
+        write_until_compacted(cluster, follower, lambda: fill(leader, 100))
 
         for number in range(4):
             follower.spawn()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import time
-import urllib.request
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -14,7 +13,7 @@ import pytest
 from tests.support.cluster_faults.forging import ChunkForger, Forger
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load
-from tests.support.cluster_faults.snapshots import fill, installed
+from tests.support.cluster_faults.snapshots import fill, installed, metric, write_until_compacted
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
 from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.timing import check_no_errors, checked_afterwards, timing_checks, wait_in_time
@@ -31,7 +30,6 @@ pytestmark = pytest.mark.e2e
 
 REJECTED_FRAMES = "rejected connection on peer endpoint"
 REJECTED_CHUNKS = "rejected a snapshot message from a peer"
-COMPACTED = "compacted Raft logs"
 PUTS = 5_000
 FORGED = 12
 CATCH_UP_SECONDS_MAX = 120.0  # a busy machine may wait for every retry
@@ -46,14 +44,6 @@ def rejected(member: ClusterMember, reason: str) -> int:
     """Return how many frames a member has rejected for a reason, by its log."""
     logged = lines(member, REJECTED_FRAMES)
     return int(logged[-1]["total"][reason]) if logged else 0
-
-
-def metric(member: ClusterMember, name: str) -> float:
-    """Return one of the member's metrics."""
-    with urllib.request.urlopen(f"{member.url}/metrics", timeout=5) as answer:
-        text = answer.read().decode()
-    (value,) = [line.split()[1] for line in text.splitlines() if line.startswith(name + " ")]
-    return float(value)
 
 
 def listed(cluster: Cluster, member: ClusterMember) -> set[str]:
@@ -129,18 +119,6 @@ def test_removed_member_is_rejected_when_it_returns(tmp_path: Path) -> None:
             assert {cluster.status(member).raftTerm for member in kept} == {term}
 
 
-def fill_until_log_is_compacted(cluster: Cluster, leader: ClusterMember) -> None:
-    """Write until a member that is down now can catch up only from a snapshot."""
-    fill(leader, PUTS)
-    missed = cluster.status(leader).raftIndex
-
-    def needs_snapshot() -> bool:
-        fill(leader, 100)
-        return any(line["compact_index"] >= missed for line in lines(leader, COMPACTED))
-
-    cluster.wait_for(needs_snapshot, "the log is cut")
-
-
 @pytest.mark.alone  # a busy link is redialled, which loses frames
 @pytest.mark.long
 @retry_if_starved
@@ -158,7 +136,8 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
             victim.kill()
             leader = cluster.leader()
             term = cluster.term()
-            fill_until_log_is_compacted(cluster, leader)
+            fill(leader, PUTS)
+            write_until_compacted(cluster, victim, lambda: fill(leader, 100))
             goal = cluster.status(leader).raftIndex
             history = History()
             history.begin(cluster.client(leader))

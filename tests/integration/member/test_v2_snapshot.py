@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 
-from tests.support.cluster_faults.snapshots import installed
+from tests.support.cluster_faults.snapshots import compacted_index, installed, write_until_compacted
 from tests.support.cluster_faults.timing import FAST
 from tests.support.member.v2_client import Answer, V2Client
 from tests.support.member.v2_load import Stream
@@ -44,11 +43,6 @@ def fill(member: ClusterMember, count: int) -> None:
         list(pool.map(post, range(CLIENTS)))
 
 
-def compacted_index(member: ClusterMember) -> int:
-    """Return the index up to which a member has compacted its Raft log."""
-    return max(map(int, re.findall(r'"compact_index":(\d+)', member.log)), default=0)
-
-
 def without_ttls(answer: Answer) -> Any:
     """Return a response without its `ttl` fields, which change every second."""
     found = json.loads(
@@ -69,6 +63,7 @@ def test_the_tree_its_events_and_its_ttls_come_with_a_snapshot(cluster: Cluster)
         there.delete("/d/goes")
         there.put("/d/_hidden/stays", value="after", ttl=1000)
         fill(leader, 1100)
+        write_until_compacted(cluster, follower, lambda: fill(leader, 20))
         born = there.put("/d/mortal", value="after", ttl=6).index
 
         follower.spawn()
