@@ -29,6 +29,7 @@ from trouped.actors.metrics.apply import ApplyTimes, shared_counts
 from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor, handles, run
+from trouped.actors.runtime.free_memory import KEPT_AT_REST_BYTES, FreeMemory
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine, Outcome
@@ -76,6 +77,7 @@ class Applier(Actor):
         self._store_class = JournaledStore if context.config.backup_url else SqliteStore
         self._shared = ApplierStateWriter(self.shm)
         self._publisher = Publisher(self, self._shared)
+        self._memory = FreeMemory()
         self._slow_ns = int(context.config.warning_apply_duration_seconds * 1e9)
         self._operations_slot = self._block + Cell.OPERATIONS
 
@@ -174,6 +176,7 @@ class Applier(Actor):
         """Report progress and update metrics, even if no more entries arrive."""
         self._maintenance.tick()
         self._maintenance.report_wal_size(message.now)
+        self._memory.tick(message.now)
         self._times.count()
         for slot, count in enumerate(self._machine.v2_counts, ApplierMetric.V2_COUNTS):
             self.metric(slot, count)
@@ -231,6 +234,8 @@ class Applier(Actor):
             if large_bytes > LARGE_BYTES_MAX or monotonic_ns() >= end_ns:
                 self.note_progress()  # the next transaction follows in the same Flush
                 break
+        if large_bytes > KEPT_AT_REST_BYTES:
+            self._memory.use()
         return answers
 
     def _execute_conf_change(self, index: int, term: int, kind: int, data: bytes) -> None:

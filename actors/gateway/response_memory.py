@@ -52,7 +52,8 @@ class ResponseMemory:
         self._held: dict[object, int] = {}
         self._held_bytes = 0
         self._check_held_at = inf
-        self._peak = 0
+        self._peak = 0  # the published use, which only `tick` lowers
+        self._resident = 0  # the highest use since freed memory was returned to the kernel
         self._resize_at = 0.0
         self.capacity = 0
         self.is_full = self.is_nearly_overflowing = False
@@ -80,7 +81,8 @@ class ResponseMemory:
         backlog, capacity = self.backlog, self.capacity
         backlog.measure(monotonic())
         used = self._held_bytes + backlog.size
-        # Freed memory stays in this process, so other gateways cannot have it before `tick`.
+        # The allocator may put new responses into fresh pages, although it has freed ones.
+        self._trim(used, slack=capacity // 16)
         self._own.response_bytes = self._peak = max(self._peak, used)
         used += self._others_bytes()
         self.is_full = used > capacity * 13 // 16
@@ -133,10 +135,18 @@ class ResponseMemory:
             )
 
     def _return_freed(self) -> None:
-        peak, self._peak = self._peak, 0
-        self.measure()
-        if self._peak < peak:
+        """Return freed memory to the kernel, and only then offer it to the other gateways."""
+        if (used := self._held_bytes + self.backlog.size) < self._peak:
+            self._trim(used, slack=0)
+            self._peak = used
+            self.measure()
+
+    def _trim(self, used: int, slack: int) -> None:
+        """Return freed memory to the kernel, if there is more of it than `slack`."""
+        if used < self._resident - slack:
             return_to_kernel()
+            self._resident = used
+        self._resident = max(self._resident, used)
 
     def _resize(self, now: float) -> None:
         self._resize_at = now + RESIZE_SECONDS

@@ -2,8 +2,9 @@
 
 glibc returns the top of the heap to the kernel as soon as it is free, so each large buffer would be
 built in new pages. Without those page faults, a new member catches up with 250 MB in 20 % less
-time, and with 24 % less CPU. Lists get no faster; a gateway uses this module because glibc alone
-would never return the free pages below the top. With another C library, the module does nothing.
+time, and with 24 % less CPU. Lists get no faster; the gateways and the applier use this module
+because glibc alone would never return the free pages below the top. With another C library, the
+module does nothing.
 """
 
 from __future__ import annotations

@@ -401,7 +401,7 @@ class WatchStream:
 
     def take(self, watcher: Watcher, revision: int, events: list[bytes], size: int) -> bool:
         """Buffer a watcher's events for sending. Return False if the client is not keeping up."""
-        if self._batch_bytes_left <= 0:
+        if self._batch_bytes_left <= 0 or size > UNBATCHED_BYTES:
             if self._out:
                 self.flush()
             if not self.call.writable:

@@ -717,7 +717,7 @@ class GrpcConnection:
         self._blocked.clear()
         self._awaiting_capacity.clear()
         self._next_deadline = NEVER
-        self.http2.finish()
+        self.http2.lost()
         self.on_dirty = self._holder = None
         for call in calls:
             if not call.closed:

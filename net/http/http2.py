@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import struct
 from contextlib import suppress
+from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from ngh2 import Configuration, Connection, Priority, Role
@@ -183,6 +184,17 @@ class Bucket:
         return True
 
 
+@cache
+def _ended_engine() -> Connection:
+    """Return an engine that has no output, and raises Http2Error at any attempt to send."""
+    engine = Connection(Role.SERVER)
+    engine.initiate_connection()
+    engine.terminate_connection()
+    engine.data_to_send()
+    engine.events()
+    return engine
+
+
 class Http2Connection:
     """One server-side HTTP/2 connection. Every `now` argument is in seconds on the same clock.
 
@@ -245,15 +257,8 @@ class Http2Connection:
             settings[Setting.MAX_CONCURRENT_STREAMS] = limits.concurrent_streams
         engine.initiate_connection(settings)
         engine.set_local_window_size(limits.connection_window)
-        self._engine = engine
+        self._use(engine)
         self._limits = limits
-        self.events = engine.events
-        self.send_response = engine.send_response
-        self.send_data = engine.send_data
-        self.send_trailers = engine.send_trailers
-        self.reset_stream = engine.reset_stream
-        self.queued_body_size = engine.queued_body_size
-        self.acknowledge = engine.acknowledge_received_data
         self.failure = ""  # why the server ended the connection; empty while it is healthy
         self.closing = False  # nothing more is read; close once data_to_send is empty
         self.draining = False
@@ -278,6 +283,16 @@ class Http2Connection:
         self._ping_sent: float | None = None
         self._drain_at: float | None = None
         self._final_goaway_due = False
+
+    def _use(self, engine: Connection) -> None:
+        self._engine = engine
+        self.events = engine.events
+        self.send_response = engine.send_response
+        self.send_data = engine.send_data
+        self.send_trailers = engine.send_trailers
+        self.reset_stream = engine.reset_stream
+        self.queued_body_size = engine.queued_body_size
+        self.acknowledge = engine.acknowledge_received_data
 
     def receive(self, data: bytes | bytearray | memoryview, now: float) -> list[Event]:
         """Process input and return its events.
@@ -447,6 +462,15 @@ class Http2Connection:
         """Mark the connection as closing, without sending a GOAWAY."""
         self.closing = True
         self.wake_at = NEVER
+
+    def lost(self) -> None:
+        """Free the unsent output, because the client has disconnected.
+
+        A cancelled call may stay in a queue for a while, and keeps this object alive. The engine
+        cannot discard its output, so it is replaced.
+        """
+        self.finish()
+        self._use(_ended_engine())
 
     def data_to_send(self, amount: int | None = None) -> bytes:
         """Remove and return at most `amount` bytes of output; empty if there is none."""

@@ -14,7 +14,7 @@ import pytest
 from tests.support.actors.response_memory import shared_memories
 from tests.support.actors.shm import make_shm
 from tests.support.storage.database_driver import filled
-from trouped.actors.gateway import list_queue, other_gateway
+from trouped.actors.gateway import list_queue, other_gateway, response_memory
 from trouped.actors.gateway.kv.scans import Scans
 from trouped.actors.gateway.response_memory import STALLED_SECONDS, ResponseMemory
 from trouped.actors.shared.gateway_state import GatewayStateWriter
@@ -199,6 +199,35 @@ def test_an_unread_response_delays_lists_but_not_pages_until_it_is_dropped(membe
     member.run(reading=False, seconds=2 * STALLED_SECONDS)
 
     assert (lazy.is_dropped, waiting.keys) == (True, keys(range(100)))
+
+
+@pytest.mark.parametrize("taker", [0, 1], ids=["the same gateway", "another gateway"])
+def test_freed_memory_returns_to_the_kernel_before_it_is_taken_again(
+    monkeypatch: pytest.MonkeyPatch, taker: int
+) -> None:
+    first, second = shared_memories(2, CAPACITY)
+    still_counted = []
+
+    def return_to_kernel() -> None:
+        second.measure()
+        still_counted.append(second.is_full)
+
+    monkeypatch.setattr(response_memory, "return_to_kernel", return_to_kernel)
+    reader = Caller(first)
+    reader.unsent = CAPACITY
+    reader.reserve_capacity(CAPACITY)
+    first.measure()
+
+    reader.unsent = 0
+    if taker:
+        first.tick(monotonic())
+    else:
+        first.hold("a list", CAPACITY // 8)
+
+    assert still_counted == [True]
+    first.tick(monotonic())
+    second.measure()
+    assert not second.is_full
 
 
 def test_a_cancelled_list_gives_up_its_turn_and_its_memory(member: Member) -> None:

@@ -29,6 +29,7 @@ class StreamCall:
     def __init__(self, headers: dict[bytes, bytes]) -> None:
         self._headers = headers
         self.full = False
+        self.has_memory = True
         self.capacity = 1 << 60  # bytes until it is full
         self.closed = False
         self.responses: list[pb.WatchResponse] = []
@@ -43,7 +44,7 @@ class StreamCall:
         return not self.full and self.capacity > 0
 
     def reserve_memory(self, size: int) -> bool:
-        return True
+        return self.has_memory
 
     def send(self, message: bytes) -> None:
         self.capacity -= len(message)
@@ -235,6 +236,18 @@ def test_a_client_that_does_not_read_is_sent_no_more_and_loses_nothing(harness: 
     values = [event.kv.value for response in harness.call.responses for event in response.events]
     assert nothing == [[]] * 5
     assert values == [b"0", b"1", b"2", b"3", b"4"]
+
+
+def test_a_large_event_waits_for_memory_although_it_follows_a_small_one(harness: Harness) -> None:
+    small, large = (harness.create(key).watch_id for key in (b"a", b"b"))
+    harness.call.has_memory = False
+
+    sent = harness.write(a=b"1", b=bytes(100_000))
+
+    assert [response.watch_id for response in sent] == [small]
+    harness.call.has_memory = True
+    harness.stream.on_drain()
+    assert [response.watch_id for response in harness.write(c=b"1")] == [large]
 
 
 def test_one_delivery_queues_a_bounded_amount_per_stream(harness: Harness) -> None:

@@ -427,6 +427,25 @@ def test_a_lost_connection_cancels_its_calls() -> None:
     assert wire.server.closed
 
 
+def test_a_lost_connection_frees_its_output_although_a_call_is_still_referenced() -> None:
+    wire = Wire(reads=False)
+    wire.call(LATER, b"")
+    call, _ = wire.service.waiting[0]
+    tracemalloc.start()
+    try:
+        call.send(bytes(8 << 20))
+        before, _ = tracemalloc.get_traced_memory()
+
+        wire.server.lost()
+
+        after, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert before - after > 7 << 20
+    call.abort()
+    assert (call.unread_bytes, wire.server.data_to_send()) == (0, b"")
+
+
 def test_a_call_answered_before_its_request_is_whole_is_reset_without_error() -> None:
     wire = Wire()
     stream_id = wire.open(b"/no.Service/Do")
