@@ -32,6 +32,7 @@ REJECTED_FRAMES = "rejected connection on peer endpoint"
 REJECTED_CHUNKS = "rejected a snapshot message from a peer"
 PUTS = 5_000
 FORGED = 12
+LOG_SECONDS = 1.0  # a member logs rejected frames at most this often
 CATCH_UP_SECONDS_MAX = 120.0  # a busy machine may wait for every retry
 
 
@@ -171,6 +172,7 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
             cluster.wait_applied()
             assert len(cluster.hashes()) == 1
             assert forger.forged.replayed_chunks == FORGED
+            time.sleep(2 * LOG_SECONDS)  # until the log has the final totals
             assert rejected(victim, "malformed") <= rejected(victim, "stale") <= FORGED
             check_no_errors(load.errors)
             with timing_checks():
