@@ -25,6 +25,7 @@ from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
 from trouped.raft.messages import MsgProp
 from trouped.raft.state import Entry
 from trouped.transport.peers.lanes import Lane
+from trouped.transport.peers.zeromq.listener import LOG_SECONDS
 
 pytestmark = pytest.mark.e2e
 
@@ -32,7 +33,6 @@ REJECTED_FRAMES = "rejected connection on peer endpoint"
 REJECTED_CHUNKS = "rejected a snapshot message from a peer"
 PUTS = 5_000
 FORGED = 12
-LOG_SECONDS = 1.0  # a member logs rejected frames at most this often
 CATCH_UP_SECONDS_MAX = 120.0  # a busy machine may wait for every retry
 
 
