@@ -11,6 +11,7 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.auth.state import FRESH
 from trouped.kv.migration.state import NO_MIGRATION
+from trouped.observe.member_view import is_stopped
 from trouped.storage.read.reader import Reader
 from trouped.transport.shm.table import SharedTable
 
@@ -162,12 +163,14 @@ class SharedMemberStatus:
 
         The Raft log is stalled if the raft node has spent more than STALL_NS handling one message,
         or in one sync. Waiting for disk space does not count as a stall: the raft node then keeps
-        signalling progress, puts are rejected, and reads do not need the Raft log.
+        signalling progress, puts are rejected, and reads do not need the Raft log. A frozen process
+        does not count either, because it says nothing about the disk.
         """
         process = self._raft_process
         message = process.since_ns if process.tag else 0
         sync = self.raft.sync_since_ns
-        return any(since and since + STALL_NS < now_ns for since in (message, sync))
+        is_overdue = any(since and since + STALL_NS < now_ns for since in (message, sync))
+        return is_overdue and not is_stopped(process.pid)
 
     @property
     def no_space(self) -> bool:

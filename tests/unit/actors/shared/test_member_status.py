@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import signal
+import subprocess
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
+
+import pytest
 
 from tests.support.actors.shm import make_shm
 from trouped.actors.shared.applier_state import ApplierState
@@ -48,3 +53,21 @@ def test_raft_log_is_stalled_when_one_message_or_sync_takes_long(tmp_path: Path)
 
     assert (idle, after_a_message, in_a_short_one) == (False, False, False)
     assert (in_a_message, in_a_sync) == (True, True)
+
+
+@pytest.mark.e2e
+def test_a_raft_node_that_is_frozen_during_a_sync_is_not_a_stalled_log(tmp_path: Path) -> None:
+    shm = make_shm(tmp_path)
+    status = SharedMemberStatus(shm, 0)
+    shm.set("raft-node", RaftState.sync_since_ns.cell, NOW - 2 * STALL_NS)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        shm.set("raft-node", Cell.PID, process.pid)
+        try:
+            while_waiting = status.is_log_stalled(NOW)
+            process.send_signal(signal.SIGSTOP)
+            os.waitpid(process.pid, os.WUNTRACED)
+            while_frozen = status.is_log_stalled(NOW)
+        finally:
+            process.kill()
+
+    assert (while_waiting, while_frozen) == (True, False)
