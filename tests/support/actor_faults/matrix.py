@@ -21,6 +21,7 @@ from typing import Final
 from tests.support.actor_faults.declared import (
     ALL,
     ENDING,
+    FSYNC_SLOW,
     SMALL_FILES,
     all_rows,
 )
@@ -62,12 +63,17 @@ def measure(member: Member, load: Load, actor: str, fault: str) -> Cell:
     time.sleep(CALM_SECONDS)
     term = _term(member)
     moment = time.monotonic()
-    order.inject(faults, actor)
+    injected = order.inject(faults, actor)
     if (actor, fault) in ENDING:
         assert member.process is not None
         cell.exit_code = member.process.wait(END_SECONDS)
         member.restart()
     time.sleep(order.seconds + SETTLE_SECONDS)
+    # The applier and the snapshotter sync so rarely that the fault can end without a hit.
+    while fault == FSYNC_SLOW and not faults.hits(injected):
+        assert time.monotonic() < moment + END_SECONDS, f"{actor} never synced"
+        injected = order.inject(faults, actor)
+        time.sleep(order.seconds + SETTLE_SECONDS)
     healthy = load.wait_healthy(time.monotonic())
     for subject in ALL:
         cell.added[subject], cell.errors[subject] = load.added(subject, moment)

@@ -27,7 +27,7 @@ class Injection:
     """A fault's duration, the function that injects it, and its label in tables."""
 
     seconds: float
-    inject: Callable[[Any, str], None]
+    inject: Callable[[Any, str], str | None]
     words: str = ""
 
 
@@ -35,8 +35,8 @@ def _flood(faults: Any, actor: str) -> None:
     faults.flood("applier" if actor == "raft-node" else "raft-node", actor, FLOODED)
 
 
-def _fsync_slow(faults: Any, actor: str) -> None:
-    faults.fsync_slow(400.0, 2.0, actor="" if actor == "disk" else actor)
+def _fsync_slow(faults: Any, actor: str) -> str:
+    return faults.fsync_slow(400.0, 2.0, actor="" if actor == "disk" else actor)
 
 
 def _orders() -> dict[str, Injection]:
