@@ -11,6 +11,7 @@ counted in the ledger, under the request's `id` (transport/local/fault_ledger.py
 
 from __future__ import annotations
 
+import ctypes
 import mmap
 import os
 import random
@@ -133,7 +134,8 @@ def hold_memory(size: int, until: float, release: threading.Event) -> None:
             except OSError:
                 break
             areas.append(area)
-            area[:: mmap.PAGESIZE] = b"\1" * -(-step // mmap.PAGESIZE)
+            # ctypes releases the GIL. Page faults can be slow, above all in a virtual machine.
+            ctypes.memset(ctypes.addressof(ctypes.c_char.from_buffer(area)), 1, step)
             size -= step
         release.wait(max(0.0, until - time.monotonic()))
     finally:
