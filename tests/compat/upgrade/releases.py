@@ -11,7 +11,9 @@ import pytest
 
 from tests.support.packaging.environment import ROOT, Environment
 
-COMMITS: Final = {"0.1": "cc446c7", "0.2": "5e6e17c", "0.3": "c48c0bf"}
+COMMITS: Final = {"0.1": "cc446c7", "0.2": "5e6e17c", "0.3": "c48c0bf", "0.4": "2a5d382"}
+WITH_BACKUP: Final = tuple(COMMITS)[2:]
+"""The releases that have a continuous backup."""
 PROBED_MODULES: Final = dict.fromkeys(COMMITS, "trouped.supervisor.root") | {
     "0.1": "supervisor.root"
 }

@@ -1,4 +1,4 @@
-"""Release 0.3 and this one continue and read each other's continuous backup."""
+"""Earlier releases and this one continue and read each other's continuous backup."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ from trouped.storage.archive.clock import now_ms
 from trouped.storage.archive.directory import DirectoryBucket
 from trouped.storage.archive.snapshots import list_snapshots
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+VERSIONS = [pytest.param("0.3", marks=pytest.mark.slow), "0.4"]
+pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.parametrize("version", VERSIONS)]
 
 
 def backup(binary, *arguments):
@@ -38,14 +39,15 @@ def lead(cluster, member):
     return cluster.leader() is member
 
 
-def test_released_member_continues_its_released_backup(tmp_path):
+def test_released_member_continues_its_released_backup(tmp_path, version):
     folder = tmp_path / "archive"
     bucket, member = DirectoryBucket(folder), Member(tmp_path, name="m1")
     member.flags = [f"--backup-url=file://{folder}", "--backup-interval=100ms"]
     for kind, target in (("backup", folder), ("single", tmp_path)):
         target.mkdir(exist_ok=True)
-        subprocess.run(["tar", "xf", samples("0.3") / f"{kind}.tar.xz", "-C", target], check=True)
+        subprocess.run(["tar", "xf", samples(version) / f"{kind}.tar.xz", "-C", target], check=True)
     old = restored(bucket, tmp_path, revision=158)
+    first = list_chains(bucket)[0].start[0]
     try:
         with Client(member.start().endpoint) as client:
             revision = client.put(b"/new", b"")
@@ -53,14 +55,14 @@ def test_released_member_continues_its_released_backup(tmp_path):
     finally:
         member.stop()
 
-    assert [(chain.start[0], chain.end[0]) for chain in list_chains(bucket)] == [(2, 189)]
+    assert [(chain.start[0], chain.end[0]) for chain in list_chains(bucket)] == [(first, 189)]
     assert backup(trouped_binary(), "verify", folder).endswith(": OK\n")
     assert restored(bucket, tmp_path, revision=158) == old
     assert restored(bucket, tmp_path, time_ms=now_ms()) == state_of(member.data_dir / "member/db")
 
 
-def test_leaders_of_both_releases_take_turns_in_one_chain(released, tmp_path):
-    old, new, folder = released("0.3"), trouped_binary(), tmp_path / "archive"
+def test_leaders_of_both_releases_take_turns_in_one_chain(released, tmp_path, version):
+    old, new, folder = released(version), trouped_binary(), tmp_path / "archive"
     bucket, points = DirectoryBucket(folder), []
     flags = [f"--backup-url=file://{folder}", "--backup-interval=100ms"]
     flags += ["--backup-snapshot-interval=2s"]

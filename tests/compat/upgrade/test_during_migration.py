@@ -1,4 +1,4 @@
-"""A copy of a source under release 0.3 is upgraded, and then promoted."""
+"""A copy of a source under an earlier release is upgraded, and then promoted."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ from trouped.pytest_trouped.member import trouped_binary
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 
 
+@pytest.mark.parametrize("version", ["0.3", "0.4"])
 def test_migration_goes_on_through_a_rolling_upgrade_and_a_downgrade(
-    released: Callable[[str], str], tmp_path: Path
+    released: Callable[[str], str], tmp_path: Path, version: str
 ) -> None:
-    old, new = released("0.3"), trouped_binary()
+    old, new = released(version), trouped_binary()
     with etcd_cluster(tmp_path) as source, of_release(Target(tmp_path, source, 3), old) as target:
         theirs, (first, second, third) = source.client(source.members[0]), target.members
         changes = ((first, new), (second, new), (third, new), (first, old), (first, new))

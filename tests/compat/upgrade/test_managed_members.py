@@ -89,6 +89,23 @@ def test_a_cluster_of_0_3_replaces_members_while_mixed_and_checks_the_token_once
         assert cluster.client(cluster.members[3]).get(b"kept") == b"1"
 
 
+def test_a_cluster_of_0_4_replaces_members_while_mixed(
+    released: Callable[[str], str], tmp_path: Path
+) -> None:
+    with of_release(Cluster(tmp_path, flags=MANAGED), released("0.4")) as cluster:
+        first, second, third = cluster.members
+        cluster.client(first).put(b"kept", b"1")
+
+        first.binary = trouped_binary()
+        replace(cluster, first)  # a joiner of this release, and a leader of 0.4
+        upgrade(cluster, second)
+        replace(cluster, third)  # a joiner of 0.4, and a leader of this release
+        upgrade(cluster, third)
+
+        cluster.wait_for(lambda: recorded_release(cluster.leader()) == RELEASE, "all are upgraded")
+        assert {cluster.client(member).get(b"kept") for member in cluster.members} == {b"1"}
+
+
 def recorded_release(member: ClusterMember) -> int:
     with closing(Reader(member.data_dir / "member" / "db")) as reader, reader.view() as view:
         return view.release()

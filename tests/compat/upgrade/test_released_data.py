@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tests.compat.upgrade.releases import COMMITS, samples, unavailable
+from tests.compat.upgrade.releases import COMMITS, WITH_BACKUP, samples, unavailable
 from tests.support.member.etcdctl import Etcdctl
 from tests.support.member.v2_client import V2Client
 from tests.support.supervisor.toys import eventually
@@ -144,9 +144,12 @@ def test_released_data_opens_with_all_its_content(version: str, kind: str, tmp_p
 
 
 @pytest.mark.parametrize("revision", [158, 188])
-def test_the_released_continuous_backup_restores_whole(revision: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", WITH_BACKUP)
+def test_the_released_continuous_backup_restores_whole(
+    version: str, revision: int, tmp_path: Path
+) -> None:
     backup = tmp_path / "backup"
-    recorded = unpack("0.3", "backup", backup)["kvs_by_revision"][str(revision)]
+    recorded = unpack(version, "backup", backup)["kvs_by_revision"][str(revision)]
     member = Member(tmp_path / "restored")
     command = [Path(trouped_binary()).with_name("troupectl"), "backup"]
 

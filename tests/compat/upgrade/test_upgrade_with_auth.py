@@ -1,4 +1,4 @@
-"""Users, permissions and tokens hold at every step of an upgrade from 0.2, with peer TLS."""
+"""Users, permissions and tokens hold at every step of an upgrade, with peer TLS."""
 
 from __future__ import annotations
 
@@ -57,11 +57,12 @@ def check_replicas(cluster: Cluster, root: str) -> None:
     assert users[0] == users[1] == users[2]
 
 
+@pytest.mark.parametrize("version", ["0.2", "0.4"])
 def test_access_is_the_same_at_all_members_during_an_upgrade(
-    released: Callable[[str], str], tmp_path: Path
+    released: Callable[[str], str], tmp_path: Path, version: str
 ) -> None:
     flags = [*peer_tls_flags(tmp_path), "--bcrypt-cost=4", "--auth-token-ttl=3600"]
-    with of_release(Cluster(tmp_path, flags=flags), released("0.2")) as cluster:
+    with of_release(Cluster(tmp_path, flags=flags), released(version)) as cluster:
         last = cluster.members[-1]
         enable_auth(last)
         root = log_in(last, "root")

@@ -19,7 +19,8 @@ PASSWORD: Final = "secret"
 def call(member: ClusterMember, token: str, service: str, request: Any) -> Any:
     """Make one call with a token and return its response. Raises grpc.RpcError."""
     name = type(request).__name__.removesuffix("Request")
-    method = name if name in ("AuthEnable", "Authenticate") else name.removeprefix("Auth")
+    keeps_prefix = name in ("AuthEnable", "AuthDisable", "Authenticate")
+    method = name if keeps_prefix else name.removeprefix("Auth")
     with grpc.insecure_channel(member.endpoint, options=OPTIONS) as channel:
         stub: Any = channel.unary_unary(
             f"/etcdserverpb.{service}/{method}",
