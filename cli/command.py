@@ -38,9 +38,11 @@ class ExitCodes(NamedTuple):
     bad_arguments: int
     failure: int = 1
     closed_pipe: int = 141
+    two_targets: int = 1
+    """For flags that select both a local member and endpoints."""
 
 
-ETCDCTL_CODES: Final = ExitCodes(1, 128)
+ETCDCTL_CODES: Final = ExitCodes(1, 128, two_targets=128)
 UNIX_CODES: Final = ExitCodes(2, 2, closed_pipe=0)
 
 
@@ -73,6 +75,8 @@ class Command(NamedTuple):
     """False if the handler checks the number of arguments, to report it in etcd's words."""
     connects_if: frozenset[str] = shared.ADDRESSES
     """The flags whose variables direct a command of target MEMBER to the network."""
+    prefers_endpoints: bool = False
+    """Whether those variables win over ETCD_DATA_DIR, as for a report on the whole cluster."""
     reads_argument: bool = False
     """Whether an argument names a file that the command works on instead of its target."""
 

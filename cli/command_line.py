@@ -3,7 +3,8 @@
 1. Flags may appear anywhere, even before the command's name.
 2. A variable stands in for a shared flag that the command obeys. Commands on files read none.
 3. A command of target MEMBER connects if a connection flag is given or a variable names endpoints,
-   unless a flag selects a member on this machine.
+   unless a flag selects a member on this machine. ETCD_DATA_DIR selects one too, and wins over
+   the other variables: a container's health check must not depend on the member's peers.
 4. A shared flag that the command does not obey is never ignored silently. It is an error if it
    could mean another member, and a warning otherwise.
 """
@@ -114,11 +115,11 @@ def _resolve(
         selects_local = any(values.get(name) for name in shared.SELECTING)
         if target is MEMBER and selects_local and (addresses := typed_shared & shared.ADDRESSES):
             raise CommandError(
-                f"give either --{min(addresses)}, or --data-dir, --run-dir or --local"
+                f"give either --{min(addresses)}, or --data-dir, --run-dir or --local",
+                command.exit_codes.two_targets,
             )
         is_remote = not selects_local and (
-            bool(typed_shared & shared.CONNECTING)
-            or any(environ.get(variable(name)) for name in command.connects_if)
+            bool(typed_shared & shared.CONNECTING) or _connects_by_variables(command, environ)
         )
         target = target if is_remote else LOCAL_MEMBER
     _report_unused(command, target, typed_shared)
@@ -134,6 +135,12 @@ def _resolve(
     if command.formats and flags["write-out"] not in command.formats:
         _report_format(command, flags["write-out"], is_typed="write-out" in typed)
     return Arguments(command, positional, flags, typed, frozenset(values), False, is_remote)
+
+
+def _connects_by_variables(command: Command, environ: Mapping[str, str]) -> bool:
+    if environ.get("ETCD_DATA_DIR") and not command.prefers_endpoints:
+        return False
+    return any(environ.get(variable(name)) for name in command.connects_if)
 
 
 def _report_unused(command: Command, target: Target, typed: frozenset[str]) -> None:

@@ -22,7 +22,7 @@ from trouped.cli.pflag import Option
 from trouped.cli.shared_flags import ADDRESSES
 from trouped.faults.verbs import VERBS, VERBS_HELP
 from trouped.net.durations import duration_in, milliseconds
-from trouped.net.go_syntax import MILLISECOND, SECOND
+from trouped.net.go_syntax import MILLISECOND, SECOND, parse_int
 
 
 def _whole_number(text: str) -> int:
@@ -31,7 +31,16 @@ def _whole_number(text: str) -> int:
     return int(text)
 
 
+def _integer(text: str) -> int:
+    """Parse an integer as Go does, except that a leading zero does not mean octal."""
+    try:
+        return int(text)
+    except ValueError:
+        return parse_int(text)
+
+
 _count = partial(Option, kind="count", parse=_whole_number)
+_int = partial(Option, kind="int", default=None, parse=_integer)
 _seconds = partial(Option, kind="seconds", parse=lambda text: duration_in(text, SECOND))
 _ms = partial(Option, kind="ms", parse=lambda text: duration_in(text, MILLISECOND))
 
@@ -91,7 +100,7 @@ _SLOWEST: Final = (
 _inspection = partial(
     Command, target=MEMBER, formats=_TABLE, exit_codes=UNIX_CODES, abbreviates=True)
 _key_report = partial(
-    Command, target=MEMBER, formats=_TABLE, prints_keys=True,
+    Command, target=MEMBER, formats=_TABLE, prints_keys=True, prefers_endpoints=True,
     connects_if=ADDRESSES | {"user", "auth-jwt-token", "cacert", "cert"})
 _LOAD: Final = (
     _inspection(
@@ -103,7 +112,7 @@ _LOAD: Final = (
             Option("key", "string", "", "private key of the client certificate"))),
     _inspection(
         "doctor", "", "say what is wrong with the cluster, why, and what to do",
-        "--endpoints m1:2379,m2:2379,m3:2379", "tools.doctor:run",
+        "--endpoints m1:2379,m2:2379,m3:2379", "tools.doctor:run", prefers_endpoints=True,
         flags=(Option("bundle", "string", "", "also save what a bug report needs to this file"),),
         details="It needs no quorum. Name all members to see both sides of a partition.\n"
                 "Exit codes: 0 no critical finding, 1 a critical one, 2 invalid flag."),
@@ -257,8 +266,8 @@ _TESTING: Final = (
                    parse=milliseconds),
             Option("type", "string", "", "affect only this message type (edge faults and hang)"),
             Option("ratio", "float", None, "share of messages or calls (default 1)", parse=float),
-            Option("count", "int", None, "number of messages to flood, or of calls to affect"),
-            Option("bytes", "int", None, "memory to allocate, for hog (default 256 MiB)"),
+            _int("count", usage="number of messages to flood, or of calls to affect"),
+            _int("bytes", usage="memory to allocate, for hog (default 256 MiB)"),
             Option("at-start", "bool", None, "for crash: at every start, until the member stops"))),
     Command(
         "scenario", "FILE", "run a load and timed faults, and check the history",

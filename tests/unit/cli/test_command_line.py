@@ -45,6 +45,9 @@ def test_every_command_has_a_handler_and_help_with_a_valid_example(capsys) -> No
         ("follow --force promote --json", "follow promote", "write-out", "json"),
         ("--json tree --d get", "tree", "data-dir", "get"),
         ("explain --slower-than 0.5s", "explain", "over", 500),
+        ("fault fail-calls --count 010", "fault", "count", 10),
+        ("fault hog applier --bytes 0900", "fault", "bytes", 900),
+        ("fault hog applier --bytes 0x100", "fault", "bytes", 256),
     ],
 )
 def test_flags_may_appear_anywhere(line: str, name: str, flag: str, value: object) -> None:
@@ -78,6 +81,17 @@ def test_a_flag_wins_over_its_variable() -> None:
     assert not arguments.flags["prefix"]  # only shared flags have variables
 
 
+@pytest.mark.parametrize("name", ["ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV"])
+def test_data_dir_variable_selects_the_local_member_beside_endpoints(name: str) -> None:
+    both = {name: "a", "ETCD_DATA_DIR": "d"}
+
+    for line in ("health", "health --cert c", "top", "fault heal", "tap applier", "crash list"):
+        assert not parse(line, **both).is_remote, line
+        assert parse(line, **{name: "a"}).is_remote, line
+    for line in ("health --endpoints b", "top --user root", "doctor", "usage", "hot", "get k"):
+        assert parse(line, **both).is_remote, line
+
+
 def test_a_bad_variable_is_named_only_where_it_applies() -> None:
     environ = {"ETCDCTL_DIAL_TIMEOUT": "3", "ETCDCTL_ENDPOINTS": "a:1", "ETCDCTL_WRITE_OUT": "x"}
 
@@ -101,6 +115,8 @@ def test_a_bad_variable_is_named_only_where_it_applies() -> None:
         ("tree --limit 1", 2, "unknown flag: --limit"),
         ("defrag --data-dir d --endpoints a", 1, "defrag does not take --endpoints: it does not"),
         ("tree --endpoints a --local", 1, "give either --endpoints, or --data-dir"),
+        ("usage --endpoints a --data-dir d", 128, "give either --endpoints, or --data-dir"),
+        ("hot --endpoints a --run-dir d", 128, "give either --endpoints, or --data-dir"),
         ("tree --user root --run-dir absent", 1, "Warning: --user has no effect on tree"),
         ("fault heal --endpoints a --local", 2, "fault does not take --endpoints"),
         ("snapshot version --endpoints a", 0, "--endpoints has no effect on snapshot version"),
