@@ -401,3 +401,21 @@ class Noise:
     """any -> any neighbour: filler that `troupectl fault flood` sends to load an actor."""
 
     padding: bytes
+
+
+# --- retired --------------------------------------------------------------------------------------
+# No actor sends these. Scripts, recordings and tests for earlier releases may still name them.
+
+
+@message
+class CommittedTo:
+    """raft-node -> applier: retired, because Apply carries only committed entries."""
+
+    index: int
+
+
+@message
+class TakeBack:
+    """raft-node -> applier: retired, because Apply carries only committed entries."""
+
+    index: int

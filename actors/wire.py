@@ -35,6 +35,9 @@ from trouped.actors import messages
 from trouped.transport.local.codec import Codec
 from trouped.transport.local.streams import Hello, Welcome
 
+RETIRED: Final[dict[int, type]] = {17: messages.CommittedTo, 67: messages.TakeBack}
+"""The messages that only earlier releases sent. Tools accept their names, without effect."""
+
 WIRE: Final[dict[int, type]] = {
     1: Hello,
     2: Welcome,
@@ -69,8 +72,8 @@ WIRE: Final[dict[int, type]] = {
     65: messages.LeaderIs,
     66: messages.PeerPlaces,
     50: messages.Noise,
+    **RETIRED,
 }
-# Earlier releases used the tags 17 and 67.
 codec: Final = Codec(WIRE)
 
 # With up to this many requests in flight, a gateway writes each response at once.

@@ -25,6 +25,7 @@ from typing import Any, Final, Self
 from trouped.actors.json_form import to_json
 from trouped.actors.runtime.stub_actors import Heard, Neighbours
 from trouped.actors.shared.slots import Slot, cell_of
+from trouped.actors.wire import RETIRED
 from trouped.faults.injector import DISK, inject
 from trouped.observe.member_view import SHM_FILE, MemberView, exit_words
 from trouped.storage.fs.files import FAULT_VARIABLE
@@ -303,8 +304,10 @@ class IsolatedActor(Running):
         """Send the actor a message from the stub actor named `sender`.
 
         First waits until that stub and the actor are connected. Raises ExpectationError if they do
-        not connect, or if the actor's mailbox is full.
+        not connect, or if the actor's mailbox is full. A retired message is dropped.
         """
+        if type(message) in RETIRED.values():
+            return
         deadline = time.monotonic() + timeout
         while not self.neighbours.is_open(sender):
             self.hear(0.01)
