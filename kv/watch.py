@@ -4,7 +4,8 @@ It preserves these client-visible behaviours of etcd's watch (server/storage/mvc
 
 1. A put event carries the whole key-value pair; a delete event has only the key and revision.
 2. An event's `prev_kv` is the key-value pair as it was one revision earlier. It is absent if the
-   key did not exist at that earlier revision, or if that revision is compacted.
+   key did not exist at that earlier revision, if that revision is compacted, or if the event
+   creates the key.
 3. Events that a watcher's NOPUT or NODELETE filter excludes are omitted. The remaining events of
    one revision are always delivered together.
 """

@@ -44,15 +44,18 @@ class PreviousPairs:
     def attach(self, events: Iterable[Event], compact_revision: int) -> int:
         """Give each event its key's pair as of the preceding revision, unless that is compacted.
 
+        An event that creates its key gets none, even if the same revision has deleted the key.
         Returns 0, or the row id of the event before which it has stopped to bound its memory.
         """
         pairs = self._pairs
         missing: list[Event] = []
         for event in events:
-            row, _, previous, _, version, _, _ = event.row
+            row, _, previous, created, version, _, _ = event.row
             revision = row >> SUB_BITS
             if revision <= compact_revision:
                 continue
+            if version and created == revision:
+                previous = 0
             if previous >> SUB_BITS == revision:  # the key changed twice in this revision
                 missing.append(event)
             elif previous in pairs:

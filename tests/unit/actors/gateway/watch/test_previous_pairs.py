@@ -58,6 +58,19 @@ def test_two_changes_in_one_revision_have_the_same_previous_pair(
     assert previous_values(pairs, history.rows[1:]) == [expected, expected]
 
 
+def test_a_key_that_one_revision_deletes_and_creates_has_its_previous_pair_once(
+    history: History, pairs: PreviousPairs
+) -> None:
+    history.rows = [
+        (row_id(2), b"a", 0, 2, 1, 0, b"old"),
+        (row_id(3), b"a", row_id(2), 0, 0, 0, b""),
+        (row_id(3, 1), b"a", row_id(3), 3, 1, 0, b"new"),
+        (row_id(4), b"a", row_id(3, 1), 3, 2, 0, b"newer"),
+    ]
+
+    assert previous_values(pairs, history.rows) == [None, b"old", None, b"new"]
+
+
 def test_the_oldest_pairs_are_dropped_and_read_again(
     history: History, pairs: PreviousPairs
 ) -> None:
