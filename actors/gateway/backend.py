@@ -88,22 +88,28 @@ class GatewayBackend:
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:
         """Queue a large range read, which then runs in short steps between other requests."""
 
-        def serve(view: View, call: Call) -> None:
+        def authorize(view: View) -> None:
             guard = self.guard
+            guard.refresh(view)
             if guard.on:
                 check_range(guard.state, guard.caller(call, view), request)
-            self.scans.start_range(call, request, view, stream=stream)
+
+        def serve(view: View, call: Call) -> None:
+            self.scans.start_range(call, request, view, authorize, stream=stream)
 
         self.read(call, serve, serializable=serializable)
 
     def scan_txn(self, call: Call, request: TxnRequest, *, serializable: bool) -> None:
         """Queue a large read-only txn, which then runs in short steps between other requests."""
 
-        def serve(view: View, call: Call) -> None:
+        def authorize(view: View) -> None:
             guard = self.guard
+            guard.refresh(view)
             if guard.on:
                 check_txn(guard.state, guard.caller(call, view), request, view.lease_key)
-            self.scans.start_txn(call, request, view)
+
+        def serve(view: View, call: Call) -> None:
+            self.scans.start_txn(call, request, view, authorize)
 
         self.read(call, serve, serializable=serializable)
 

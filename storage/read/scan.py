@@ -13,6 +13,8 @@ Each step takes about a millisecond. Rules:
    starts over, unless it streams its response. Any other scan fails with "compacted".
 4. When the SQLite WAL outgrows its size limit, all scans end their transactions and pause, so that
    the WAL can be reset (actors/shared/sqlite_wal_reset.py).
+5. If a new transaction shows that users or roles have changed, the scan is authorized again in that
+   transaction before it reads on.
 """
 
 from __future__ import annotations
@@ -56,6 +58,11 @@ _PROGRESS: Final = (
 def never() -> bool:
     """Return False. As the default for the "must scans pause?" callback, it never pauses them."""
     return False
+
+
+def _refuse(_: Queries) -> None:
+    """End a scan whose owner has provided no way to authorize it again."""
+    raise EtcdError(AUTH_OLD_REVISION)
 
 
 class ScanPool:
@@ -148,7 +155,7 @@ class SlicedRead:
     """
 
     restartable = True
-    guarded = True  # reads keys, so a change of the auth state aborts it
+    guarded = True  # reads keys, so it must be authorized again if the auth state changes
     whole = False  # must be read in one transaction
 
     def __init__(self, pool: ScanPool, floor: int) -> None:
@@ -161,6 +168,8 @@ class SlicedRead:
         self._steps: Iterator[None] | None = None
         self._restarts = 0
         self.auth: int | None = None  # the auth state under which the read was authorized
+        self.authorize: Callable[[Queries], None] = _refuse
+        """Raises EtcdError unless the users and roles in a transaction allow the read."""
         self.revision = 0
         self.newest = 0
         self.compact_revision = -1
@@ -254,7 +263,8 @@ class SlicedRead:
         self.applied_index = applied_index
         self.newest = revision
         if auth != self.auth and auth & 1 and self.guarded:
-            raise EtcdError(AUTH_OLD_REVISION)
+            self.authorize(self.queries)
+            self.auth = auth
         if self._steps is not None and compact_revision > self.at:
             self._restart()
         if self._steps is None:

@@ -49,6 +49,8 @@ WRITE_ADVICE: Final = (
 WRITE_COPIES: Final = 8
 """How many times their size the pairs that a write reads take, in the applier and the gateway."""
 Finished = Callable[[int, int, int, int], None]
+Authorize = Callable[[View], None]
+"""Raises EtcdError unless the users and roles in a view allow a read."""
 
 
 def slice_scheduler(backend: Backend, reader: Reader) -> Callable[[Callable[[], None]], None]:
@@ -127,8 +129,11 @@ class Scans:
         self._reader.pieces.shrink()
         self._memory.hold(self._reader.pieces, 0)
 
-    def start_range(self, call: Call, request: RangeRequest, view: View, *, stream: bool) -> None:
-        """Start a range scan over a state that is at least as new as `view`."""
+    def start_range(
+        self, call: Call, request: RangeRequest, view: View, authorize: Authorize, *, stream: bool
+    ) -> None:
+        """Start a range scan over a state that is at least as new as `view`. Raises EtcdError."""
+        authorize(view)
         now = monotonic()
         if not stream and self._may_answer(call, view, now):
             body = view.short_range(request)
@@ -138,14 +143,18 @@ class Scans:
                 self.took(call.path, monotonic() - now)
                 return
         scan = self._reader.scan(request, view.applied_index, view.auth, stream=stream)
+        scan.authorize = lambda queries: authorize(View(queries))
         if stream:
             self.start(call, _StreamJob(scan, self._header, call))
         else:
             self._start_unary(call, scan, view)
 
-    def start_txn(self, call: Call, request: TxnRequest, view: View) -> None:
-        """Start a read-only txn over a state that is at least as new as `view`."""
-        self._start_unary(call, self._reader.scan_txn(request, view.applied_index, view.auth), view)
+    def start_txn(self, call: Call, request: TxnRequest, view: View, authorize: Authorize) -> None:
+        """Start a read-only txn over a state at least as new as `view`. Raises EtcdError."""
+        authorize(view)
+        scan = self._reader.scan_txn(request, view.applied_index, view.auth)
+        scan.authorize = lambda queries: authorize(View(queries))
+        self._start_unary(call, scan, view)
 
     def _start_unary(self, call: Call, scan: Scan | TxnScan, view: View) -> None:
         """Answer a short read from `view` at once, and queue any other. Raises EtcdError."""

@@ -103,9 +103,9 @@ class Member:
         scans = self.scans[gateway]
         with self.driver.reader.view() as view:
             if isinstance(request, TxnRequest):
-                scans.start_txn(caller, request, view)
+                scans.start_txn(caller, request, view, lambda view: None)
             else:
-                scans.start_range(caller, request, view, stream=False)
+                scans.start_range(caller, request, view, lambda view: None, stream=False)
         self._reads += (job.read for _, job in scans._jobs if job.read not in self._reads)
         self.callers.append(caller)
         return caller

@@ -275,7 +275,7 @@ def test_the_loop_keeps_running_while_a_txn_reads_everything(
     request = TxnRequest(success=[everything])
 
     with driver.reader.view() as view:
-        scans.start_txn(caller, request, view)  # type: ignore[arg-type]
+        scans.start_txn(caller, request, view, lambda view: None)  # type: ignore[arg-type]
     iterations = 0
     while not caller.closed:
         loop.run_once()
@@ -297,7 +297,7 @@ def test_a_range_of_a_client_that_does_not_read_is_not_even_begun(tmp_path: Path
         caller.room = False
         request = RangeRequest(key=b"\0", range_end=b"\0")
         with driver.reader.view() as view:
-            scans.start_range(caller, request, view, stream=False)  # type: ignore[arg-type]
+            scans.start_range(caller, request, view, lambda view: None, stream=False)  # type: ignore[arg-type]
     for _ in range(SCANS_MAX):
         loop.run_once()
 
@@ -326,7 +326,7 @@ def test_a_short_range_is_answered_from_the_view_while_its_slice_lasts(
 
     with driver.reader.view() as view:
         request = RangeRequest(key=b"\0", range_end=b"\0")
-        scans.start_range(caller, request, view, stream=False)  # type: ignore[arg-type]
+        scans.start_range(caller, request, view, lambda view: None, stream=False)  # type: ignore[arg-type]
     assert (caller.closed, len(scans)) == (at_once, 0 if at_once else 1)
     while not caller.closed:
         loop.run_once()
