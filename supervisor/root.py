@@ -8,6 +8,7 @@ Sends     `stop` to the children's control mailboxes; signals.
 Crashes   never because of a child. If a child exceeds its restart intensity, the supervisor stops
           the member and exits with that child's exit code, leaving the decision to the service
           manager. A gateway is restarted without limit unless it cannot start (see spec.py).
+          If any child finds wrong data, the supervisor kills all of them at once.
 
 Incarnation n+1 of a child starts only after waitpid has reaped incarnation n. The supervisor does
 not fork children itself (the zygote does), and it blocks only on its own inbox.
@@ -33,6 +34,8 @@ from trouped.actors.peering.admission import REMOVED_EXIT_CODE
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
+from trouped.storage.fs.failures import STORAGE_EXIT_CODE
+from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE
 from trouped.supervisor.faults.injection import SupervisorFaults
 from trouped.supervisor.load_history import LoadHistory
 from trouped.supervisor.logs.crash_record import ExitRecord, describe_decision
@@ -189,6 +192,8 @@ class RootActor(pykka.ThreadingActor):
         self._watchdog = StuckDetector(shm)
         self._init_daemon = InitDaemon(environment.notify_socket, shm, sink)
         self._crashes = CrashReporter(environment.run_dir, environment.data_dir)
+        self._is_halting = False
+        self.was_asked_to_stop = False
         self.exit_code = 0
         self.failure: BaseException | None = None
         super().__init__()
@@ -346,6 +351,8 @@ class RootActor(pykka.ThreadingActor):
             os.unlink(mailbox.removeprefix("ipc://"))
         self._record_event("exited", name, incarnation=child.incarnation, reason=reason, **details)
         self._load_history.mark("restart", actor=name, reason=child.last_reason)
+        if os.waitstatus_to_exitcode(status) == QUARANTINE_EXIT_CODE and not self._is_halting:
+            self._halt(name)
         if self._stopping_since is not None:
             self._shm.set(name, Cell.STATE, State.STOPPED)
             self._stop_next()
@@ -548,6 +555,7 @@ class RootActor(pykka.ThreadingActor):
 
     def _stop_requested(self, message: StopRequested) -> None:
         name = signal.Signals(message.number).name
+        self.was_asked_to_stop = True
         if self._stopping_since is not None:
             self._sink.log("warn", "received a second signal, stopping at once", signal=name)
             self._stopping_since = 0.0
@@ -563,6 +571,28 @@ class RootActor(pykka.ThreadingActor):
             self._init_daemon.stopping()
             self._refuse_clients()
             self._stop_next()
+
+    def _halt(self, finder: str) -> None:
+        """Kill all children, because a graceful stop would go on serving and voting."""
+        for child in self._pids.values():
+            self._kill(child)
+        self._is_halting, self.exit_code = True, STORAGE_EXIT_CODE
+        self._sink.log("error", "actor found wrong data, stopping the member", actor=finder)
+        if self._stopping_since is None:
+            self._stopping_since = self._last_stop_check = time.monotonic()
+            self._refuse_clients()
+
+    def _finish_halt(self) -> None:
+        """End the zygote too. This process may start again, and must then have no child left."""
+        assert self._stopping_since is not None
+        is_late = time.monotonic() - self._stopping_since > STOP_SECONDS_MAX
+        if self._pids or (self._zygote_client.awaits_answers and not is_late):
+            return
+        for pid in self._zygote_client.pids:
+            with suppress(ProcessLookupError, ChildProcessError):  # already reaped
+                os.kill(pid, signal.SIGKILL)
+                os.waitpid(pid, 0)
+        self._finish()
 
     def _refuse_clients(self) -> None:
         """Stop listening for clients, so that new ones are refused instead of left waiting.
@@ -580,6 +610,9 @@ class RootActor(pykka.ThreadingActor):
         The gateways stop first, then the other actors, and the transport last.
         """
         assert self._stopping_since is not None
+        if self._is_halting:
+            self._finish_halt()
+            return
         now = time.monotonic()
         running = [child for child in self._children.values() if child.pid]
         if not running:

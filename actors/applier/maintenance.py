@@ -35,7 +35,7 @@ from trouped.actors.shared.sqlite_wal_reset import BYTES_LEFT_MAX, LOG_BYTES_MAX
 from trouped.kv.machine import Machine
 from trouped.kv.operations import Operation
 from trouped.storage.db.store import SqliteStore
-from trouped.storage.fs.failures import DISK_ERRORS
+from trouped.storage.fs.failures import DISK_ERRORS, is_damage
 from trouped.storage.maintenance.compaction import PruneProgress, prune_slice
 from trouped.storage.maintenance.vacuum import FAILURES as VACUUM_FAILURES
 from trouped.storage.maintenance.vacuum import vacuum_slice
@@ -242,6 +242,8 @@ class Maintenance:
         try:
             return Vacuuming.DONE if self._vacuum_what_fits() else Vacuuming.GOES_ON
         except VACUUM_FAILURES as error:
+            if is_damage(error):
+                raise
             # Nothing has changed and writes do not depend on vacuuming, so this is not fatal. If
             # the disk is really broken, the next write will fail too.
             full = self._store.lacks_space(error)

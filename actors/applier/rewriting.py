@@ -20,6 +20,7 @@ from trouped.storage.db import page_size
 from trouped.storage.db.migration import load_migration
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.failures import is_damage
 from trouped.storage.maintenance.rewrite import FAILURES, Rewrite, begin_rewrite
 
 PAUSE_SECONDS_MAX: Final = 0.005
@@ -100,6 +101,8 @@ class Rewriting:
 
     def _failed(self, error: Exception) -> None:
         self._end()
+        if is_damage(error):
+            raise error
         self._retry_at = time.monotonic() + RETRY_SECONDS
         self._actor.log.warning(
             "failed to rewrite the database", error=f"{type(error).__name__}: {error}"

@@ -31,6 +31,7 @@ from trouped.actors.runtime.tap import described
 from trouped.actors.wire import codec, neighbours
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
+from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE, quarantine_for
 from trouped.storage.maintenance.failed_sync import note_failed_sync
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import ControlServer, Handler
@@ -276,12 +277,20 @@ def run(actor_class: type[Actor], context: ActorContext) -> None:
     except UNUSABLE as error:
         if is_failed_sync(error):
             note_failed_sync(context.data_dir / "member" / "db", default_files())
-        Logger(context.log_fd, context.name).error(
-            "cannot go on with this data directory; stopping the member",
+        log = Logger(context.log_fd, context.name)
+        log.error(
+            "cannot go on with this data directory",
             data_dir=str(context.data_dir),
             error=f"{type(error).__name__}: {error}",
         )
-        raise SystemExit(STORAGE_EXIT_CODE) from error
+        found = quarantine_for(error, context.data_dir / "member")
+        if found is None:
+            raise SystemExit(STORAGE_EXIT_CODE) from error
+        try:
+            found.write()
+        except OSError as failure:
+            log.error("cannot record that the data is wrong", error=str(failure))
+        raise SystemExit(QUARANTINE_EXIT_CODE) from error
     except MemberRemovedError as error:  # the messages are etcd's
         log = Logger(context.log_fd, context.name)
         log.warning("server error", error=str(error))

@@ -51,9 +51,10 @@ from trouped.actors.snapshotter.receiver import SnapshotReceiver
 from trouped.actors.snapshotter.sender import SnapshotSender
 from trouped.base.log_limit import LogLimit
 from trouped.raft.messages import MsgSnap
-from trouped.storage.db.database import DiskFullError, exists
+from trouped.storage.db.database import DamagedDatabaseError, DiskFullError, exists
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.files import scaled
+from trouped.storage.fs.quarantine import Cause
 from trouped.storage.maintenance.checkpoint import Checkpointer
 from trouped.storage.maintenance.snapshot import sort_leftovers
 from trouped.storage.maintenance.snapshot_purge import purge, replaced
@@ -83,6 +84,7 @@ class Snapshotter(Actor):
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
         self._directory = context.data_dir / "member" / "db"
+        self._damage_record = context.data_dir / "member" / Cause.DAMAGED
         self._files = default_files()
         self._memory = FreeMemory()
         self._checkpointer: Checkpointer | None = None
@@ -162,6 +164,8 @@ class Snapshotter(Actor):
     @handles(Tick)
     def tick(self, message: Tick) -> None:
         """Run the checkpoints, transfers and purges that are due."""
+        if self._damage_record.exists():
+            raise DamagedDatabaseError("another process of this member has found damage")
         # Pruning and defragmentation grow the SQLite WAL without advancing the applied index.
         copies = self._checkpoint_requested or self._latest.log_bytes - self._copied >= COPY_BYTES
         if copies or self._latest.applied_index > self._durable_index:

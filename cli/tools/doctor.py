@@ -12,10 +12,11 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
+from pathlib import Path
 from typing import IO, Any, Final
 
 from trouped import __version__
-from trouped.base.redaction import map_strings, redact_urls
+from trouped.base.redaction import map_strings, printable, redact_urls
 from trouped.cli.command import Arguments
 from trouped.cli.debug_client import DebugClient, DebugError
 from trouped.cli.etcdctl.config import client_config
@@ -30,6 +31,7 @@ from trouped.observe.cluster.members import can_diagnose, local_members
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.model import judged
 from trouped.observe.member_view import ObserveError
+from trouped.storage.fs.quarantine import recorded_quarantine
 from trouped.transport.local.run_directory import RunDirectoryError
 from trouped.transport.peers.debug_relay import NO_ANSWER
 
@@ -86,11 +88,27 @@ def _ask_local_member(arguments: Arguments, *, wants_details: bool) -> tuple[Rep
             report = _repeated(lambda: overview.overview(members))
             return report, overview.bundle(members) if wants_details else {}
     except (RunDirectoryError, CommandError, ObserveError) as error:
+        if finding := _quarantine(arguments):
+            return judged(_NOTHING, [finding]), {}
         remedy = (
             "Select a running member with --data-dir, or name one with --endpoints. A member that "
             "has exited, or that waits to join, says why in its log."
         )
         return judged(_NOTHING, [_no_answer(" ".join(str(error).split()), remedy)]), {}
+
+
+def _quarantine(arguments: Arguments) -> Finding | None:
+    """Return why the selected member has stopped, if its data directory says so."""
+    data_dir = arguments.flags["data-dir"] or os.environ.get("ETCD_DATA_DIR")
+    try:
+        found = recorded_quarantine(Path(data_dir, "member")) if data_dir else None
+    except OSError as error:
+        warn(f"Warning: cannot read {error.filename}: {error.strerror}")
+        return None
+    if found is None:
+        return None
+    effect, cause = "The member does not serve", f"{found.summary}: {printable(found.reason)}"
+    return Finding(Kind.CORRUPT, Severity.CRITICAL, "", "", effect, cause, found.advice)
 
 
 def _ask_endpoints(client: DebugClient, *, wants_details: bool) -> tuple[Report, Report]:

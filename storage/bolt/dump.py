@@ -45,6 +45,7 @@ from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import BLANKS
 from trouped.storage.db.store import AUTH as STATE
 from trouped.storage.db.store import load_alarms, load_auth_rows, meta
+from trouped.storage.fs.quarantine import recording_damage
 
 SCHEMA_VERSION: Final = b"3.6.0"
 """The backup's storage version: the oldest that exists, and the same schema as etcd 3.7's.
@@ -59,8 +60,13 @@ _CHANGES: Final = "SELECT id, key, create_revision, version, lease, value FROM h
 def dump(directory: Path, file: BinaryIO) -> tuple[int, int]:
     """Write a backup of the current database, and return its revision and applied index.
 
-    `file` must be empty and also readable.
+    `file` must be empty and also readable. Damage to the database is recorded and raised.
     """
+    with recording_damage(directory):
+        return _dump(directory, file)
+
+
+def _dump(directory: Path, file: BinaryIO) -> tuple[int, int]:
     _, connection = open_current(directory)
     connection.pragma("cache_size", -_CACHE_KIB)
     try:

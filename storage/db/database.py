@@ -61,6 +61,10 @@ class DatabaseError(Exception):
     """The database is unusable; the message names the file and the reason."""
 
 
+class DamagedDatabaseError(DatabaseError):
+    """A file of the database does not hold what was written to it."""
+
+
 class SqliteVersionError(DatabaseError):
     """The SQLite version has a bug that would corrupt the database."""
 

@@ -2,7 +2,8 @@
 
 Restarting an actor cannot fix a failed disk or a corrupt file. The member logs one line with the
 reason and exits with STORAGE_EXIT_CODE, leaving the decision to the operator. A full disk is not
-fatal: the member waits for space.
+fatal: the member waits for space. Damage and divergence also put the data in quarantine
+(quarantine.py).
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Final, TypeVar
 
 import apsw
 
-from trouped.storage.db.database import DatabaseError, DiskFullError
+from trouped.storage.db.database import DamagedDatabaseError, DatabaseError, DiskFullError
 from trouped.storage.wal.errors import WalCorruptError, WalDiskError, WalMissingError, WalSpaceError
 
 T = TypeVar("T")
@@ -29,7 +30,12 @@ class LostDataError(Exception):
     """The cluster knows that this member had data, but its data directory has none."""
 
 
+class DivergedError(Exception):
+    """The member's state differs from its cluster's; the message says how that is known."""
+
+
 UNUSABLE: Final = (
+    DivergedError,
     DatabaseError,
     LostDataError,
     LogMismatchError,
@@ -49,7 +55,26 @@ DISK_ERRORS: Final = (apsw.FullError, apsw.IOError)
 """Errors that a statement may raise on a full disk; `is_disk_full` decides whether it did."""
 
 
+_DAMAGE: Final = (DamagedDatabaseError, WalCorruptError, apsw.CorruptError, apsw.NotADBError)
+_BAD_PAGES: Final = {
+    apsw.SQLITE_IOERR_DATA: "a page of the database has a wrong checksum",
+    apsw.SQLITE_IOERR_CORRUPTFS: "the disk cannot read a page of the database",
+}
 _FAILED_SYNCS: Final = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
+
+
+def is_damage(error: BaseException | None) -> bool:
+    """Return whether an error, or its cause, shows that stored data is altered or unreadable."""
+    if error is None:
+        return False
+    if isinstance(error, _DAMAGE) or getattr(error, "extendedresult", 0) in _BAD_PAGES:
+        return True
+    return is_damage(error.__cause__)
+
+
+def describe_damage(error: BaseException) -> str:
+    """Describe damage. SQLite's own text for a wrong checksum is only "disk I/O error"."""
+    return _BAD_PAGES.get(getattr(error, "extendedresult", 0), f"{type(error).__name__}: {error}")
 
 
 def is_failed_sync(error: BaseException) -> bool:

@@ -18,6 +18,7 @@ from typing import Any
 import msgpack
 
 from trouped.storage.db.database import DatabaseError
+from trouped.storage.fs.quarantine import recording_damage
 from trouped.storage.usage.database import database_usage
 from trouped.storage.usage.prefixes import Query
 
@@ -32,9 +33,10 @@ def main() -> None:
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     query = Query(*msgpack.unpackb(sys.stdin.buffer.read()))
     try:
-        report = database_usage(
-            Path(sys.argv[1]), query, lambda done: _write(progress=round(done, 3))
-        )
+        with recording_damage(Path(sys.argv[1])):
+            report = database_usage(
+                Path(sys.argv[1]), query, lambda done: _write(progress=round(done, 3))
+            )
     except DatabaseError as error:
         _write(error=str(error))
     else:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -60,8 +61,11 @@ def serve(
     *,
     initialized: bool,
     audit: AuditWriter | None = None,
-) -> int:
-    """Run the supervisor until the member has stopped, and return the exit code."""
+) -> tuple[int, bool]:
+    """Run the supervisor until the member has stopped.
+
+    Returns the exit code, and whether a signal has asked for the stop.
+    """
     specs = children_of(config)
     shm = SharedTable(run_dir / SHM_FILE, create=["root", *(spec.name for spec in specs)])
     become_subreaper()
@@ -92,6 +96,7 @@ def serve(
     if config.enable_faults:
         os.environ.setdefault(FAULT_VARIABLE, str(run_dir / DISK_FILE))
         make_key(run_dir)
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
     root = RootActor(specs, environment, shm, sink)
     if audit is not None:  # only now, because the zygote cannot be forked beside a thread
         audit.start(run_dir / AUDIT_SOCKET, Logger(log_write_fd, "root"))
@@ -100,11 +105,14 @@ def serve(
 
         Gofail(run_dir, os.environ, sink, enabled=config.enable_faults)
     root.serve()
+    if not root.was_asked_to_stop:  # the process may start again, and must not miss a signal
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
     if audit is not None and (unwritten := audit.close(shm)):
         sink.log("warn", "dropped lines of the audit log", lines=unwritten)
     if root.failure is not None:
         raise root.failure
-    return root.exit_code
+    return root.exit_code, root.was_asked_to_stop
 
 
 def _describe(

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
 from trouped.base.records import replaced
 from trouped.net.go_syntax import SECOND, format_duration
+from trouped.storage.fs.failures import STORAGE_EXIT_CODE
+from trouped.storage.fs.quarantine import quarantine_for
 from trouped.supervisor.config.command_line import FlagValues
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError, StartError
@@ -37,6 +39,7 @@ from trouped.supervisor.startup.data_directory import (
 )
 from trouped.supervisor.startup.listen import BoundSocket, bind_urls
 from trouped.supervisor.startup.member import serve
+from trouped.supervisor.startup.quarantine import is_quarantined, secure_record, start_again
 from trouped.supervisor.startup.remembered_flags import remember_flags
 from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
 from trouped.transport.local.cgroup import usable_memory_bytes
@@ -45,6 +48,7 @@ if TYPE_CHECKING:
     from trouped.supervisor.logs.audit_writer import AuditWriter
 
 TAKES_LONG_SECONDS = 10.0
+CLIENT_PURPOSES = ("client", "http", "metrics")
 
 
 def run(settings: FlagValues) -> int:
@@ -85,7 +89,11 @@ def _log_error(sink: LogSink, error: ConfigError, remedy: str = "") -> None:
     from trouped.supervisor.config.hints import advice
 
     hint = {"advice": remedy} if remedy else advice(str(error))
-    sink.log(error.level, error.msg, **error.fields, **hint)
+    sink.log(
+        error.level,
+        error.msg,
+        **(error.fields if "advice" in error.fields else error.fields | hint),
+    )
 
 
 def start(config: Config, sink: LogSink) -> int:
@@ -102,17 +110,61 @@ def start(config: Config, sink: LogSink) -> int:
     raise_descriptor_limit()
     # Bind the ports first, so that an accidental second start fails instead of waiting for the
     # lock.
-    bound = {
-        purpose: bind_urls(urls, reuse_port=config.socket_reuse_port)
-        for purpose, urls in (
-            ("client", config.listen_client_urls),
-            ("http", config.listen_client_http_urls),
-            ("metrics", config.listen_metrics_urls),
-            ("peer", config.listen_peer_urls),
-        )
-        if urls
-    }
+    bound = _bind(config, *CLIENT_PURPOSES, "peer")
     lock_fd = _lock(config, sink)
+    if is_replaced := is_quarantined(config):
+        config = _replace(config, sink, bound)
+    environ, found = dict(os.environ), None
+    try:
+        config, initialized = _prepare(config, sink, bound, has_joined=is_replaced)
+    except Exception as error:
+        if not (found := quarantine_for(error, config.member_dir)):
+            raise
+        code, was_asked_to_stop = STORAGE_EXIT_CODE, False
+    else:
+        run_dir = run_directory(config, os.environ)
+        try:
+            code, was_asked_to_stop = serve(
+                config, sink, lock_fd, bound, run_dir, initialized=initialized, audit=audit
+            )
+        finally:
+            remove_run_directory(run_dir)
+    is_recorded = code == STORAGE_EXIT_CODE and secure_record(config, sink, found)
+    if is_recorded and config.manage_members and not was_asked_to_stop:
+        start_again(sink, lock_fd, environ)
+    return code
+
+
+def _bind(config: Config, *purposes: str) -> dict[str, list[BoundSocket]]:
+    urls = {
+        "client": config.listen_client_urls,
+        "http": config.listen_client_http_urls,
+        "metrics": config.listen_metrics_urls,
+        "peer": config.listen_peer_urls,
+    }
+    return {
+        purpose: bind_urls(urls[purpose], reuse_port=config.socket_reuse_port)
+        for purpose in purposes
+        if urls[purpose]
+    }
+
+
+def _replace(config: Config, sink: LogSink, bound: dict[str, list[BoundSocket]]) -> Config:
+    """Replace a quarantined member. Clients are refused meanwhile, so that they try another."""
+    from trouped.supervisor.bootstrap.replacement import replace_member
+
+    for purpose in CLIENT_PURPOSES:
+        for entry in bound.get(purpose, ()):
+            entry.socket.close()
+    replace_member(_with_certificates(config, sink, initialized=True), bound.get("peer", ()), sink)
+    bound.update(_bind(config, *CLIENT_PURPOSES))
+    return replaced(config, initial_cluster_state="existing")
+
+
+def _prepare(
+    config: Config, sink: LogSink, bound: dict[str, list[BoundSocket]], *, has_joined: bool
+) -> tuple[Config, bool]:
+    """Prepare the locked data directory; return the final `config`, and whether it has data."""
     if repair_after_failed_sync(config.member_dir / "db"):
         sink.log("warn", "a sync had failed: the SQLite WAL has been rewritten")
     # Check for data again, because the process that held the lock before may have created it.
@@ -128,15 +180,11 @@ def start(config: Config, sink: LogSink) -> int:
     if initialized:
         is_forced = _prepare_data(config, sink, bound.get("peer", ()))
     else:
-        config = _find_cluster(config, sink, bound.get("peer", ()))
+        if not has_joined:
+            config = _find_cluster(config, sink, bound.get("peer", ()))
         _rule_out_fallback(config)
     remember_flags(config, sink, initialized=initialized)
-    config = replaced(config, force_new_cluster=is_forced)
-    run_dir = run_directory(config, os.environ)
-    try:
-        return serve(config, sink, lock_fd, bound, run_dir, initialized=initialized, audit=audit)
-    finally:
-        remove_run_directory(run_dir)
+    return replaced(config, force_new_cluster=is_forced), initialized
 
 
 def _open_audit_log(config: Config) -> AuditWriter | None:

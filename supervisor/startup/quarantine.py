@@ -1,0 +1,48 @@
+"""What the supervisor does about wrong data (storage/fs/quarantine.py) outside its actor loop."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping
+
+from trouped.storage.fs.quarantine import Quarantine, recorded_quarantine
+from trouped.supervisor.config.config import Config
+from trouped.supervisor.config.errors import StartError
+from trouped.supervisor.logs.sink import LogSink
+from trouped.supervisor.startup.set_aside import REPLACING
+
+
+def is_quarantined(config: Config) -> bool:
+    """Return whether the member may not start on its data. Raises StartError."""
+    try:
+        found = recorded_quarantine(config.member_dir)
+        return found is not None or (config.member_dir / REPLACING).exists()
+    except OSError as error:
+        raise StartError(f'cannot use data dir "{config.data_dir}": {error}') from None
+
+
+def secure_record(config: Config, sink: LogSink, found: Quarantine | None = None) -> bool:
+    """Log a finding and make it durable; return whether that was done.
+
+    Without `found`, this concerns the finding that an actor has recorded, if there is one.
+    """
+    try:
+        found = found or recorded_quarantine(config.member_dir)
+        if found is None:
+            return False
+        sink.log("error", found.summary, error=found.reason, advice=found.advice)
+        found.write()
+        found.sync()
+    except OSError as error:
+        sink.log("error", "cannot record that the data is wrong", error=str(error))
+        return False
+    return True
+
+
+def start_again(sink: LogSink, lock_fd: int, environ: Mapping[str, str]) -> None:
+    """Run the member's command again in this process, so that the member replaces itself."""
+    sink.log("info", "starting again to replace this member")
+    sink.flush()
+    os.set_inheritable(lock_fd, False)
+    os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environ)

@@ -1,0 +1,81 @@
+"""A member with wrong data stops, stays down, and replaces itself only beside a healthy quorum."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster_faults.managed import MANAGED, exit_code, ids, wait_logged
+from tests.support.cluster_faults.timing import FAST
+from tests.support.durability.damage import checkpointed, zero_page_with
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.storage.fs.failures import STORAGE_EXIT_CODE
+from trouped.storage.fs.quarantine import Cause, Quarantine
+
+pytestmark = pytest.mark.e2e
+
+VALUE = b"the value to damage" * 50
+READ = pb.RangeRequest(key=b"k10")
+
+
+def fill_and_stop(cluster: Cluster, member: ClusterMember) -> Path:
+    for number in range(20):
+        cluster.client(member).put(b"k%d" % number, VALUE if number == 10 else b"x" * 900)
+    member.terminate()
+    return checkpointed(member.data_dir / "member" / "db")
+
+
+def test_damage_that_a_read_meets_keeps_the_member_down_until_repaired(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, flags=FAST) as cluster:
+        (member,) = cluster.members
+        path = fill_and_stop(cluster, member)
+        whole = path.read_bytes()
+        zero_page_with(path, VALUE)
+        member.start()
+
+        assert cluster.client(member).answer(READ, 5.0).message is None
+        assert exit_code(member) == STORAGE_EXIT_CODE
+        member.spawn()
+        assert exit_code(member) == STORAGE_EXIT_CODE
+        doctor = [Path(member.binary).with_name("troupectl"), "doctor", "--json"]
+        done = subprocess.run(
+            [*doctor, f"--data-dir={member.data_dir}"], capture_output=True, check=False
+        )
+        assert (done.returncode, b"is damaged" in done.stdout) == (1, True), done
+
+        path.write_bytes(whole)
+        (member.data_dir / "member" / "damaged").unlink()
+        member.start()
+        assert cluster.client(member).answer(READ, 30.0).message.kvs[0].value == VALUE
+
+
+@pytest.mark.long
+def test_a_damaged_member_replaces_itself_and_keeps_its_old_data(tmp_path: Path) -> None:
+    with Cluster(tmp_path, flags=MANAGED) as cluster:
+        member, before = cluster.members[0], ids(cluster)
+        path = fill_and_stop(cluster, member)
+        zero_page_with(path, VALUE)
+        member.start()
+
+        assert cluster.client(member).answer(READ, 5.0).message is None
+        wait_logged(cluster, member, "moved this member's data aside")
+
+        assert ids(cluster)[member.name] != before[member.name]
+        assert cluster.client(member).answer(READ, 30.0).message.kvs[0].value == VALUE
+        assert (member.data_dir / "member" / "set-aside-1" / "db" / path.name).exists()
+
+
+@pytest.mark.long
+def test_the_only_member_neither_moves_its_data_nor_founds_a_cluster(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
+        (member,) = cluster.members
+        path = fill_and_stop(cluster, member)
+        Quarantine(member.data_dir / "member", Cause.DIVERGED, "the hashes differ").write()
+        member.spawn()
+
+        assert exit_code(member) == STORAGE_EXIT_CODE
+        assert "cannot replace itself" in member.log
+        assert path.exists()
