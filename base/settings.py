@@ -330,6 +330,9 @@ class Settings(Generic[U]):
     )
 
     flag = section("Maintenance")
+    state_hash_check: bool = flag(
+        "true", "Compare state hashes with the peers all the time, and stop if this member differs."
+    )
     corrupt_check_time_seconds: Duration = flag(
         "0s", "Interval between corruption checks (0: disabled)."
     )

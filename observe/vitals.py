@@ -25,7 +25,7 @@ from trouped.observe.peek import ask_all
 
 ANSWER_SECONDS: Final = 1.0
 """Only a process that can run is awaited, so this matters only if it is short of CPU."""
-_LINK_FIELDS: Final = ("last_seen_seconds", "round_trip_min_us", "error")
+_LINK_FIELDS: Final = ("last_seen_seconds", "round_trip_min_us", "error", "state_hash")
 _BACKUP_FIELDS: Final = ("failure", "error", "waiting_for")
 _COMMANDS: Final = {"root": "vitals", "transport": "peers", "archiver": "stats"}
 

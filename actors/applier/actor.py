@@ -34,6 +34,8 @@ from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine, Outcome
 from trouped.kv.operations import operations_of
+from trouped.kv.state_hash import state_hash
+from trouped.policy.state_comparison import SAMPLE_INTERVAL
 from trouped.raft.conf_change import decode, next_conf_state
 from trouped.raft.state import EntryType
 from trouped.storage.archive.journal import JournaledStore
@@ -78,6 +80,7 @@ class Applier(Actor):
         self._shared = ApplierStateWriter(self.shm)
         self._publisher = Publisher(self, self._shared)
         self._memory = FreeMemory()
+        self._checks_state = context.config.state_hash_check
         self._slow_ns = int(context.config.warning_apply_duration_seconds * 1e9)
         self._operations_slot = self._block + Cell.OPERATIONS
 
@@ -178,6 +181,8 @@ class Applier(Actor):
         self._maintenance.report_wal_size(message.now)
         self._memory.tick(message.now)
         self._times.count()
+        if not self._store.row_sum.is_kept:  # the database was opened, and no entry has followed
+            self._sample_state()
         for slot, count in enumerate(self._machine.v2_counts, ApplierMetric.V2_COUNTS):
             self.metric(slot, count)
         self.metric(ApplierMetric.APPLIED_TERM, self._machine.applied_term)
@@ -204,6 +209,7 @@ class Applier(Actor):
         del self._waiting[: progress.applied_index - self._applied_index]
         self._applied_index = progress.applied_index
         self._publisher.committed(machine, ops, answers, rows)
+        self._sample_state()
         self._times.transactions.append((ops, self._counts.refused, executed_ns, took_ns))
         self._ops, self._counts.refused = [], b""
         if took_ns > self._slow_ns:
@@ -215,6 +221,8 @@ class Applier(Actor):
 
     def _execute(self, entries: list[Waiting], end_ns: float) -> dict[str, list[Outcome]]:
         """Execute entries in order, stopping early at the time `end_ns` or at LARGE_BYTES_MAX.
+
+        It also stops where all members sample their state hash.
 
         Returns the `batches` of the Applied message for each gateway that awaits results.
         """
@@ -231,12 +239,19 @@ class Applier(Actor):
             else:
                 failpoints.hit("beforeApplyOneConfChange")
                 self._execute_conf_change(index, term, kind, data)
-            if large_bytes > LARGE_BYTES_MAX or monotonic_ns() >= end_ns:
+            is_sampled = self._checks_state and index % SAMPLE_INTERVAL == 0
+            if is_sampled or large_bytes > LARGE_BYTES_MAX or monotonic_ns() >= end_ns:
                 self.note_progress()  # the next transaction follows in the same Flush
                 break
         if large_bytes > KEPT_AT_REST_BYTES:
             self._memory.use()
         return answers
+
+    def _sample_state(self) -> None:
+        """Publish the hash of the committed state, which the transport compares with the peers'."""
+        if self._checks_state and self._applied_index:
+            row_sum = self._store.row_sum.value(self.note_progress)
+            self._shared.add_sample(self._applied_index, state_hash(self._machine, row_sum))
 
     def _execute_conf_change(self, index: int, term: int, kind: int, data: bytes) -> None:
         change = decode(kind, data)
@@ -325,6 +340,7 @@ class Applier(Actor):
         failpoints.hit("applyAfterOpenSnapshot")
         self._store.abandon()
         self._store = store
+        self._shared.clear_samples()
         self._load_machine()
         self.metric(ApplierMetric.INSTALLING, 0)
         self.count(ApplierMetric.INSTALLS)

@@ -35,12 +35,14 @@ from trouped.kv.batch import Caller, Op
 from trouped.kv.cluster import Kind, Member
 from trouped.kv.errors import (
     AUTH_OLD_REVISION,
+    CORRUPT,
     NO_SPACE,
     REQUEST_TOO_MANY_REQUESTS,
     Code,
     EtcdError,
     Status,
 )
+from trouped.kv.operations import Operation
 from trouped.kv.quota import TAKES_SPACE
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
@@ -60,6 +62,7 @@ NEEDS_CALLER: Final = {Op.AUTH} | {
     op for op, rpc in BY_OP.items() if rpc.access in (Access.USER, Access.KEYS)
 }
 """The operations for which the state machine needs to know the authenticated user."""
+READS_KEYS: Final = Operation.RANGE | Operation.TXN | Operation.LEASE_TIME_TO_LIVE
 UNREAD: Final = (
     "trouped: request was applied, but its response was dropped "
     "because the client has too many unread responses"
@@ -124,6 +127,7 @@ class LocalDispatcher:
         self._no_space = False
         self._overloaded = False
         self._log_stalled = False
+        self._disputed = status.is_disputed
         with reader.view() as view:
             self.guard.refresh(view)
 
@@ -169,6 +173,7 @@ class LocalDispatcher:
         self._no_space = self._status.no_space
         self._overloaded = self._is_overloaded()
         self._log_stalled = self._status.is_log_stalled(time.monotonic_ns())
+        self._disputed = self._status.is_disputed
 
     def _is_overloaded(self) -> bool:
         return self._status.committed_index - self._status.applied_index > UNAPPLIED_MAX
@@ -232,8 +237,11 @@ class LocalDispatcher:
 
         The sole voter of a cluster skips ReadIndex, because its own database is always current. It
         does not skip it while its Raft log is stalled: it then behaves like a member that has lost
-        its quorum.
+        its quorum. A member whose data is disputed serves no keys, but can still be administered.
         """
+        if self._disputed and isinstance(call, Call) and call.method.operation & READS_KEYS:
+            call.fail(CORRUPT)
+            return
         reads = self.reads
         if serializable:
             reads.has_serializable_clients = True

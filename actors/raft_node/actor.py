@@ -287,6 +287,8 @@ class RaftNode(Actor):
             self.actor_inbox.wake_at(campaign_at)
 
     def _send_snapshot(self, request: SendSnapshot) -> bool:
+        if self._transport.doubted:  # see actors/transport/state_check.py
+            return False
         return self.links.is_open("snapshotter") and self.send("snapshotter", request)
 
     @handles(SnapshotStatus)

@@ -8,8 +8,14 @@ alone.
 
 from __future__ import annotations
 
+from typing import Final
+
 from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
+from trouped.policy.state_comparison import LEVELS, Sample, level
 from trouped.transport.shm.table import Cell
+
+SAMPLE_ROWS: Final = range(Cell.SHARED + 32, Cell.SHARED + 32 + LEVELS)
+_HALF: Final = 0xFFFFFFFF
 
 
 class ApplierState(SharedState):
@@ -131,6 +137,28 @@ class ApplierState(SharedState):
     The applier sets the value to 0 once the reset has succeeded.
     """
 
+    def samples(self) -> list[Sample]:
+        """Return the newest sample of the state hash at each level, for the transport's pings.
+
+        Each slot holds a hash and the lower half of its index, so it needs no memory ordering. The
+        upper half is the one that brings the index closest to the applied index.
+        """
+        lowest = max(0, self.applied_index - _HALF // 2)
+        return [
+            Sample(lowest + ((value >> 32) - lowest & _HALF), value & _HALF)
+            for value in self.cells[SAMPLE_ROWS.start : SAMPLE_ROWS.stop]
+            if value
+        ]
+
 
 class ApplierStateWriter(ApplierState, Writer):
     """Writable view of the applier's shared-memory values. Only the applier may create one."""
+
+    def add_sample(self, index: int, state_hash: int) -> None:
+        """Publish the state hash at an applied index."""
+        self.cells[SAMPLE_ROWS[level(index)]] = (index & _HALF) << 32 | state_hash
+
+    def clear_samples(self) -> None:
+        """Withdraw the samples of a database that has been replaced."""
+        for cell in SAMPLE_ROWS:
+            self.cells[cell] = 0

@@ -173,6 +173,11 @@ class SharedMemberStatus:
         return is_overdue and not is_stopped(process.pid)
 
     @property
+    def is_disputed(self) -> bool:
+        """Whether the member's data differs from a peer's, and may be the wrong one."""
+        return bool(self.transport.disputed)
+
+    @property
     def no_space(self) -> bool:
         """Whether the member is out of disk space.
 

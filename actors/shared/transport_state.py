@@ -78,6 +78,24 @@ class TransportState(SharedState):
     mean that some member's release is unknown.
     """
 
+    doubted = Slot(
+        Cell.SHARED + 6,
+        readers="raft node",
+        ordering=Ordering.NONE,
+        if_stale="It lags no more than the peers' own reports, which arrive over the network.",
+        why_shared="Must be readable while the writer is down or frozen.",
+    )
+    """1 while this member's state differs from a voter's, and no majority has confirmed it."""
+
+    disputed = Slot(
+        Cell.SHARED + 7,
+        readers="gateways",
+        ordering=Ordering.NONE,
+        if_stale="Reads are refused, or served again, one tick later.",
+        why_shared="Gateways have no stream from the transport.",
+    )
+    """1 once `doubted` has lasted for the grace period."""
+
     def peers(self) -> list[PeerStatus]:
         """Return the status of each peer.
 

@@ -6,11 +6,11 @@ Receives  PeerMessages from the raft node, the snapshotter, the lessor and the c
 Sends     PeerReceived to those four actors, one per batch and actor. PeerLinks to the raft node,
           naming the peers that have missed messages (at most once a tick) or are gone. PeerPlaces
           to the raft node, with the addresses for direct connections. ProposeChange to the raft
-          node, for --manage-members (joins.py).
+          node, for --manage-members (joins.py), and Propose for a CORRUPT alarm (state_check.py).
 Answers   debug queries from peers, and relays those of local processes (debug_service.py).
 Crashes   on any other message, on an address that it cannot bind, and on unreadable keys. Links
           recover within milliseconds, because the supervisor holds the listening socket and Raft
-          retries. It stops the member if the peers show that the data directory is the wrong one.
+          retries. It stops the member if the peers show that its data is wrong.
 
 The member and cluster ids come from the raft node's shared memory, and the member list from the
 database. Until both are available, nothing is dialled and outgoing payloads are dropped. A joining
@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -52,6 +53,7 @@ from trouped.actors.shared.transport_state import PeerStatus, TransportStateWrit
 from trouped.actors.transport import link_faults
 from trouped.actors.transport.debug_service import DebugService
 from trouped.actors.transport.joins import Joins
+from trouped.actors.transport.state_check import StateCheck
 from trouped.base.records import replaced
 from trouped.storage.db.database import exists
 from trouped.storage.fs.failures import LostDataError
@@ -117,6 +119,7 @@ class Transport(Actor):
         self._reader: Reader | None = None
         self._peers: Peers | None = None
         self._joins: Joins | None = None
+        self._state_check: StateCheck | None = None
         self._debug_relay: DebugRelay | None = None
         self._tls: PeerTls | None = None
         self._markers = {one for one in (NO_FALLBACK, TLS_ONLY) if is_marked(context.data_dir, one)}
@@ -271,6 +274,8 @@ class Transport(Actor):
         if self._peers is None:
             return
         self._peers.applied_index = self._applier.applied_index
+        if self._state_check is not None:
+            self._check_state(self._state_check, self._peers, now)
         self._peers.tick(now)
         if self._joins is not None:
             self._joins.tick(now)
@@ -284,6 +289,14 @@ class Transport(Actor):
         self._publish()
         self._was_settled = self._peers.is_settled
         self.actor_inbox.wake_at(self._peers.next_round)
+
+    def _check_state(self, check: StateCheck, peers: Peers, now: float) -> None:
+        reports = {member: link.state_report for member, link in peers.links.items()}
+        peers.state_report = check.exchange(reports, now)
+        if check.is_outvoted:  # a last ping gives the peers the evidence, so that they can name it
+            peers.next_round = now
+            peers.tick(now)
+        check.act(now)
 
     def _log_unhealthy(self) -> None:
         """Log the excluded peers, and those that do not answer pings (as etcd's prober does)."""
@@ -315,7 +328,7 @@ class Transport(Actor):
             with self._reader.view() as view:
                 index, past = view.applied_index, view.past()
                 version, release = view.cluster_version(), view.release()
-                migration = view.migration()
+                migration, alarms = view.migration(), view.alarms()
                 members = [
                     PeerMember(
                         member.id,
@@ -329,6 +342,9 @@ class Transport(Actor):
                 ]
             if self._peers is None and (members or has_join_info(self.context.data_dir)):
                 self._start(members)
+            if self._state_check is not None:
+                voters = [member.id for member in members if not member.is_learner]
+                self._state_check.set_cluster(voters, alarms)
             if self._peers is not None:
                 unknown_peers = self._accepted_unknown_peers(members, past.removed, now)
                 self._peers.cluster_version = pack_version(version) if version else 0
@@ -420,6 +436,9 @@ class Transport(Actor):
             assert self._reader is not None
             self._joins = Joins(self, self._peers, self._reader, join_info)
             self._peers.answer_join = self._joins.answer
+            if config.state_hash_check:
+                propose = partial(self.send, "raft-node")
+                self._state_check = StateCheck(member_id, self.shm, self._timing, propose, self.log)
 
     def _settings(
         self, member_id: int, cluster_id: int, descriptors: tuple[int, ...]
@@ -533,6 +552,8 @@ class Transport(Actor):
             direct = self._direct.of(int(peer["id"], 16))
             for name in ("sent_bytes", "received_bytes", "dropped", "failures"):
                 peer[name] += direct[DirectMetric[name.upper()]]
+            if self._state_check is not None:
+                peer["state_hash"] = self._state_check.describe(int(peer["id"], 16))
             peer["direct"] = {
                 "outbound": direct[DirectMetric.OUTBOUND],
                 "inbound": direct[DirectMetric.INBOUND],

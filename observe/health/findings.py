@@ -27,6 +27,7 @@ class Kind(Enum):
     """
 
     NO_ANSWER = "no-answer", "operate/troubleshooting.md#symptoms"
+    DATA_DIFFERS = "data-differs", "operate/maintenance.md#when-members-differ"
     CORRUPT = "corrupt", "operate/maintenance.md#corruption-checks"
     NO_QUORUM = "no-quorum", "operate/clustering.md#recovering-from-a-lost-quorum"
     DISK_FULL = "disk-full", "operate/maintenance.md#running-out-of-space"

@@ -58,6 +58,10 @@ class Member:
         details = self.vitals.get("links", {})
         return {peer["id"]: peer | details.get(peer["id"], {}) for peer in self.figures["peers"]}
 
+    def comparison_with(self, peer: Member) -> dict[str, int]:
+        """Return what the member knows about a peer's state hash; empty if it does not compare."""
+        return self.links.get(peer.id, {}).get("state_hash") or {}
+
 
 class Cluster:
     """All members, and what only several of them can tell."""
@@ -88,6 +92,11 @@ class Cluster:
         return not member.problem or any(
             other.links.get(member.id, {}).get("state") == "active" for other in self.answering
         )
+
+    def outvoted_at(self, member: Member) -> int:
+        """Return an index at which a peer saw a member's data differ from a majority's, or 0."""
+        seen = [other.comparison_with(member).get("outvoted_at", 0) for other in self.answering]
+        return max(seen, default=0)
 
     def is_raft_heard(self, member: Member) -> bool:
         """Return whether another member has just heard from a member's raft node."""

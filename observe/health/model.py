@@ -6,7 +6,15 @@ from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
-from trouped.observe.health import clients, configuration, consensus, network, processes, storage
+from trouped.observe.health import (
+    clients,
+    configuration,
+    consensus,
+    divergence,
+    network,
+    processes,
+    storage,
+)
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member
 from trouped.observe.units import counted
@@ -17,7 +25,7 @@ OK: Final = "ok"
 def diagnose(cluster: Cluster) -> list[Finding]:
     """Return what is wrong with a cluster, the most important finding first."""
     found = [finding for member in cluster.answering for finding in diagnose_member(member)]
-    for rules in (storage, network, clients, configuration):
+    for rules in (divergence, storage, network, clients, configuration):
         found += rules.check_cluster(cluster)
     found += list(consensus.check_cluster(cluster, found))
     return sorted(found, key=attrgetter("rank"))

@@ -23,7 +23,7 @@ _CHECK_NETWORK: Final = "Check the firewalls, routes and peer certificates betwe
 def check_cluster(cluster: Cluster) -> Iterator[Finding]:
     """Yield the findings about missing members, links and clocks."""
     for member in cluster.members:
-        if member.problem:
+        if member.problem and not cluster.outvoted_at(member):  # divergence.py reports that
             yield from _missing(cluster, member)
     alive = [member for member in cluster.members if cluster.is_alive(member)]
     steady = [member for member in alive if not (member.is_starting or member.is_stopping)]

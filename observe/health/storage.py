@@ -63,6 +63,9 @@ def _corrupt(member: Member | None, member_id: str) -> Finding:
     if member:
         cause = f"the CORRUPT alarm of {member.name} is raised, which means that its data differs"
         remedy = f"Replace {member.name}, then run `etcdctl alarm disarm`."
+    elif member_id == "0":
+        cause = "a CORRUPT alarm was raised when members differed, and no majority could decide"
+        remedy = "Once the member with the wrong data is gone, run `etcdctl alarm disarm`."
     else:
         cause = f"a CORRUPT alarm is raised for {member_id}, which is not a member"
         remedy = (

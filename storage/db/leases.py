@@ -16,6 +16,7 @@ import apsw
 
 from trouped.kv.store import Lease
 from trouped.storage.db.queries import Queries
+from trouped.storage.db.row_sum import LEASES, RowSum
 from trouped.storage.read.reopening_reader import ReopeningReader
 
 _ALL: Final = "SELECT id, ttl, remaining_ttl, granted_index FROM leases"
@@ -70,7 +71,11 @@ def load_leased_keys(queries: Queries) -> list[bytes]:
 class LeaseTable(Queries):
     """Implements the lease methods of kv.store.Store."""
 
-    __slots__ = ()
+    __slots__ = ("row_sum",)
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        super().__init__(connection)
+        self.row_sum = RowSum(self.execute)
 
     def lease(self, lease_id: int) -> Lease | None:
         """Implement `Store.lease`."""
@@ -86,13 +91,16 @@ class LeaseTable(Queries):
 
     def save_lease(self, lease: Lease) -> None:
         """Implement `Store.save_lease`."""
+        self.row_sum.subtract(LEASES, "id = ?", lease.id)
         self.execute(
             "INSERT OR REPLACE INTO leases VALUES (?, ?, ?, ?)",
             (lease.id, lease.ttl, lease.remaining_ttl, lease.granted_index),
         )
+        self.row_sum.add(LEASES, "id = ?", lease.id)
 
     def delete_lease(self, lease_id: int) -> None:
         """Implement `Store.delete_lease`."""
+        self.row_sum.subtract(LEASES, "id = ?", lease_id)
         self.execute("DELETE FROM leases WHERE id = ?", (lease_id,))
 
 

@@ -24,6 +24,7 @@ from trouped.raft.state import ConfState
 from trouped.storage.db.bulk_insert import BulkInsert
 from trouped.storage.db.database import BUSY_MILLISECONDS, sqlite_wal_bytes
 from trouped.storage.db.queries import Queries
+from trouped.storage.db.row_sum import USERS_AND_ROLES
 from trouped.storage.db.schema import BLANKS, V2_EXISTS, signed, unsigned
 from trouped.storage.db.sessions import SessionTable
 from trouped.storage.fs.failures import DISK_ERRORS, is_disk_full
@@ -103,6 +104,7 @@ class SqliteStore(SessionTable):
 
     def rollback(self) -> None:
         """Roll back the transaction, unless an error has already done so."""
+        self.row_sum.is_kept = False
         if self._connection.in_transaction:
             self.execute("ROLLBACK")
 
@@ -314,10 +316,13 @@ class SqliteStore(SessionTable):
 
     def save_auth(self, name: str, value: bytes) -> None:
         """Implement `AuthRows.save_auth`."""
+        self.row_sum.subtract(USERS_AND_ROLES, "name = ?", name)
         self.set_meta(name, value)
+        self.row_sum.add(USERS_AND_ROLES, "name = ?", name)
 
     def delete_auth(self, name: str) -> None:
         """Implement `AuthRows.delete_auth`."""
+        self.row_sum.subtract(USERS_AND_ROLES, "name = ?", name)
         self.execute("DELETE FROM meta WHERE name = ?", (name,))
 
     def save_auth_state(self, packed: int) -> None:

@@ -20,6 +20,7 @@ import msgpack
 from trouped.kv.v2.node import NEVER, Node
 from trouped.kv.v2.rows import CHILDREN_BYTES_MAX, EVENTS_KEPT, FIRST_INDEX
 from trouped.storage.db.queries import Queries
+from trouped.storage.db.row_sum import NODES, RowSum, node_checksum
 from trouped.storage.db.schema import V2_EXISTS
 
 TABLES: Final = f"""
@@ -98,6 +99,7 @@ class SqlWriter(Protocol):
 
     execute: Callable[..., Any]
     executemany: Callable[..., Any]
+    row_sum: RowSum
 
 
 class TreeReads:
@@ -262,11 +264,12 @@ class TreeRows(TreeReads):
     Invariant: every node in `_nodes`, the write buffer, is also in `_known`.
     """
 
-    __slots__ = ("_event_bytes", "_events", "_heads", "_nodes", "_write")
+    __slots__ = ("_event_bytes", "_events", "_heads", "_nodes", "_sum", "_write")
 
     def __init__(self, writer: SqlWriter) -> None:
         super().__init__(writer)
         self._write = writer.executemany
+        self._sum = writer.row_sum
         self._nodes: dict[bytes, Node] = {}
         self._heads: list[tuple[bytes, int, int]] = []
         self._events: list[bytes] = []
@@ -312,6 +315,8 @@ class TreeRows(TreeReads):
 
     def put(self, node: Node) -> None:
         """Implement `Rows.put`."""
+        if self._sum.is_kept:
+            self._sum.total += _checksum(node) - _checksum(self.node(node.path))
         self._nodes[node.path] = self._known[node.path] = node
 
     def _write_nodes(self) -> None:
@@ -331,11 +336,15 @@ class TreeRows(TreeReads):
         """Implement `Rows.remove`."""
         self._forget()
         parent, _, name = node.path.rpartition(b"/")
-        self._execute("DELETE FROM v2_node WHERE parent = ? AND name = ?", (parent, name))
+        self._delete("parent = ? AND name = ?", parent, name)
         if node.is_dir:
-            self._execute("DELETE FROM v2_node WHERE parent = ?", (node.path,))
+            self._delete("parent = ?", node.path)
             bounds = node.path + b"/", node.path + b"0"  # "0" follows "/" in ASCII
-            self._execute("DELETE FROM v2_node WHERE parent >= ? AND parent < ?", bounds)
+            self._delete("parent >= ? AND parent < ?", *bounds)
+
+    def _delete(self, condition: str, *bindings: bytes) -> None:
+        self._sum.subtract(NODES, condition, *bindings)
+        self._execute(f"DELETE FROM v2_node WHERE {condition}", bindings)
 
     def next_expiry(self) -> tuple[int, bytes] | None:
         """Implement `Rows.next_expiry`."""
@@ -352,6 +361,14 @@ class TreeRows(TreeReads):
         self._event_bytes += len(data)
         if self._event_bytes > BUFFER_BYTES_MAX:
             self._write_events(index)
+
+
+def _checksum(node: Node | None) -> int:
+    if node is None:
+        return 0
+    return node_checksum(
+        node.path, node.is_dir, node.value, node.created, node.modified, node.expires
+    )
 
 
 def _row(node: Node) -> tuple[Any, ...]:

@@ -30,6 +30,7 @@ from trouped.kv.identity import member_id
 from trouped.kv.store import Result
 from trouped.kv.version import CLUSTER_VERSION, RELEASE
 from trouped.raft.conf_change import ConfChange, ConfChangeType, next_conf_state
+from trouped.storage.db.row_sum import RowSum
 
 SESSION: Final = (1 << 64) - 1
 MEMBER_ID: Final = 1
@@ -48,7 +49,7 @@ class Replica(Backend):
 
     def __init__(self, folder: Path) -> None:
         status = SimpleNamespace(
-            **dict.fromkeys(("is_learner", "no_space", "auth_enabled"), False),
+            **dict.fromkeys(("is_learner", "is_disputed", "no_space", "auth_enabled"), False),
             **dict.fromkeys(("term", "committed_index", "revision", "cluster_id"), 1),
             **dict.fromkeys(("db_bytes", "db_in_use_bytes", "quota_bytes"), 1),
             **dict.fromkeys(("leader", "member_id"), MEMBER_ID),
@@ -76,6 +77,11 @@ class Replica(Backend):
         (applied,), (expected,) = self.database.entries(entry), self.model.entries(entry)
         assert applied == expected, "the replicas gave different results"
         assert self.database.machine.hash == self.model.machine.hash, "the replicas diverged"
+        store = self.database.store
+        kept, recomputed = (
+            one.value(lambda: None) for one in (store.row_sum, RowSum(store.execute))
+        )
+        assert kept == recomputed, "a restart would change the state hash"
         return applied.results
 
     def move_mark(self) -> None:

@@ -5,8 +5,7 @@ as text and as one line of JSON.
 
 `--seeds A..B` requires all of them. The exit status is 1 if any seed failed, if time ran out before
 the last one, or if a long run did not reach every coverage point in POINTS. `--seeds A..` runs as
-many seeds as the time allows. `--manage-members` simulates members that lose their disks, and
-`--mistakes` adds a second cluster and the mistakes of operators.
+many seeds as the time allows. The flags in MODES add other kinds of fault.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from math import inf
 from threading import Semaphore
 from typing import Any, Final
 
-from tests.sim import mistakes
+from tests.sim import mistakes, wrong_data
 from tests.sim.cluster import Cluster, Report, run_seed
 from tests.sim.replacement import Replacing
 
@@ -60,14 +59,24 @@ POINTS: Final = (
     "snapshot received",
     "snapshot recorded",
     "snapshot sent",
+    "state hashes compared",
     "torn tail cut off",
     "write torn by a power loss",
 )
 """The coverage points that a long run must reach."""
 LONG_RUN: Final = 1000
 """A run with at least this many seeds must reach every coverage point."""
-COVERAGE: Final = {Cluster: (POINTS, LONG_RUN), mistakes.Mistakes: (mistakes.POINTS, 200)}
+COVERAGE: Final = {
+    Cluster: (POINTS, LONG_RUN),
+    mistakes.Mistakes: (mistakes.POINTS, 200),
+    wrong_data.WrongData: (wrong_data.POINTS, 100),
+}
 """The coverage points of each kind of cluster, and the number of seeds that must reach them."""
+MODES: Final = {
+    Replacing: ("--manage-members", "also lose disks"),
+    mistakes.Mistakes: ("--mistakes", "also make operators' mistakes"),
+    wrong_data.WrongData: ("--wrong-data", "damage one member, or let it compute a wrong result"),
+}
 
 
 def _numbers(text: str) -> range | count[int]:
@@ -107,11 +116,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--seeds", type=_numbers, default=range(2000), help="A..B, B excluded; A..")
     parser.add_argument("--minutes", type=float, default=10.0, help="a bound")
     parser.add_argument("--jobs", type=int, default=1, help="processes")
-    parser.add_argument("--manage-members", action="store_true", help="also lose disks")
-    parser.add_argument("--mistakes", action="store_true", help="also make operators' mistakes")
+    for kind, (flag, text) in MODES.items():
+        parser.add_argument(flag, dest="make", action="store_const", const=kind, help=text)
     options = parser.parse_args(arguments)
-    make = Replacing if options.manage_members else Cluster
-    make = mistakes.Mistakes if options.mistakes else make
+    make = options.make or Cluster
     if options.seed is not None:
         report = run_seed(options.seed, tracing=True, make=make)
         _print("\n".join(report.log))
@@ -129,8 +137,7 @@ def _many(seeds: range | count[int], minutes: float, jobs: int, make: type[Clust
         if report.error:
             again = f"make sim SEED={report.seed}"
             if make is not Cluster:
-                mode = "--manage-members" if make is Replacing else "--mistakes"
-                again = f"python -m tests.sim {mode} --seed {report.seed}"
+                again = f"python -m tests.sim {MODES[make][0]} --seed {report.seed}"
             _print(f"seed {report.seed} failed: {report.error}\n{again}")
         reports.append(report)
     points, long_run = COVERAGE.get(make, (POINTS, inf))

@@ -24,6 +24,7 @@ from tests.sim.nemesis import Nemesis
 from tests.sim.network import Network
 from tests.sim.node import SimRaftNode
 from tests.sim.process import installed, set_sizes
+from tests.sim.state_checks import StateChecks
 from tests.sim.world import World
 from trouped.actors.applier.actor import Applier
 from trouped.actors.messages import PeerLinks
@@ -106,6 +107,7 @@ class Cluster:
             self.add_member(id_, founders)
         self.clients = [Client(self, number) for number in range(1, CLIENTS + 1)]
         self.nemesis = Nemesis(self)
+        self.state_checks = StateChecks(self)
         self._final = False
 
     def initial_member(self, id_: int) -> MemberFacts:
@@ -124,6 +126,10 @@ class Cluster:
         for other in self.members.values():
             if other is not member and self.world.often(0.7):
                 other.processes["raft-node"].deliver(PeerLinks([], [member.id]))
+
+    def doubted(self, member: Member) -> None:
+        """Handle a member whose state hash differs from a peer's."""
+        require(False, f"false alarm: {member} doubts its state")
 
     def leader(self) -> Member | None:
         """Return the member that leads the highest term, if any does."""

@@ -11,6 +11,7 @@ import copy
 import dataclasses
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from types import SimpleNamespace
 from typing import Any
 
 from tests.sim.world import World
@@ -32,6 +33,8 @@ class SimStore(MemoryStore):
         self.on_rows: Callable[[list[HistoryRow]], None] = lambda rows: None
         self.on_commit: Callable[[str], None] = lambda operation: None
         self._written: list[HistoryRow] = []
+        # Simulated clients have no leases, users or v2 keys.
+        self.row_sum = SimpleNamespace(is_kept=False, value=lambda note_progress: 0)
 
     @property
     def committed(self) -> _Data:

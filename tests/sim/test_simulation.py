@@ -18,8 +18,10 @@ from tests.sim.stalls import (
     LeaderStalls,
     LosesAcknowledgements,
 )
+from tests.sim.wrong_data import WrongData
 from tests.support import effort
 from tests.support.seeds import some
+from trouped.actors.transport.state_check import StateCheck
 
 pytestmark = pytest.mark.thorough
 
@@ -192,6 +194,15 @@ def test_the_mistakes_of_operators_lose_nothing(make: type[Cluster], point: str)
         if report.points[point]:
             return
     pytest.fail(f"no seed reached the point: {point}")
+
+
+def test_wrong_data_is_served_for_long_only_without_the_check() -> None:
+    reports = (run_seed(seed, make=WrongData) for seed in range(100))
+    report = next(one for one in reports if one.error or one.points["wrong read served"])
+    assert not report.error, f"seed {report.seed}: {report.error}"
+
+    with planted([(StateCheck, "act", lambda check, now: None)]):
+        assert "wrong reads go on" in run_seed(report.seed, make=WrongData).error
 
 
 def caught_at(mutant: Callable[[], list[Change]], seeds: Iterable[int]) -> int | None:

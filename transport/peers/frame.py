@@ -44,7 +44,8 @@ CONNECTION_OF_LANE: Final = dict.fromkeys((0, 3, 4, INTRODUCE, PING, PONG), 0) |
 ASK is absent because it does not belong to a link: every sender gets the same reply.
 """
 _LENGTH_BYTES: Final = 4
-_PROBE: Final = struct.Struct("<QIIIQIIIII")
+NO_STATE_REPORT: Final = bytes(192)
+_PROBE: Final = struct.Struct(f"<QIIIQIIIII{len(NO_STATE_REPORT)}s")
 _PROBE_BYTES_MIN: Final = 16  # the fields before `membership_status`
 
 
@@ -101,7 +102,8 @@ class Probe(NamedTuple):
     The other fields describe the sender. `version` and `cluster_version` are packed by
     `pack_version`. `release` is the number of its trouped release (kv.version). `takes_direct` is 1
     if its raft node accepts direct connections (tcp/connection.py). `tls_only` is 1 if it listens
-    only with TLS. `takes_debug` is 1 if it accepts the DEBUG lane.
+    only with TLS. `takes_debug` is 1 if it accepts the DEBUG lane. `state_report` has samples of
+    its state hash (actors/transport/state_check.py), padded with zeros.
 
     In a notice of removal, `has_successor` is 1 if another member now has the receiver's peer URL.
     """
@@ -116,6 +118,7 @@ class Probe(NamedTuple):
     tls_only: int = 0
     takes_debug: int = 0
     has_successor: int = 0
+    state_report: bytes = NO_STATE_REPORT
 
     def encode(self) -> bytes:
         """Serialise the probe."""

@@ -120,6 +120,8 @@ class Peers:
         self.cluster_version = 0
         self.applied_index = 0
         """This member's applied index, which pings report to its peers."""
+        self.state_report = b""
+        """The samples of this member's state hash, which pings carry too."""
         self.older_releases_from: float = 0
         """The applied index below which a peer of release 0.1 or 0.2 `is_excluded`."""
         self.membership_status = MembershipStatus.UNKNOWN
@@ -572,6 +574,7 @@ class Peers:
             int(self.settings.run_dir is not None),
             int(self.settings.tls is not None and not self.settings.descriptors),
             takes_debug=1,
+            state_report=self.state_report,
         ).encode()
         self._send_control(link, lane, body, now)
 
@@ -596,7 +599,7 @@ class Peers:
             link.version, link.cluster_version = probe.version, probe.cluster_version
             link.applied_index, link.release = probe.applied_index, probe.release
             link.takes_direct, link.tls_only = bool(probe.takes_direct), bool(probe.tls_only)
-            link.takes_debug = bool(probe.takes_debug)
+            link.takes_debug, link.state_report = bool(probe.takes_debug), probe.state_report
             if lane == PING:
                 self._probe(link, PONG, probe.sent_ns, now)
             else:

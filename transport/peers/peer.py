@@ -128,6 +128,7 @@ class Link:
         The key is needed while the peer has not published its name, by which keys are looked up.
         """
         self.applied_index = 0
+        self.state_report = b""
         self.received_bytes = 0
         self.dropped = 0
         self.failures = 0

@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from tests.support.contained_exceptions import new_reports
+from tests.support.forbidden_log_lines import new_reports
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.containment import INTERNAL_ERROR
 from trouped.pytest_trouped.client import Client

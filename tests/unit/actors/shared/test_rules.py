@@ -16,7 +16,7 @@ import pytest
 from tests.support.actors.shm import make_shm
 from trouped.actors.messages import Vacuuming
 from trouped.actors.metrics import layout
-from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.applier_state import SAMPLE_ROWS, ApplierState
 from trouped.actors.shared.archiver_state import ArchiverState
 from trouped.actors.shared.compactor_state import CompactorState, CompactorStateWriter
 from trouped.actors.shared.gateway_state import GatewayState
@@ -35,7 +35,11 @@ from trouped.transport.shm.table import BLOCK_SLOTS, METRIC_SLOTS, Cell
 
 ROOT = Path(__file__).resolve().parents[4]
 STATES = (RaftState, ApplierState, GatewayState, TransportState, CompactorState, ArchiverState)
-TABLES: dict[type[SharedState], range] = {RaftState: HEARD_ROWS, TransportState: PEER_ROWS}
+TABLES: dict[type[SharedState], range] = {
+    RaftState: HEARD_ROWS,
+    TransportState: PEER_ROWS,
+    ApplierState: SAMPLE_ROWS,
+}
 OWNERS = {
     "Raft": ("actors/raft_node/", "actors/runtime/disk_reserve.py"),
     "Direct": ("actors/raft_node/",),

@@ -1,6 +1,8 @@
-"""A pytest plugin that fails a test when a server contained an unexpected exception during it.
+"""A pytest plugin that fails a test when a server contained an exception, or members differed.
 
 Containment keeps a defect from crashing a gateway or proxy; it must not keep it from being noticed.
+And every test with a cluster also shows that the state hashes raise no false alarm.
+
 Every `*.log` file that a test opens for writing is searched after each test and its teardown. The
 first exception of a process is always logged, whatever the rate limit. Code in the test's own
 process needs no check, since nothing is contained there (net/containment.py).
@@ -17,7 +19,8 @@ import pytest
 
 from trouped.net.containment import LOG_MESSAGE
 
-MARK: Final = "provokes_exception"
+FORBIDDEN: Final = {"provokes_exception": LOG_MESSAGE, "provokes_divergence": "data differs from"}
+"""Each text, by the mark of the tests that may cause it."""
 _searched_bytes: dict[str, int] = {}
 
 
@@ -30,7 +33,7 @@ sys.addaudithook(_note_log)
 
 
 def new_reports() -> list[str]:
-    """Return the log lines about contained exceptions that were written since the last call."""
+    """Return the forbidden log lines that were written since the last call."""
     found = []
     for path, offset in list(_searched_bytes.items()):
         if not os.path.isfile(path):
@@ -40,9 +43,10 @@ def new_reports() -> list[str]:
             log.seek(offset)
             text = log.read().rpartition(b"\n")[0]
         _searched_bytes[path] = offset + len(text)
-        if LOG_MESSAGE.encode() in text:
-            lines = text.decode(errors="replace").splitlines()
-            found += [f"{path}: {line}" for line in lines if LOG_MESSAGE in line]
+        for forbidden in FORBIDDEN.values():
+            if forbidden.encode() in text:
+                lines = text.decode(errors="replace").splitlines()
+                found += [f"{path}: {line}" for line in lines if forbidden in line]
     return found
 
 
@@ -50,13 +54,14 @@ def _check(item: pytest.Item) -> Generator[None, object, object]:
     try:
         return (yield)
     finally:
-        reports = new_reports()
-        if reports and item.get_closest_marker(MARK) is None:
+        allowed = [text for mark, text in FORBIDDEN.items() if item.get_closest_marker(mark)]
+        if reports := [line for line in new_reports() if not any(one in line for one in allowed)]:
             pytest.fail("\n".join(reports).replace("\\n", "\n"), pytrace=False)
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", f"{MARK}: makes a server contain an exception on purpose")
+    for mark, text in FORBIDDEN.items():
+        config.addinivalue_line("markers", f"{mark}: makes a server log `{text}` on purpose")
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,0 +1,128 @@
+"""Compares this member's state with its peers', using the hashes that pings carry.
+
+The applier publishes samples of its state hash in shared memory, and policy/state_comparison.py
+judges them. An outvoted member stops for good. A disputed one raises the CORRUPT alarm, which stops
+writes, and has its gateways refuse reads. A member in doubt sends no snapshots, because a copy of
+its data would count as a second witness.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from struct import Struct
+from typing import Any, Final
+
+from trouped.actors.messages import Propose
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.transport_state import TransportStateWriter
+from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType
+from trouped.kv.batch import Op, encode_batch
+from trouped.policy.state_comparison import Sample, StateComparison, Verdict
+from trouped.storage.fs.failures import DivergedError
+from trouped.transport.local.log import Logger
+from trouped.transport.peers.timing import PING_HEARTBEATS, Timing
+from trouped.transport.shm.table import SharedTable
+
+GRACE_PINGS: Final = 4
+"""For how many rounds of pings two members that differ wait for a majority to decide."""
+UNKNOWN_MEMBER: Final = 0
+"""As in etcd, the member of a CORRUPT alarm that can blame no member in particular."""
+_SAMPLE: Final = Struct("<QI")
+
+
+class StateCheck:
+    """Exchanges samples as opaque *reports*, and acts on the verdict."""
+
+    def __init__(
+        self,
+        own_id: int,
+        shm: SharedTable,
+        timing: Timing,
+        propose: Callable[[Propose], object],
+        log: Logger,
+    ) -> None:
+        self._own_id = own_id
+        self._applier = ApplierState(shm)
+        self._shared = TransportStateWriter(shm)
+        self._propose = propose
+        self._log = log
+        self._grace_seconds = GRACE_PINGS * PING_HEARTBEATS * timing.unit_ms / 1000
+        self._comparison = StateComparison(own_id, self._grace_seconds)
+        self._reports: dict[int, bytes] = {}
+        self._named: set[int] = set()
+        self._has_alarm = False
+        self._next_alarm = 0.0
+
+    def set_cluster(self, voters: Iterable[int], alarms: Iterable[tuple[int, int]]) -> None:
+        """Take the voters and the alarms that the database lists."""
+        self._comparison.voters = frozenset(voters)
+        self._has_alarm = (UNKNOWN_MEMBER, AlarmType.CORRUPT) in alarms
+
+    def exchange(self, reports: Mapping[int, bytes], now: float) -> bytes:
+        """Take each peer's latest report, and return this member's."""
+        own = b"".join(_SAMPLE.pack(*sample) for sample in self._applier.samples())
+        reports = {**reports, self._own_id: own}
+        for member, report in reports.items():
+            if report != self._reports.get(member):
+                self._comparison.record(member, _decode(report), now)
+        self._reports = reports
+        return own
+
+    @property
+    def is_outvoted(self) -> bool:
+        """Whether `act` is going to stop this member."""
+        return self._own_id in self._comparison.outvoted
+
+    def act(self, now: float) -> None:
+        """Act on the verdict. Raises DivergedError if this member is outvoted."""
+        outvoted = self._comparison.outvoted
+        match self._comparison.verdict(now):
+            case Verdict.OUTVOTED:
+                self._shared.doubted = self._shared.disputed = 1
+                raise DivergedError(
+                    "this member's data differs from that of a majority of the cluster, at Raft "
+                    f"index {outvoted[self._own_id]}"
+                )
+            case Verdict.DISPUTED:
+                self._dispute(now)
+            case Verdict.DOUBTED:
+                self._shared.doubted = 1
+            case Verdict.UNCONTESTED:
+                self._shared.doubted = self._shared.disputed = 0
+            case Verdict.UNKNOWN:
+                pass  # a restart of the transport must not end a dispute
+        for peer in outvoted.keys() - self._named:
+            self._log.error(
+                "a peer's data differs from that of a majority",
+                **{"remote-peer-id": f"{peer:x}"},
+                applied_index=outvoted[peer],
+            )
+        self._named = set(outvoted)
+
+    def _dispute(self, now: float) -> None:
+        if not self._shared.disputed:
+            self._log.error(
+                "this member's data differs from a peer's, and no majority shows which is right",
+                peers=[f"{peer:x}" for peer in self._comparison.opponents()],
+            )
+        self._shared.doubted = self._shared.disputed = 1
+        is_voter = self._own_id in self._comparison.voters  # a learner must not stop the cluster
+        if is_voter and not self._has_alarm and now >= self._next_alarm:
+            self._next_alarm = now + self._grace_seconds
+            alarm = AlarmRequest(
+                action=AlarmRequest.ACTIVATE, memberID=UNKNOWN_MEMBER, alarm=AlarmType.CORRUPT
+            )
+            batch = encode_batch(0, 0, 0, bytes([Op.ALARM]), [alarm.SerializeToString()])
+            self._propose(Propose(session=0, first_id=0, count=1, batch=batch))
+
+    def describe(self, peer: int) -> dict[str, Any]:
+        """Return what is known about a peer's state, for display. Any thread may call this."""
+        return {
+            "compared_at": self._comparison.compared.get(peer, 0),
+            "differs": peer in self._comparison.differences,
+            "outvoted_at": self._comparison.outvoted.get(peer, 0),
+        }
+
+
+def _decode(report: bytes) -> list[Sample]:
+    return [Sample(index, value) for index, value in _SAMPLE.iter_unpack(report) if index]

@@ -1,0 +1,128 @@
+"""Decides from the members' state hashes whose data is wrong.
+
+Members that have applied the same entries must have the same state. Each member therefore reports
+*samples*, the hash of its state at an applied index, and judges all members' samples by itself:
+
+1. Only samples with the same index are compared, so lag, loss and delay cannot cause an alarm.
+2. A hash that a majority of the voters has is right. A member with another one is *outvoted*.
+3. A member that differs from a voter is *disputed* unless a majority confirms it within a grace
+   period. Either side may be wrong then.
+4. A higher index overrules a lower one, because a snapshot may have repaired the member.
+
+Members commit in batches of their own, and report at different moments. To have indexes in common,
+all end a transaction at every multiple of SAMPLE_INTERVAL, and keep one sample per `level`. A
+sample of level n is replaced after 2^(n+1) entries, so at any write rate, some level lasts just
+long enough for every member to report it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+SAMPLE_INTERVAL: Final = 32
+LEVELS: Final = 16
+INDEXES_KEPT: Final = 1024
+"""Enough for a member that lags by half a minute, which is too much to serve linearizable reads."""
+
+
+class Sample(NamedTuple):
+    """The 32-bit hash of a member's state after the entry `applied_index`."""
+
+    applied_index: int
+    hash: int
+
+
+def level(index: int) -> int:
+    """Return the level of a positive index: how often two divides it."""
+    return min((index & -index).bit_length(), LEVELS) - 1
+
+
+class Verdict(Enum):
+    """What a member knows about its own state."""
+
+    UNKNOWN = auto()
+    UNCONTESTED = auto()
+    DOUBTED = auto()
+    """It differs from a voter, and the grace period has not ended."""
+    DISPUTED = auto()
+    OUTVOTED = auto()
+
+
+class _Difference(NamedTuple):
+    first_index: int
+    since: float
+
+
+class StateComparison:
+    """One member's comparison of all members' samples. Times are in seconds."""
+
+    def __init__(self, own_id: int, grace_seconds: float) -> None:
+        self._own_id = own_id
+        self._grace_seconds = grace_seconds
+        self.voters: frozenset[int] = frozenset()
+        self.outvoted: dict[int, int] = {}
+        """The members that differ from a majority, each with an index at which it does."""
+        self.compared: dict[int, int] = {}
+        """The highest index at which each peer was compared with this member."""
+        self.differences: dict[int, _Difference] = {}
+        """The peers that differed from this member at that index."""
+        self._hashes: dict[int, dict[int, int]] = {}  # by index and member; the latest report last
+        self._judged: dict[int, int] = {}  # each member's highest index that had a majority
+
+    def record(self, member: int, samples: Iterable[Sample], now: float) -> None:
+        """Take samples of a peer, or of this member."""
+        for index, value in samples:
+            hashes = self._hashes[index] = self._hashes.pop(index, {})
+            if hashes.get(member) != value:
+                hashes[member] = value
+                self._judge(index, hashes)
+                self._compare(index, hashes, now)
+        while len(self._hashes) > INDEXES_KEPT:
+            del self._hashes[next(iter(self._hashes))]
+
+    def verdict(self, now: float) -> Verdict:
+        """Return the verdict on this member."""
+        if self._own_id in self.outvoted:
+            return Verdict.OUTVOTED
+        if opponents := self.opponents():
+            since = min(self.differences[peer].since for peer in opponents)
+            return Verdict.DISPUTED if now >= since + self._grace_seconds else Verdict.DOUBTED
+        # Any remaining difference is overruled, or is with a member that has been removed.
+        is_settled = self._own_id in self._judged or self.differences
+        return Verdict.UNCONTESTED if is_settled else Verdict.UNKNOWN
+
+    def opponents(self) -> list[int]:
+        """Return the voters that differ from this member, where no majority has decided."""
+        judged = self._judged.get(self._own_id, 0)
+        return [
+            peer
+            for peer, difference in self.differences.items()
+            if peer in self.voters and peer not in self.outvoted and difference.first_index > judged
+        ]
+
+    def _judge(self, index: int, hashes: dict[int, int]) -> None:
+        votes = Counter(value for member, value in hashes.items() if member in self.voters)
+        right = next((one for one, count in votes.items() if 2 * count > len(self.voters)), None)
+        if right is None:
+            return
+        for member, value in hashes.items():
+            if index >= self._judged.get(member, 0):
+                self._judged[member] = index
+                if value == right:
+                    self.outvoted.pop(member, None)
+                else:
+                    self.outvoted[member] = index
+
+    def _compare(self, index: int, hashes: dict[int, int], now: float) -> None:
+        if self._own_id not in hashes:
+            return
+        for peer, value in hashes.items():
+            if index >= self.compared.get(peer, 0):
+                self.compared[peer] = index
+                if value == hashes[self._own_id]:
+                    self.differences.pop(peer, None)
+                else:
+                    self.differences.setdefault(peer, _Difference(index, now))

@@ -1,0 +1,108 @@
+"""A member whose data differs is stopped by a majority, or disputed without one."""
+
+from __future__ import annotations
+
+import json
+import urllib.request
+from contextlib import closing
+
+import pytest
+
+from tests.support.member.patched import patched_trouped
+from tests.support.member.v2_client import V2Client
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.storage.db.database import open_writer
+
+pytestmark = [pytest.mark.e2e, pytest.mark.provokes_divergence]
+CORRUPT = "etcdserver: corrupt cluster"
+MISCALCULATES = """
+from trouped.kv.writer import HistoryWriter
+put = HistoryWriter.put_alone
+HistoryWriter.put_alone = lambda *given: put(*given[:3], given[3].replace(b"bob", b"alice"))
+"""
+
+
+def with_a_faulty_member(folder, *flags: str) -> Cluster:
+    """Return a cluster whose last member stores `alice` in place of `bob`."""
+    cluster = Cluster(folder, flags=flags)
+    cluster.members[-1].binary = patched_trouped(folder / "faulty", MISCALCULATES)
+    return cluster
+
+
+def first_finding(member: ClusterMember) -> tuple[str, str] | None:
+    with urllib.request.urlopen(f"{member.url}/debug/actors/cluster.json", timeout=30) as page:
+        findings = json.load(page)["findings"]
+    return (findings[0]["kind"], findings[0]["member"]) if findings else None
+
+
+def alarms(cluster: Cluster, member: ClusterMember) -> list[tuple[int, int]]:
+    found = cluster.client(member).call(pb.AlarmRequest(), pb.AlarmResponse).alarms
+    return [(alarm.memberID, alarm.alarm) for alarm in found]
+
+
+def test_a_member_that_computes_a_wrong_result_stops_and_is_named(tmp_path) -> None:
+    with with_a_faulty_member(tmp_path) as cluster:
+        right, _, wrong = cluster.members
+
+        cluster.client(right).put(b"owner", b"bob")
+
+        assert wrong.process.wait(60) == 74
+        assert "data differs from that of a majority" in wrong.log
+        cluster.wait_for(
+            lambda: first_finding(right) == ("data-differs", wrong.name), "it is named"
+        )
+        assert wrong.spawn().wait(60) == 74
+        cluster.leader()
+        assert alarms(cluster, right) == []
+        assert cluster.client(right).get(b"owner") == b"bob"
+
+
+@pytest.mark.long
+def test_without_a_majority_no_keys_are_served_until_one_decides(tmp_path) -> None:
+    with with_a_faulty_member(tmp_path, "--enable-v2") as cluster:
+        right, witness, wrong = cluster.members
+        witness.terminate()
+        cluster.leader()
+
+        def error(member: ClusterMember) -> str:
+            return cluster.client(member).answer(pb.RangeRequest(key=b"owner")).text
+
+        cluster.client(right).put(b"owner", b"bob")
+        cluster.wait_for(lambda: error(right) == error(wrong) == CORRUPT, "reads are refused")
+        cluster.wait_for(lambda: alarms(cluster, right) == [(0, pb.CORRUPT)], "the alarm is raised")
+        with V2Client(wrong.endpoint) as v2:
+            assert CORRUPT in v2.get("/").text
+        assert first_finding(right) == ("data-differs", "")
+
+        witness.spawn()
+        assert wrong.process.wait(60) == 74
+        cluster.wait_for(lambda: not error(right), "reads are served")
+        assert cluster.client(right).get(b"owner") == b"bob"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_managed", [False, True])
+def test_a_member_that_has_lost_a_user_stops_at_rest(tmp_path, is_managed: bool) -> None:
+    with Cluster(tmp_path, flags=[f"--manage-members={is_managed}"]) as cluster:
+        right, _, wrong = cluster.members
+        request = pb.AuthUserAddRequest(name="u", options={"no_password": True})
+        cluster.wait_for(lambda: cluster.client(right).answer(request).ok, "the user is added")
+        cluster.wait_applied()
+        wrong.terminate()
+        with closing(open_writer(wrong.data_dir / "member" / "db")) as database:
+            database.execute("DELETE FROM meta WHERE name = 'auth/user/u'")
+
+        def users() -> list[str] | None:
+            answer = cluster.client(wrong).answer(pb.AuthUserListRequest())
+            return list(answer.message.users) if answer.ok else None
+
+        wrong.spawn()
+
+        if is_managed:
+            cluster.wait_for(lambda: users() == ["u"], "the member has replaced itself")
+        else:
+            assert wrong.process.wait(60) == 74
+            wrong.flags.append("--state-hash-check=false")
+            wrong.spawn()
+            cluster.wait_for(lambda: users() == [], "the member runs without the check")

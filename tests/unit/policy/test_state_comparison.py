@@ -1,0 +1,120 @@
+"""Who is outvoted or disputed, and that members always have a recent index in common."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from trouped.policy.state_comparison import (
+    SAMPLE_INTERVAL,
+    Sample,
+    StateComparison,
+    Verdict,
+    level,
+)
+
+GRACE = 2.0
+
+
+def compared(hashes: str, voters: range | None = None) -> StateComparison:
+    """Return member 0's comparison at index 8. Each letter is a member's hash, and `-` silence."""
+    comparison = StateComparison(0, GRACE)
+    comparison.voters = frozenset(voters or range(len(hashes)))
+    report(comparison, 8, hashes)
+    return comparison
+
+
+def report(comparison: StateComparison, index: int, hashes: str, now: float = 0.0) -> None:
+    for member, letter in enumerate(hashes):
+        if letter != "-":
+            comparison.record(member, [Sample(index, ord(letter))], now)
+
+
+@pytest.mark.parametrize(
+    ("hashes", "verdict", "outvoted"),
+    [
+        ("a", Verdict.UNCONTESTED, []),
+        ("a--", Verdict.UNKNOWN, []),
+        ("-ab", Verdict.UNKNOWN, []),
+        ("aa-", Verdict.UNCONTESTED, []),
+        ("aba", Verdict.UNCONTESTED, [1]),
+        ("abb", Verdict.OUTVOTED, [0]),
+        ("ab", Verdict.DISPUTED, []),
+        ("ab-", Verdict.DISPUTED, []),
+        ("abc", Verdict.DISPUTED, []),
+        ("aabb", Verdict.DISPUTED, []),
+        ("abb--", Verdict.DISPUTED, []),
+        ("aabbb", Verdict.OUTVOTED, [0, 1]),
+    ],
+)
+def test_only_a_majority_of_all_voters_decides(hashes, verdict, outvoted) -> None:
+    comparison = compared(hashes)
+
+    assert (comparison.verdict(GRACE), sorted(comparison.outvoted)) == (verdict, outvoted)
+
+
+def test_learners_are_judged_but_have_no_vote() -> None:
+    assert compared("abb", voters=range(1)).outvoted.keys() == {1, 2}
+    assert not compared("a--b", voters=range(3)).opponents()
+    assert compared("ab", voters=range(1, 2)).verdict(0) is Verdict.OUTVOTED
+
+
+def test_different_indexes_are_not_compared() -> None:
+    comparison = compared("a--")
+    report(comparison, 9, "-bb")
+
+    assert comparison.verdict(100) is Verdict.UNKNOWN
+
+
+def test_the_grace_period_runs_from_the_first_difference() -> None:
+    comparison = compared("ab-")
+    report(comparison, 9, "cd-", now=1.5)
+
+    assert [comparison.verdict(now) for now in (1.9, 2)] == [Verdict.DOUBTED, Verdict.DISPUTED]
+
+
+def test_only_a_majority_from_after_the_difference_ends_a_dispute() -> None:
+    comparison = compared("ab-")
+
+    report(comparison, 4, "ccc")
+    assert comparison.verdict(GRACE) is Verdict.DISPUTED
+    report(comparison, 9, "d-d")
+    assert comparison.verdict(GRACE) is Verdict.UNCONTESTED
+
+
+def test_removing_the_opponent_ends_a_dispute() -> None:
+    comparison = compared("ab-")
+    comparison.voters -= {1}
+
+    assert comparison.verdict(GRACE) is Verdict.UNCONTESTED
+
+
+def test_a_repaired_member_is_not_blamed_for_older_samples() -> None:
+    comparison = compared("aab")
+    report(comparison, 20, "ccc")
+    report(comparison, 16, "dde")
+
+    assert not comparison.outvoted
+    assert not comparison.differences
+
+
+@pytest.mark.parametrize("entries_per_second", [1, 7, 40, 300, 2000, 20_000])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_difference_is_found_soon_at_any_write_rate(entries_per_second: int, seed: int) -> None:
+    """Each member commits about every 30 ms, and reports twice a second. Member 0 is wrong."""
+    chance, comparison = random.Random(seed), compared("---")
+    first = chance.randrange(1, 1 << 20)
+    applied, samples, phases = [first] * 3, [{}, {}, {}], chance.sample(range(50), 3)
+    for step in range(200):
+        now, committed = step / 100, first + entries_per_second * step // 100
+        for member in range(3):
+            if chance.random() < 0.3:
+                for index in range(applied[member] + 1, committed + 1):
+                    if index % SAMPLE_INTERVAL == 0 or index == committed:
+                        samples[member][level(index)] = Sample(index, index + (member == 0))
+                applied[member] = committed
+            if step % 50 == phases[member]:
+                comparison.record(member, samples[member].values(), now)
+
+    assert comparison.outvoted.keys() == {0}
