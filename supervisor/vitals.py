@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from trouped.actors.metrics.layout import ApplierMetric, ArchiverMetric, Histogram, RaftMetric
-from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.applier_state import NO_INODES, ApplierState
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
@@ -131,6 +131,7 @@ class SupervisorVitals:
     def _disk(self, first: _Sample, last: _Sample) -> dict[str, Any]:
         return {
             "is_full": bool(self._raft.no_space or self._applier.no_space),
+            "lacks_inodes": self._applier.no_space == NO_INODES,
             "is_log_blocked": bool(self._raft.no_space),
             "available_bytes": self._metric("applier", ApplierMetric.DISK_AVAILABLE_BYTES),
             "room_bytes": self._metric("applier", ApplierMetric.DISK_ROOM_BYTES),

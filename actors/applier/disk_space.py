@@ -3,6 +3,8 @@
 The `no_space` flag in shared memory makes gateways refuse writes. It is set while only the reserve
 of policy/volume.py is left, and while the *ballast* file (runtime/disk_reserve.py) is missing.
 Unlike the reserve, the ballast cannot be taken by other programs. It is deleted when a write fails.
+
+The flag is also set while inodes are short, before the Raft log blocks for lack of a new segment.
 """
 
 from __future__ import annotations
@@ -15,12 +17,13 @@ from typing import Final, TypeAlias
 from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.disk_reserve import Ballast
-from trouped.actors.shared.applier_state import ApplierStateWriter
+from trouped.actors.shared.applier_state import NO_INODES, ApplierStateWriter
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import LOG_BYTES_MAX
 from trouped.policy.volume import PARTS, Volume
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.db.volume import allocate_for_checkpoint, measure
+from trouped.storage.fs.inodes import lacks_inodes
 
 Waiting: TypeAlias = tuple[int, int, bytes]
 """An entry that waits to be applied: (term, type, data)."""
@@ -29,6 +32,9 @@ RETRY_SECONDS_MIN: Final = 0.05
 RETRY_SECONDS_MAX: Final = 1.0
 HOLD_SECONDS: Final = 5.0
 HELD_BYTES_MIN: Final = 64 << 10
+INODE_CHECK_BYTES: Final = 1 << 20
+"""Inodes are counted whenever this much has been written, a quarter of a Raft log segment."""
+FEW_INODES: Final = "the volume is out of inodes, so writes are refused; delete other files on it"
 NEARLY_FULL: Final = (
     "the disk is nearly full, so writes are refused; free some space, enlarge the volume, or run "
     "`etcdctl compact` and `etcdctl defrag`"
@@ -50,6 +56,8 @@ class DiskSpace:
         self._retry_pause = RETRY_SECONDS_MIN
         self._has_failed = False  # whether the last transaction found the disk full
         self._is_full = False
+        self._lacks_inodes = False
+        self._inodes_wal_bytes = 0  # the length of the SQLite WAL when inodes were last counted
         self.wal_limit_bytes = Volume().sqlite_wal_limit_bytes
         """The length of the SQLite WAL that the volume allows."""
         self.wal_file_bytes = 0
@@ -76,9 +84,13 @@ class DiskSpace:
 
     def measure_if_due(self, store: SqliteStore) -> None:
         """Measure the volume after a tick, or if much has been written since the last time."""
-        grown = abs(store.wal_bytes() - self._measured_wal_bytes)
+        wal_bytes = store.wal_bytes()
+        grown = abs(wal_bytes - self._measured_wal_bytes)
         if self.needs_measuring or grown >= self.wal_limit_bytes // PARTS:
             self.measure(store)
+        elif abs(wal_bytes - self._inodes_wal_bytes) >= INODE_CHECK_BYTES:
+            self._count_inodes(store)
+            self.publish()
 
     def measure(self, store: SqliteStore) -> None:
         """Measure the volume, and decide whether writes are refused. No transaction may be open."""
@@ -99,11 +111,22 @@ class DiskSpace:
                 self._actor.log.error(NEARLY_FULL, **sizes)
             else:
                 self._actor.log.info("the disk has space again", **sizes)
+        self._count_inodes(store)
         self.publish()
+
+    def _count_inodes(self, store: SqliteStore) -> None:
+        self._inodes_wal_bytes = store.wal_bytes()
+        directories = filter(Path.exists, (store.path.parent, self._raft_log))
+        lacked, self._lacks_inodes = self._lacks_inodes, any(map(lacks_inodes, directories))
+        if self._lacks_inodes and not lacked:
+            self._actor.log.error(FEW_INODES)
+        elif lacked and not self._lacks_inodes:
+            self._actor.log.info("the volume has inodes again")
 
     def publish(self) -> None:
         """Tell the gateways whether to refuse writes, and update `is_tight`."""
-        no_space = self._shared.no_space = self._is_full or not self.ballast.present
+        no_space = self._is_full or not self.ballast.present
+        self._shared.no_space = NO_INODES if self._lacks_inodes else no_space
         self.is_tight = no_space or self._has_failed or self.wal_limit_bytes < LOG_BYTES_MAX
         if not self._is_full:
             self._held_since = None

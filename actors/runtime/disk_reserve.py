@@ -62,18 +62,22 @@ class Ballast:
         size = self._size(disk)
         if self._files.free_bytes(self._path.parent) < 2 * size:
             return False
-        descriptor = os.open(self._path, os.O_CREAT | os.O_WRONLY | os.O_CLOEXEC, 0o600)
         try:
-            os.posix_fallocate(descriptor, 0, size)
+            self._allocate(size)
         except OSError as error:
-            self._path.unlink()
+            self._path.unlink(missing_ok=True)
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
             return False  # the space that appeared free was not available to this process
-        finally:
-            os.close(descriptor)
         self._present = True
         return True
+
+    def _allocate(self, size: int) -> None:
+        descriptor = os.open(self._path, os.O_CREAT | os.O_WRONLY | os.O_CLOEXEC, 0o600)
+        try:
+            os.posix_fallocate(descriptor, 0, size)
+        finally:
+            os.close(descriptor)
 
     def release(self) -> int:
         """Delete the file; return the number of bytes freed, or 0 if there was no ballast."""

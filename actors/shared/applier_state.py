@@ -16,6 +16,8 @@ from trouped.transport.shm.table import Cell
 
 SAMPLE_ROWS: Final = range(Cell.SHARED + 32, Cell.SHARED + 32 + LEVELS)
 _HALF: Final = 0xFFFFFFFF
+NO_INODES: Final = 2
+"""A value of `ApplierState.no_space`."""
 
 
 class ApplierState(SharedState):
@@ -105,7 +107,10 @@ class ApplierState(SharedState):
         if_stale="A write waits instead of being refused, or is refused a moment longer.",
         why_shared="The applier may be blocked while it is set.",
     )
-    """1 while the disk is nearly full, or the ballast (reserved disk space) is used up."""
+    """1 while the disk is nearly full, or the ballast (reserved disk space) is used up.
+
+    NO_INODES while the volume of the database or of the Raft log lacks inodes.
+    """
 
     v2_index = Slot(
         Cell.SHARED + 8,

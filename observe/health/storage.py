@@ -81,14 +81,19 @@ def _corrupt(member: Member | None, member_id: str) -> Finding:
 def _disk(member: Member) -> Iterator[Finding]:
     name, disk = member.name, member.vitals["disk"]
     if disk["is_full"]:
+        cause = f"{name}'s disk is full, with {size(disk['available_bytes'])} free"
+        remedy = f"Enlarge the volume, or delete other files. Or else: {_FREE_SPACE.lower()}."
+        if disk.get("lacks_inodes"):  # not reported before release 0.5
+            cause = f"{name}'s volume is out of inodes, so no file can be created"
+            remedy = "Delete other files on the volume. `df -i` and `du --inodes` find them."
         yield Finding(
             Kind.DISK_FULL,
             Severity.CRITICAL,
             name,
             brief="disk full",
             effect=f"Writes through {name} fail",
-            cause=f"{name}'s disk is full, with {size(disk['available_bytes'])} free",
-            remedy=f"Enlarge the volume, or delete other files. Or else: {_FREE_SPACE.lower()}.",
+            cause=cause,
+            remedy=remedy,
             disables=True,
             stops_raft=disk["is_log_blocked"],
         )

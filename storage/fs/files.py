@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
+from trouped.storage.fs.inodes import lacks_inodes
 from trouped.storage.fs.read_ahead import begin_reading
 
 RECORD_VARIABLE = "TROUPED_RECORD_IO"
@@ -92,7 +93,7 @@ class Files(Protocol):
         ...
 
     def free_bytes(self, path: Path) -> int:
-        """Return the free space, in bytes, of the file system that holds `path`."""
+        """Return the space for new files in the directory `path`; 0 if its volume lacks inodes."""
         ...
 
 
@@ -178,7 +179,7 @@ class OsFiles:
     def free_bytes(self, path: Path) -> int:
         """Implement `Files.free_bytes`."""
         disk = os.statvfs(path)
-        return disk.f_bavail * disk.f_frsize
+        return 0 if lacks_inodes(path) else disk.f_bavail * disk.f_frsize
 
 
 def write_durably(path: Path, data: bytes, files: Files) -> None:

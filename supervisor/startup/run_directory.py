@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from trouped.storage.fs.inodes import START_INODES, lacks_inodes
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
 from trouped.transport.local.address import PATH_BYTES_MAX
@@ -106,6 +107,8 @@ def _make(base: Path, config: Config) -> Path:
     base.mkdir(mode=0o700, parents=bool(config.run_dir), exist_ok=True)
     check_private(base)
     clean(base)
+    if lacks_inodes(base, START_INODES):
+        raise RunDirectoryError(f"the volume of {base} is out of inodes")
     directory.mkdir(mode=0o700)
     directory.chmod(0o700)  # regardless of the umask
     data_dir = str(Path(config.data_dir).absolute())

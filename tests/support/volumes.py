@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -29,6 +30,13 @@ def fill(path: Path) -> None:
     with path.open("wb", buffering=0) as file, suppress(OSError):
         while True:
             file.write(bytes(1 << 20))
+
+
+def leave_inodes(directory: Path, count: int) -> None:
+    """Limit a mounted tmpfs so that it has `count` free inodes."""
+    disk = os.statvfs(directory)
+    option = f"remount,nr_inodes={disk.f_files - disk.f_ffree + count}"
+    subprocess.run(["mount", "-o", option, str(directory)], check=True)
 
 
 def resize(directory: Path, size: int) -> None:

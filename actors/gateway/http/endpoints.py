@@ -3,6 +3,10 @@
 Bodies and status codes are etcd's (server/etcdserver/api/etcdhttp). So is the order of the health
 checks: alarms, then the leader, then a read. The read is linearizable unless the query has
 `serializable=true`.
+
+A member that refuses writes for lack of disk space fails /health, as if it had a NOSPACE alarm. It
+passes the checks that serve as liveness probes, /livez and `serializable=true`, because a restart
+frees no space. It also stays ready, so that clients can read, delete and compact.
 """
 
 from __future__ import annotations
@@ -158,6 +162,9 @@ class MemberEndpoints:
             if alarm not in excluded:
                 done(f"ALARM {alarm}")
                 return
+        if not serializable and self._status.no_space and "NOSPACE" not in excluded:
+            done("NOSPACE: the disk is full")
+            return
         if not serializable and not self._status.leader:
             done("RAFT NO LEADER")
             return

@@ -53,6 +53,17 @@ def test_incomplete_reserve_is_recreated(tmp_path: Path) -> None:
     assert (tmp_path / "ballast").stat().st_size == size
 
 
+def test_reserve_whose_file_cannot_be_created_stays_missing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def exceed_quota(*_: object) -> None:
+        raise OSError(errno.EDQUOT, "too many files")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "open", exceed_quota)
+        assert not Ballast(tmp_path).keep()
+
+
 def test_start_on_a_full_disk_is_retried_each_time_space_is_freed() -> None:
     full = [
         OSError(errno.ENOSPC, "full"),

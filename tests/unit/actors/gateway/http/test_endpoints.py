@@ -16,6 +16,7 @@ from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.metrics.collector import MemberCollector
 from trouped.actors.metrics.health_counts import CheckCounts
 from trouped.actors.metrics.layout import GatewayMetric
+from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb.rpc_pb2 import AlarmType
@@ -113,6 +114,18 @@ def test_only_get_is_answered_as_in_etcd(site: Site) -> None:
         verbs[page] = found[1]
 
     assert {page for page, allowed in verbs.items() if allowed != {"GET"}} <= {"/metrics"}
+
+
+@pytest.mark.parametrize(("actor", "state"), [("applier", ApplierState), ("raft-node", RaftState)])
+def test_a_full_disk_fails_health_but_no_liveness_probe(site: Site, actor: str, state: Any) -> None:
+    site.shm.set(actor, state.no_space.cell, 1)
+
+    health = site.get("/health")
+
+    assert (health.status, b"NOSPACE" in health.body) == (503, True)
+    assert site.get("/health", exclude=["NOSPACE"]).status == 200
+    assert site.get("/health", serializable=["true"]).status == 200
+    assert site.get("/livez").status == site.get("/readyz").status == 200
 
 
 def test_version_names_server_cluster_and_storage(site: Site) -> None:

@@ -1,0 +1,69 @@
+"""Members on volumes that have free bytes, but no inodes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from tests.support.space import troupectl
+from tests.support.supervisor.toys import eventually
+from tests.support.volumes import leave_inodes, tmpfs
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import NO_SPACE
+from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.member import Member
+
+pytestmark = pytest.mark.e2e
+PUT = pb.PutRequest(key=b"large", value=bytes(500_000))
+SECONDS = 60
+
+
+@pytest.fixture
+def volume():
+    """A volume whose path is short enough for a run directory."""
+    with TemporaryDirectory() as folder, tmpfs(Path(folder, "v"), 1 << 30) as directory:
+        yield directory
+
+
+def refusal(member):
+    """Start a member that must exit with 1, and return its log."""
+    try:
+        member.spawn()
+        assert member.process.wait(SECONDS) == 1
+    finally:
+        member.stop()
+    return member.log
+
+
+@pytest.mark.parametrize("flag", ["data-dir", pytest.param("wal-dir", marks=pytest.mark.long)])
+def test_puts_are_refused_and_all_else_continues(tmp_path, volume, flag):
+    with Member(tmp_path, flags=[f"--{flag}={volume}/files"]) as member:
+        endpoints = f"--endpoints={member.endpoint}"
+        with Client(member.endpoint) as client:
+            client.put(b"first", b"kept")
+            leave_inodes(volume, 0)
+            while (answer := client.answer(PUT, SECONDS)).ok:
+                pass
+            assert answer.text == NO_SPACE.text
+            assert client.get(b"first") == b"kept"
+        assert "NOSPACE" in troupectl("health", endpoints).stdout
+        assert "inodes" in troupectl("doctor", endpoints).stdout
+
+        member.restart()
+
+        with Client(member.endpoint) as client:
+            assert client.get(b"first") == b"kept"
+            assert client.answer(pb.DeleteRangeRequest(key=b"large")).ok
+            assert client.answer(pb.DefragmentRequest(), SECONDS).ok
+            leave_inodes(volume, 1000)
+            eventually(lambda: client.answer(PUT).ok, "a put", SECONDS)
+    assert "actor crashed" not in member.log
+
+
+@pytest.mark.parametrize("flag", ["run-dir"])
+def test_first_start_names_the_inodes(tmp_path, volume, flag):
+    leave_inodes(volume, 8)
+
+    assert "out of inodes" in refusal(Member(tmp_path, flags=[f"--{flag}={volume}/files"]))
