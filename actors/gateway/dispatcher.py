@@ -62,6 +62,7 @@ NEEDS_CALLER: Final = {Op.AUTH} | {
     op for op, rpc in BY_OP.items() if rpc.access in (Access.USER, Access.KEYS)
 }
 """The operations for which the state machine needs to know the authenticated user."""
+VERDICT_POLL_SECONDS: Final = 0.1
 READS_KEYS: Final = Operation.RANGE | Operation.TXN | Operation.LEASE_TIME_TO_LIVE
 UNREAD: Final = (
     "trouped: request was applied, but its response was dropped "
@@ -127,7 +128,7 @@ class LocalDispatcher:
         self._no_space = False
         self._overloaded = False
         self._log_stalled = False
-        self._disputed = status.is_disputed
+        self._doubted = status.transport.doubted
         with reader.view() as view:
             self.guard.refresh(view)
 
@@ -173,7 +174,7 @@ class LocalDispatcher:
         self._no_space = self._status.no_space
         self._overloaded = self._is_overloaded()
         self._log_stalled = self._status.is_log_stalled(time.monotonic_ns())
-        self._disputed = self._status.is_disputed
+        self._doubted = self._status.transport.doubted
 
     def _is_overloaded(self) -> bool:
         return self._status.committed_index - self._status.applied_index > UNAPPLIED_MAX
@@ -237,10 +238,10 @@ class LocalDispatcher:
 
         The sole voter of a cluster skips ReadIndex, because its own database is always current. It
         does not skip it while its Raft log is stalled: it then behaves like a member that has lost
-        its quorum. A member whose data is disputed serves no keys, but can still be administered.
+        its quorum. A member whose data is in doubt serves no keys, but can still be administered.
         """
-        if self._disputed and isinstance(call, Call) and call.method.operation & READS_KEYS:
-            call.fail(CORRUPT)
+        if self._doubted and isinstance(call, Call) and call.method.operation & READS_KEYS:
+            self._await_verdict(call, partial(self.read, call, serve, serializable=serializable))
             return
         reads = self.reads
         if serializable:
@@ -252,6 +253,13 @@ class LocalDispatcher:
         fresh = serializable or (self._status.is_sole_voter and not self._log_stalled)
         reads.add(call, serve, serializable=fresh)
         self._actor.schedule_flush()
+
+    def _await_verdict(self, call: Call, read: Callable[[], None]) -> None:
+        """Delay a read while a majority may still confirm this member's data, then refuse it."""
+        if self._status.is_disputed:
+            call.fail(CORRUPT)
+        elif not call.closed:
+            self._actor.later(VERDICT_POLL_SECONDS, guarded(call, read))
 
     def catch_up(self, done: Callable[[], None]) -> bool:
         """Implement `Dispatcher.catch_up`."""

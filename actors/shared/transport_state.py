@@ -80,7 +80,7 @@ class TransportState(SharedState):
 
     doubted = Slot(
         Cell.SHARED + 6,
-        readers="raft node",
+        readers="raft node, gateways",
         ordering=Ordering.NONE,
         if_stale="It lags no more than the peers' own reports, which arrive over the network.",
         why_shared="Must be readable while the writer is down or frozen.",

@@ -2,8 +2,8 @@
 
 The applier publishes samples of its state hash in shared memory, and policy/state_comparison.py
 judges them. An outvoted member stops for good. A disputed one raises the CORRUPT alarm, which stops
-writes, and has its gateways refuse reads. A member in doubt sends no snapshots, because a copy of
-its data would count as a second witness.
+writes, and has its gateways refuse reads. A member in doubt delays reads. It sends no snapshots,
+because a copy of its data would count as a second witness.
 """
 
 from __future__ import annotations

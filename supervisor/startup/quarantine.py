@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Mapping
 
-from trouped.storage.fs.quarantine import Quarantine, recorded_quarantine
+from trouped.storage.fs.quarantine import Cause, Quarantine, recorded_quarantine
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.logs.sink import LogSink
@@ -14,9 +14,15 @@ from trouped.supervisor.startup.set_aside import REPLACING
 
 
 def is_quarantined(config: Config) -> bool:
-    """Return whether the member may not start on its data. Raises StartError."""
+    """Return whether the member may not start on its data. Raises StartError.
+
+    Turning the state hash check off also withdraws its finding, in case that was a false alarm.
+    """
     try:
         found = recorded_quarantine(config.member_dir)
+        if found and found.cause is Cause.DIVERGED and not config.state_hash_check:
+            found.path.unlink()
+            found = None
         return found is not None or (config.member_dir / REPLACING).exists()
     except OSError as error:
         raise StartError(f'cannot use data dir "{config.data_dir}": {error}') from None

@@ -25,7 +25,7 @@ from trouped.etcdpb.rpc_pb2 import AlarmRequest
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.store import SUB_MAX, row_id
 from trouped.scenario.checker.model import Answer, Range
-from trouped.storage.fs.failures import DivergedError
+from trouped.storage.fs.failures import DivergedError, LogMismatchError
 from trouped.storage.wal.errors import WalCorruptError
 
 WRONG_KEY: Final = b"wrong"
@@ -68,7 +68,7 @@ class FallibleMember(Member):
     miscalculates = False
 
     def failed(self, process: Process, error: BaseException) -> bool:
-        if not isinstance(error, DivergedError | WalCorruptError):
+        if not isinstance(error, DivergedError | LogMismatchError | WalCorruptError):
             return super().failed(process, error)
         require(
             self is self.cluster.victim or _is_wrong(self),
@@ -93,7 +93,7 @@ class Prober(Client):
     def start(self) -> None:
         process = self.cluster.victim.processes["gateway-0"]
         # As in LocalDispatcher.read, which the simulated gateway lacks.
-        if process.alive and not _is_disputed(process.member):
+        if process.alive and not process.member.shm.word("transport", TransportState.doubted):
             call = Call(self, 0, Range(WRONG_KEY))
             self.cluster.world.after(1.0, call.expired)
             with process.running():
@@ -149,6 +149,10 @@ class WrongData(Replacing):
             batch = encode_batch(0, 0, 0, bytes([Op.ALARM]), [request.SerializeToString()])
             leader.processes["raft-node"].deliver(Propose(0, 0, 1, batch))
         return not alarms
+
+    def _judge(self) -> None:
+        self.members = {id_: one for id_, one in self.members.items() if not one.is_wiped}
+        super()._judge()
 
     def _settle_dispute(self, wrong: list[Host]) -> None:
         """Do as the manual says when the deciding member would first need a snapshot."""

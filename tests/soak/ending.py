@@ -12,8 +12,9 @@ from tests.soak.history import Tally
 from tests.soak.load import RESOURCES, Load
 from tests.soak.store import pair
 from tests.support.backup.checks import restorable_revision
+from tests.support.cluster_faults.state_hashes import wait_hashes_agree
+from tests.support.forbidden_log_lines import FORBIDDEN
 from tests.support.member.tls import TROUPECTL
-from trouped.net.containment import LOG_MESSAGE
 from trouped.storage.archive.urls import open_bucket
 from trouped.supervisor.local.ports import free_port
 
@@ -100,7 +101,7 @@ class Ending:
             self._tally.counts[f"restored {part}"] = len(restored[part])
 
     async def faults(self) -> None:
-        """Only the actors that were killed have restarted, and no request raised an exception."""
+        """Only the actors that were killed have restarted, and there was no exception or alarm."""
         counts = self._tally.counts
         logs = {member.name: member.log for member in self._cluster.members}
         for name, text in LOGGED.items():
@@ -108,7 +109,9 @@ class Ending:
         for name, log in logs.items():
             ended, killed = log.count("actor ended, restarting"), counts[f"actors killed in {name}"]
             assert ended == killed, f"{ended} actors of {name} ended, but {killed} were killed"
-            assert LOG_MESSAGE not in log, f"{name} has logged: {LOG_MESSAGE}"
+            for text in FORBIDDEN.values():
+                assert text not in log, f"{name} has logged: {text}"
+        await asyncio.to_thread(wait_hashes_agree, self._cluster.members)
 
 
 async def _state(member: SecureMember) -> dict:

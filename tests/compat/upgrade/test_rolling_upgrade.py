@@ -14,6 +14,7 @@ from tests.support.cluster_faults.direct_links import wait_joined
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.links import keyed
 from tests.support.cluster_faults.load import Load
+from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.watch.history import PREFIX, read
 from tests.support.watch.resuming import WatcherStreams
 from trouped.etcdpb import rpc_pb2 as pb
@@ -94,6 +95,7 @@ def test_upgrade_and_downgrade_under_load_lose_nothing(
         made = Cluster(tmp_path, flags=peer_tls_flags(tmp_path) if links == "tls" else [])
     with of_release(made, old) as cluster, observed(cluster) as load:
         replace(cluster.members, trouped_binary(), load)
+        wait_hashes_agree(cluster.members)
         if links != "keys":
             wait_joined(cluster)
         if links == "tls":
