@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import chain, pairwise
+from threading import Lock
 from typing import Any, Final
 
 import boto3
@@ -37,12 +38,14 @@ REQUEST_SECONDS: Final = 30.0
 BYTES_PER_SECOND_MIN: Final = 32 << 10
 COMPLETE_SECONDS: Final = 600.0
 """S3 documents that joining the parts of an upload can take several minutes."""
+SILENCE_SECONDS: Final = 20.0
+"""How long the server may neither read nor answer, before boto3 repeats the request."""
 READ_ATTEMPTS: Final = 3
 _TOKEN: Final = "trouped-upload"  # the name of a metadata entry
 _REFUSALS: Final = (400, 401, 403)
 _CONFIG: Final = Config(
-    connect_timeout=3,
-    read_timeout=20,
+    connect_timeout=SILENCE_SECONDS,  # urllib3 also sends the request under this timeout
+    read_timeout=SILENCE_SECONDS,
     retries={"mode": "standard", "total_max_attempts": 5},
     # Many S3-compatible servers lack S3's newer checksums. All of them accept Content-MD5.
     request_checksum_calculation="when_required",
@@ -78,8 +81,9 @@ class S3Bucket:
         self._bucket = bucket
         self._prefix = prefix
         self._encryption = encryption
+        self._lock = Lock()
         with self._errors("open", ""), TimedCalls(REQUEST_SECONDS) as calls:
-            self._connection: _Connection | None = calls.call(_Connection)
+            self._connection = calls.call(_Connection)
 
     def create(self, name: str, chunks: Iterable[bytes]) -> None:
         """Implement `Bucket.create`. An exception from `chunks` is passed on as it is."""
@@ -211,19 +215,28 @@ class S3Bucket:
     def _request(self, operation: str, extra_seconds: float = 0, /, **parameters: Any) -> Any:
         """Return boto3's answer. If it is a refusal, try again with any new credentials."""
         extra_seconds += len(parameters.get("Body", b"")) / BYTES_PER_SECOND_MIN
-        connection, self._connection = self._connection, None  # kept only if it works
         with TimedCalls(REQUEST_SECONDS) as calls:
-            connection = connection or calls.call(_Connection)
+            connection = self._working_connection(calls)
             try:
-                answer = calls.call(connection.request(operation, parameters), extra_seconds)
+                return calls.call(connection.request(operation, parameters), extra_seconds)
             except ClientError as error:
-                is_refused = _status(error) in _REFUSALS
-                self._connection = calls.call(_Connection) if is_refused else connection
-                if self._connection.credentials == connection.credentials:
+                if _status(error) not in _REFUSALS:
                     raise
-                return calls.call(self._connection.request(operation, parameters), extra_seconds)
-        self._connection = connection
-        return answer
+                connection.has_failed = True
+                renewed = self._working_connection(calls)
+                if renewed.credentials == connection.credentials:
+                    raise
+                return calls.call(renewed.request(operation, parameters), extra_seconds)
+            except Exception:
+                connection.has_failed = True
+                raise
+
+    def _working_connection(self, calls: TimedCalls) -> _Connection:
+        """Return the client that all threads share. A new one costs far more than a request."""
+        with self._lock:
+            if self._connection.has_failed:
+                self._connection = calls.call(_Connection)
+            return self._connection
 
     @contextmanager
     def _errors(self, verb: str, name: str) -> Iterator[None]:
@@ -256,6 +269,7 @@ class _Connection:
         self._client = session.client("s3", config=_CONFIG)
         found = session.get_credentials()
         self.credentials = found and found.get_frozen_credentials()
+        self.has_failed = False
 
     def request(self, operation: str, parameters: Mapping[str, Any]) -> Callable[[], Any]:
         return partial(getattr(self._client, operation), **parameters)

@@ -21,6 +21,7 @@ class FakeS3(ThreadingHTTPServer):
         self.objects, self.metadata, self.uploads, self.requests = {}, {}, {}, []
         self.order = str
         self.page_names = 1000
+        self.pause_seconds = 0
         self.before = lambda request: None
         self.after = lambda request, answer: answer
         self.stopped = threading.Event()
@@ -47,6 +48,7 @@ class _Request(BaseHTTPRequestHandler):
         url, store = urlsplit(self.path), self.server
         self.key = unquote(url.path[1:].partition("/")[2])
         self.query = dict(parse_qsl(url.query, keep_blank_values=True))
+        store.stopped.wait(store.pause_seconds)
         self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         store.requests.append((self.command, self.query, self.headers))
         answer = store.before(self) or getattr(self, f"_{self.command.lower()}")()

@@ -2,6 +2,8 @@
 
 import hashlib
 import os
+from concurrent.futures import ThreadPoolExecutor
+from threading import Barrier
 
 import pytest
 
@@ -206,3 +208,24 @@ def test_server_that_hangs_fails_the_request_and_not_the_next(server, bucket, mo
         assert "no answer within" in failure_of(lambda: bucket.names("f"))
     server.before = lambda _: None
     assert not list(bucket.names("f"))
+
+
+def test_concurrent_downloads_reuse_their_connections(server, bucket):
+    def meet(request):
+        connections.add(request.client_address)
+        together.wait(30)
+
+    connections, together = set(), Barrier(4)
+    server.objects["one/f/a"], server.before = SMALL, meet
+    with ThreadPoolExecutor(4) as threads:
+        assert set(threads.map(lambda _: b"".join(bucket.read("f/a")), range(12))) == {SMALL}
+    assert len(connections) == 4
+
+
+@pytest.mark.long
+def test_upload_outlasts_a_server_that_stops_reading(server, bucket, monkeypatch):
+    content = bytes(15 << 20)  # more than the sockets buffer
+    monkeypatch.setattr(s3, "PART_BYTES", len(content) + 1)
+    server.pause_seconds = 4
+    bucket.create("f/a", [content])
+    assert (len(server.requests), len(server.objects["one/f/a"])) == (1, len(content))
