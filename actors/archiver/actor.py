@@ -14,6 +14,7 @@ Crashes   on any other message, and on an unexpected error of its thread. A fail
 
 from __future__ import annotations
 
+import time
 from functools import partial
 from threading import Event, Thread
 from typing import Any, Final
@@ -35,7 +36,10 @@ from trouped.storage.archive.urls import open_bucket
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Tick
 
-LAST_UPLOAD_SECONDS: Final = 0.3
+QUICK_STOP_SECONDS: Final = 0.3
+LAST_UPLOAD_SECONDS: Final = 5.0
+"""How long a stop waits for unarchived changes. supervisor/tree.py allows a little more."""
+LAST_POLL_SECONDS: Final = 0.1
 SAVE_MS: Final = 2_000
 IDLE_SAVE_MS: Final = 30_000
 
@@ -95,11 +99,25 @@ class Archiver(Actor):
             self._save()
 
     def on_stop(self) -> None:
-        """Upload the last changes, if the destination is quick enough."""
+        """Wait for the upload of the last changes, and warn if it does not succeed in time."""
         self._stopping.set()
-        self._thread.join(LAST_UPLOAD_SECONDS)
+        self._thread.join(QUICK_STOP_SECONDS)
+        if self._thread.is_alive() and (shortfall := self._uploader.shortfall()):
+            # Said now, because a service manager may kill the member during the wait.
+            self.log.warning("the backup is behind; delaying the stop", **shortfall)
+            self._thread.join(LAST_UPLOAD_SECONDS)
+            if not self._uploader.shortfall():
+                self.log.info("the backup has caught up")
+        if shortfall := self._uploader.shortfall():
+            self.log.warning(
+                "stopping although the backup may lack the last changes; keep the data directory "
+                "until this member or another has archived them",
+                **shortfall,
+            )
         if self._memory.first_session:
             self._save()
+        if self._failure is not None:
+            raise self._failure
 
     def stats(self) -> dict[str, Any]:
         """Return the state of the uploads."""
@@ -118,7 +136,10 @@ class Archiver(Actor):
         try:
             while not self._stopping.wait(seconds):
                 self._uploader.step()
-            self._uploader.finish()
+            deadline = time.monotonic() + LAST_UPLOAD_SECONDS
+            while not self._uploader.finish() and time.monotonic() < deadline:
+                time.sleep(LAST_POLL_SECONDS)
+            self._snapshots.stop()
         except BaseException as error:  # noqa: BLE001  # the next tick crashes the actor with it
             self._failure = error
 

@@ -3,6 +3,9 @@
 The archive must be a prefix of the member's history. The member must also not be a copy whose
 original still runs. It is no copy if the archive knows a session that was opened in this very data
 directory, as after a failover or a restart. Otherwise it makes a claim (storage/archive/claims.py).
+
+A full destination refuses the claim too. If no other member writes meanwhile, the leader deletes
+expired snapshots, one at a time, until the claim fits.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from trouped.storage.archive.claims import Claim, copy_name, list_copies, make_c
 from trouped.storage.archive.clock import Clock
 from trouped.storage.archive.end import End, check_history, find_end
 from trouped.storage.archive.errors import ArchiveError, UnreadableError
+from trouped.storage.archive.retention import Retention, make_room
 
 CLAIM_MS: Final = 5_000
 COPY_CLAIM_MS: Final = 15_000
@@ -28,10 +32,12 @@ UNREADABLE_MS: Final = 30_000
 class Takeover:
     """A leader's attempts to become the archive's writer."""
 
-    def __init__(self, directory: Path, memory: Memory, clock: Clock) -> None:
+    def __init__(self, directory: Path, memory: Memory, clock: Clock, retention: Retention) -> None:
         self._directory = directory
         self._memory = memory
         self._clock = clock
+        self._retention = retention
+        self._refused: tuple[End, int] | None = None  # where claims have failed, and since when
         self._claimed: tuple[int, int] | None = None  # the last segment, and the end of the wait
         self._unreadable_ms: int | None = None
 
@@ -58,7 +64,7 @@ class Takeover:
                 return end
             claim = Claim(view.session, list(view.open_sessions().values()))
         if claimed is None:
-            first = make_claim(bucket, end.sequence, claim)
+            first = self._claim(bucket, end, claim)
             is_suspect = self._memory.was_copied or first.session != claim.session
             wait_ms = COPY_CLAIM_MS if is_suspect else CLAIM_MS
             claimed = end.sequence, self._clock.steady_ms() + wait_ms
@@ -69,6 +75,21 @@ class Takeover:
             )
         self._claimed = claimed
         return end if self._clock.steady_ms() >= claimed[1] else None
+
+    def _claim(self, bucket: Bucket, end: End, claim: Claim) -> Claim:
+        """Return the first claim to the next segment. Raises ArchiveError."""
+        now_ms = self._clock.steady_ms()
+        try:
+            first = make_claim(bucket, end.sequence, claim)
+        except ArchiveError:
+            if self._refused is None or self._refused[0] != end:
+                self._refused = end, now_ms
+            waited_ms = now_ms - self._refused[1]
+            if end.snapshot is not None and waited_ms >= COPY_CLAIM_MS:
+                make_room(bucket, self._retention, end.snapshot, waited_ms)
+            raise
+        self._refused = None
+        return first
 
     def _find_end(self, bucket: Bucket) -> End:
         since_ms, self._unreadable_ms = self._unreadable_ms, None

@@ -16,6 +16,7 @@ from trouped.actors.runtime.base import Actor
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import View, view_of
 from trouped.storage.archive.errors import ArchiveError, NameTakenError
+from trouped.storage.archive.retention import Retention
 from trouped.storage.archive.segment import Header
 from trouped.storage.archive.writer import Appended, ArchiveWriter
 
@@ -60,12 +61,18 @@ class Uploader:
         self._snapshots = snapshots
         self._standing = standing
         self._open_bucket = open_bucket
-        self._takeover = Takeover(directory, memory, clock)
+        retention = Retention(
+            round(1000 * self._config.backup_retention_seconds),
+            round(1000 * self._config.backup_snapshot_interval_seconds),
+        )
+        self._takeover = Takeover(directory, memory, clock, retention)
         self._observer = Observer(directory, memory, clock, self._interval_ms)
         self._failures = Failures(actor, clock)
         self._bucket: Bucket | None = None
         self._writer: ArchiveWriter | None = None
         self._leads = self._was_follower = False
+        self._owes_upload = False  # it has led, and has neither seen a successor nor finished
+        self._restorable: Header | None = None
         self._due_ms = self._claims_due_ms = self._lost_races = 0
         self._waiting = ""
         self.archived_revision = 0
@@ -88,6 +95,8 @@ class Uploader:
     def step(self) -> None:
         """Do what is due. Call this every POLL_MS, or every --backup-interval if that is less."""
         standing = self._standing()
+        if standing.leader:
+            self._owes_upload = standing.leader == standing.member_id
         if standing.is_leader != self._leads:
             self._leads, self._writer, self._due_ms = standing.is_leader, None, 0
             self._snapshots.stop()
@@ -99,11 +108,49 @@ class Uploader:
         else:
             self._stand_by(standing)
 
-    def finish(self) -> None:
-        """Upload the last changes, and end a snapshot that is being made."""
-        if (writer := self._writer) is not None:
-            self._try(lambda: self._append(writer))
-        self._snapshots.stop()
+    def finish(self) -> bool:
+        """Work on the last upload before a stop. Return False if it must be called again.
+
+        A leader that has lost its quorum uploads too, because it may never get a successor.
+        """
+        standing = self._standing()
+        self._owes_upload = self._owes_upload or standing.is_leader
+        if self._owes_upload:
+            self._try(lambda: self._upload_rest(standing))
+        return not self._owes_upload or self._writer is None
+
+    def _upload_rest(self, standing: Standing) -> None:
+        if self._writer is None and self._is_ready(standing):
+            self._writer = self._take_over(standing)
+        if (writer := self._writer) is None:
+            return
+        try:
+            while self._append(writer):
+                pass
+        except NameTakenError:
+            if self._standing().leader not in (0, standing.member_id):
+                self._owes_upload = False  # the successor is writing
+            raise
+        if writer.has_snapshot:
+            self._owes_upload = False
+        else:
+            self._snapshots.poll(writer)
+
+    def shortfall(self) -> dict[str, Any]:
+        """Return log fields if a stop at this moment may leave changes unarchived. Thread-safe."""
+        head = self._restorable
+        if not (self._owes_upload and self._memory.first_session):
+            return {}
+        with view_of(self._directory) as view:
+            if head is not None and view.is_archived(head):
+                return {}
+            revision = view.position.revision
+        waiting = self._waiting and f"the archiver is waiting for {self._waiting}"
+        return {
+            "revision": revision,
+            "last_archived_revision": head.end.revision if head else None,
+            "reason": self.stats()["error"] or waiting or "the upload has not finished",
+        }
 
     def _stand_by(self, standing: Standing) -> None:
         now_ms = self._clock.steady_ms()
@@ -136,6 +183,8 @@ class Uploader:
                     self._snapshots.poll(writer)
         finally:  # even if the destination is full, because this job deletes what has expired
             self._snapshots.poll(writer)
+            if writer.has_snapshot:
+                self._restorable = writer.head
 
     def _is_ready(self, standing: Standing) -> bool:
         """Return whether the database has a history to compare with the archive."""

@@ -54,3 +54,15 @@ def expire(bucket: Bucket, retention: Retention, newest: Snapshot, age_ms: int) 
     begun = [record for record in list_records(bucket) if record.sequence <= oldest.sequence]
     bucket.delete([record.name for record in begun if record.sequence < begun[-1].sequence])
     bucket.delete([name for name in bucket.names(CLAIMS) if name < claim_name(oldest.sequence)])
+
+
+def make_room(bucket: Bucket, retention: Retention, newest: Snapshot, age_ms: int) -> None:
+    """Like `expire`, but delete only the oldest snapshot if that has expired."""
+    snapshots = [snapshot for snapshot in list_snapshots(bucket) if snapshot <= newest]
+    if not retention.period_ms or not snapshots:
+        return
+    needed = retention.oldest_needed(snapshots, age_ms)
+    if needed == snapshots[0]:
+        expire(bucket, retention, newest, age_ms)
+    elif needed is not None:
+        bucket.delete([snapshots[0].name])

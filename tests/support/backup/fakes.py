@@ -45,6 +45,7 @@ class MemoryBucket:
 
     def __init__(self):
         self.objects = {}
+        self.quota_bytes = None
         self.unlisted = set()
         self.unreadable = set()
 
@@ -52,7 +53,13 @@ class MemoryBucket:
         content = b"".join(chunks)
         if name in self.objects:
             raise NameTakenError(f"{name} exists")
+        if self.quota_bytes is not None and self.used_bytes() + len(content) > self.quota_bytes:
+            raise ArchiveError(f"cannot write {name}: the store is full")
         self.objects[name] = content
+
+    def used_bytes(self):
+        """Return the size of all objects."""
+        return sum(map(len, self.objects.values()))
 
     def read(self, name):
         if name not in self.objects:

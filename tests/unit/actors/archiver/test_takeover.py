@@ -70,6 +70,33 @@ def test_moved_directory_continues_the_backup(world, cluster):
     assert (is_backed_up(moved), len(list_chains(moved.store)), moved.warnings()) == (True, 1, "")
 
 
+@pytest.mark.parametrize("retention_seconds", [1, 3600, 0])
+def test_moved_directory_makes_room_only_by_expired_objects(world, cluster, retention_seconds):
+    world.run(65)
+    cluster.stop()
+    store, names = cluster.store, set(cluster.store.objects)
+    store.quota_bytes = store.used_bytes()
+    world.config.backup_retention_seconds = retention_seconds
+    moved = cluster.copy()
+    moved.start()
+    moved.put()
+    world.run(3 * LONGEST_WAIT_SECONDS)
+    assert is_backed_up(moved) if retention_seconds == 1 else set(store.objects) == names
+
+
+def test_copy_that_cannot_claim_deletes_nothing_while_the_original_writes(world, cluster):
+    world.run(45)
+    names, copy = set(cluster.store.objects), cluster.copy()
+    copy.members[0].link.fault = lambda verb: "refused" if verb == "write" else None
+    world.config.backup_retention_seconds = 1
+    copy.start()
+    world.config.backup_retention_seconds = 3600
+    world.run(10)
+    cluster.put()
+    world.run(LONGEST_WAIT_SECONDS)
+    assert names <= set(cluster.store.objects)
+
+
 def test_restart_and_failover_do_not_wait(world, trio):
     for member in trio.members:
         trio.stop()

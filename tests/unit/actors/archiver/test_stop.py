@@ -1,0 +1,40 @@
+"""The last upload before a clean stop, and what is reported if it fails."""
+
+from types import SimpleNamespace
+
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.batch import Op
+
+
+def finish(member):
+    assert any(member.uploader.finish() for _ in range(5))
+    return member.uploader.shortfall()
+
+
+def test_stop_makes_the_first_snapshot(world):
+    cluster = world.cluster()
+    cluster.put()
+    assert not finish(cluster.leader)
+    assert world.restored(cluster.store) == cluster.state
+
+
+def test_failed_upload_is_reported_and_tried_again(world, cluster):
+    member = cluster.leader
+    member.link.fault = lambda _: "refused"
+    assert not finish(member)
+    cluster.apply(Op.LEASE_GRANT, pb.LeaseGrantRequest(ID=1, TTL=9))
+    assert "refused" in finish(member)["reason"]
+    member.link.fault = lambda _: None
+    assert not finish(member)
+    assert world.restored(cluster.store) == cluster.state
+
+
+def test_last_leader_uploads_after_it_has_lost_its_quorum(world, trio):
+    former, follower, _ = trio.members
+    trio.put()
+    trio.leader = SimpleNamespace(id=0)
+    world.run(1)
+    assert not finish(follower)
+    assert world.restored(trio.store) != trio.state
+    assert not finish(former)
+    assert world.restored(trio.store) == trio.state
