@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from trouped.actors.mirror.next_revision import check_next_revision
 from trouped.actors.mirror.snapshot import History, downloaded
 from trouped.actors.mirror.steps import Steps
 from trouped.actors.source.client import Source
@@ -21,13 +22,20 @@ from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
 from trouped.actors.source.verification import check_cluster, overtaken
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv.auth.state import USERS_AND_ROLES
+from trouped.kv.auth.state import FRESH, USERS_AND_ROLES
 from trouped.kv.errors import COMPACTED, Code
 from trouped.kv.migration.state import Phase, Verb
 from trouped.kv.replay import Event, EventKind, Revisions, Row, encode_revisions
 from trouped.net.client.calls import BUFFER_BYTES, Responses, parse
 from trouped.net.client.errors import CallError
-from trouped.policy.migration.changes import BATCH_BYTES, auth_events, batches, rows_of
+from trouped.policy.migration.changes import (
+    BATCH_BYTES,
+    END_ALL_TOKENS,
+    auth_events,
+    batches,
+    possibly_new_leases,
+    rows_of,
+)
 from trouped.storage.bolt.load import read_auth
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import decode_leases
@@ -35,6 +43,9 @@ from trouped.storage.bolt.records import decode_leases
 SPOOL_BYTES: Final = 128 << 20
 """How much of the watch is buffered during the copy, so that no compaction can overtake it."""
 LEASES_AT_ONCE: Final = 256
+LEASES_PER_POLL: Final = 16
+"""How many known leases each poll asks about, in turn, to find one that was granted again."""
+NEXT_REVISION_SECONDS: Final = 30.0
 EVENTS_AT_ONCE: Final = 8192
 GONE_TTL: Final = 5
 """The TTL recorded for a lease that the source has already revoked, while its keys remain here."""
@@ -53,6 +64,8 @@ class Copier:
         self._steps = steps
         self._file = file
         self._leases_lock = asyncio.Lock()
+        self._unchecked_leases: list[int] = []
+        self._replayed_leases: set[int] = set()  # those that a replay asked about during a poll
         self._users_lock = asyncio.Lock()
         self.compaction_lock = asyncio.Lock()
         """While this is held, the copy does not repeat the source's compactions."""
@@ -64,17 +77,35 @@ class Copier:
         replica = self._replica
         if replica.refresh().phase == Phase.COPYING:
             await self._source.check_addresses()
-        start = await self._source.read()
+        start = await self._source.read(needs_history=False)  # the watch is confirmed instead
         is_copied = replica.refresh().phase != Phase.COPYING
         after = replica.revision if is_copied else start.revision
         limit = BUFFER_BYTES if is_copied else SPOOL_BYTES
         with closing(await self._watch(after + 1, b"\0", limit)) as watch:
+            await self._source.confirm(watch)
             if not is_copied:
-                await self._copy(start)
+                await self._copy(start, watch)
             try:
+                if is_copied and self._source.has_compacted_ours:
+                    await self._replay_compacted(watch)
                 await self._replay_watch(watch, before_replay)
             finally:
                 self._source.distrust()  # the next watch must continue what this one has added
+
+    async def _replay_compacted(self, watch: Responses) -> None:
+        """Replay a watch's first rows, which begin with the source's compact revision."""
+        rows: list[Row] = []
+        try:
+            async with asyncio.timeout(NEXT_REVISION_SECONDS):
+                while not rows:
+                    rows = await self._next_rows(watch)
+        except TimeoutError:  # the revision had only deletions, and the source has dropped them
+            raise SourceError(overtaken(self._replica.revision)) from None
+        await check_next_revision(self._source, self._replica, rows)
+        for batch in batches(rows, whole_revisions=True):
+            await self._source.confirm(watch)
+            await self._replay(batch)
+        self._source.distrust()  # the histories can be compared again
 
     async def _replay_watch(
         self, watch: Responses, before_replay: Callable[[], Awaitable[None]]
@@ -96,14 +127,16 @@ class Copier:
     async def _watch(self, start: int, range_end: bytes, limit: int) -> Responses:
         # Without `fragment`: etcd's time to split a response is quadratic in its number of events.
         create = pb.WatchCreateRequest(key=PROBE_KEY, range_end=range_end, start_revision=start)
-        return await self._source.open("Watch/Watch", pb.WatchRequest(create_request=create), limit)
+        request = pb.WatchRequest(create_request=create)
+        return await self._source.open("Watch/Watch", request, limit, needs_history=False)
 
-    async def _copy(self, start: pb.ResponseHeader) -> None:
+    async def _copy(self, start: pb.ResponseHeader, watch: Responses) -> None:
+        """Load a snapshot in place of any partial copy, which may be of another cluster."""
         async with downloaded(self._source, self._file) as file:
+            await self._source.confirm(watch)  # both must come from one server
             await self._steps.take(Verb.BEGIN_COPY, start.cluster_id)
-            await self._copy_users(file)  # first, so that the keys are never unprotected
-            leases = decode_leases(file)
-            await self._update([(0, EventKind.LEASE_GRANTED, one.id, one.ttl) for one in leases])
+            await self._replace_users(file)  # first, so that the keys are never unprotected
+            await self._replace_leases(file)
             history = History(file)
             for rows in batches(history.rows(), whole_revisions=False):
                 await self._steps.take(Verb.COPY, rows)
@@ -126,10 +159,14 @@ class Copier:
                 watch.on_end(Code.UNAVAILABLE, "the source cancelled the watch")
                 break
             # A trouped source that is short of memory gives a reason, and still has the revisions.
-            if response.compact_revision and not response.cancel_reason:
+            if (
+                response.compact_revision > self._replica.revision + 1
+                and not response.cancel_reason
+            ):
                 raise SourceError(overtaken(self._replica.revision))
-            if response.canceled:
-                raise SourceError(f"the source cancelled the watch: {response.cancel_reason}")
+            if response.canceled or response.compact_revision:
+                reason = response.cancel_reason or COMPACTED.text
+                raise SourceError(f"the source cancelled the watch: {reason}")
             rows += rows_of(response.events, self._replica.revision)
             size += len(data or b"") + 1
         return rows
@@ -137,10 +174,11 @@ class Copier:
     async def _replay(self, rows: list[Row]) -> None:
         replica = self._replica
         with replica.reader.view() as view:
-            unknown = [one for one in {row[4] for row in rows} if one and not view.lease(one)]
-        ttls = await self._granted_ttls(unknown)
+            leases = possibly_new_leases(rows, lambda one: view.lease_key(one, b""))
+        ttls = await self._granted_ttls(leases)
+        self._replayed_leases |= leases
         after = replica.revision
-        events = [(after, EventKind.LEASE_GRANTED, one, ttls[one] or GONE_TTL) for one in unknown]
+        events = [(after, EventKind.LEASE_GRANTED, one, ttls[one] or GONE_TTL) for one in leases]
         await self._steps.take(Verb.REPLAY, encode_revisions(Revisions(after, rows, events)))
 
     async def reach(self, revision: int) -> None:
@@ -169,12 +207,20 @@ class Copier:
 
     # --- leases -----------------------------------------------------------------------------------
 
+    async def _replace_leases(self, file: BoltFile) -> None:
+        with self._replica.reader.view() as view:
+            events: list[Event] = [(0, EventKind.LEASE_REVOKED, one, 0) for one in view.lease_ids()]
+        events += [(0, EventKind.LEASE_GRANTED, one.id, one.ttl) for one in decode_leases(file)]
+        await self._update(events)
+
     async def sync_leases(self, *, checks_ttls: bool = False) -> None:
         """Grant and revoke leases as the source has.
 
-        With `checks_ttls`, also notice a lease id that was granted again with another TTL.
+        A known lease id may have been granted again with another TTL. Each call asks about a few
+        of them, or with `checks_ttls` about all.
         """
         async with self._leases_lock:
+            self._replayed_leases.clear()
             with self._replica.reader.view() as view:
                 known = {lease.id: lease.ttl for lease in view.leases()}
             # LeaseLeases is a local read, so its member must first have served a linearizable one.
@@ -183,14 +229,20 @@ class Copier:
                 fresh, "Lease/LeaseLeases", pb.LeaseLeasesRequest(), pb.LeaseLeasesResponse
             )
             ids = {lease.ID for lease in listed.leases}
-            ttls = await self._granted_ttls(ids if checks_ttls else ids - known.keys())
+            due = ids if checks_ttls else (ids - known.keys()) | self._next_to_check(ids)
+            ttls = await self._granted_ttls(due)
             events: list[Event] = [
                 (0, EventKind.LEASE_REVOKED, one, 0) for one in known.keys() - ids
             ]
             for lease_id, ttl in ttls.items():
-                if ttl and ttl != known.get(lease_id):
+                if ttl and ttl != known.get(lease_id) and lease_id not in self._replayed_leases:
                     events.append((0, EventKind.LEASE_GRANTED, lease_id, ttl))
             await self._update(events)
+
+    def _next_to_check(self, lease_ids: set[int]) -> set[int]:
+        waiting = [one for one in self._unchecked_leases if one in lease_ids] or list(lease_ids)
+        self._unchecked_leases = waiting[LEASES_PER_POLL:]
+        return set(waiting[:LEASES_PER_POLL])
 
     async def _granted_ttls(self, lease_ids: Iterable[int]) -> dict[int, int]:
         """Return the TTL with which each lease was granted; 0 for one that has been revoked."""
@@ -234,3 +286,11 @@ class Copier:
             with self._replica.reader.view() as view:
                 events = auth_events(view.auth_rows(USERS_AND_ROLES), rows, packed)
             await self._steps.take(Verb.UPDATE, events)
+
+    async def _replace_users(self, file: BoltFile) -> None:
+        """Copy users whatever their auth revision, which says nothing across clusters."""
+        packed, rows = read_auth(file)
+        if max(packed, self._replica.auth) > FRESH:
+            with self._replica.reader.view() as view:
+                events = auth_events(view.auth_rows(USERS_AND_ROLES), rows, max(packed, FRESH))
+            await self._steps.take(Verb.UPDATE, [END_ALL_TOKENS, *events])

@@ -111,8 +111,11 @@ class SharedMemberStatus:
         """Whether authentication is enabled, as of the last applied entry.
 
         A gateway may serve before the applier has started and published its value. The database's
-        value from the last `refresh` counts until then; both only ever grow.
+        value from the last `refresh` counts until then; both only ever grow, except in a partial
+        copy that starts again from another source.
         """
+        if self.migration.is_loading:
+            return bool((self.applier.auth or self._auth) & 1)
         return bool(max(self.applier.auth, self._auth) & 1)
 
     @property

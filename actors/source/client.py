@@ -173,6 +173,11 @@ class Source:
         except (CallError, TimeoutError):
             return 0
 
+    @property
+    def has_compacted_ours(self) -> bool:
+        """Whether the last verification found all the revisions of the copy compacted."""
+        return self._doubt.startswith(OVERTAKEN)
+
     def distrust(self) -> None:
         """Verify the source again before the next call."""
         self._trust.revoke()
@@ -203,7 +208,7 @@ class Source:
         """
         if (await self.verified(needs_history=False)).connection is not stream.connection:
             raise SourceError("the connection to the source has changed", Code.UNAVAILABLE)
-        if self._doubt and not self._doubt.startswith(OVERTAKEN):
+        if self._doubt and not self.has_compacted_ours:
             raise SourceError(self._doubt)
 
     async def answers(self, seconds: float) -> bool:
@@ -238,6 +243,11 @@ class Source:
             return parse(pb.CompactionResponse, response)
 
         return await self._checked(call(), is_linearizable=method.startswith("KV/"))
+
+    async def use_token(self, token: str) -> None:
+        """Restart the TTL of a client's token, with an empty txn, which needs no permission."""
+        session = await self.verified(needs_history=False)
+        await unary(session.connection, "KV/Txn", b"", (PROXIED, (b"token", token.encode())))
 
     # --- with the migration's credentials ---------------------------------------------------------
 

@@ -10,7 +10,7 @@ from trouped.actors.shared.applier_state import ApplierState
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.kv.auth.state import FRESH
 from trouped.kv.migration.state import NO_MIGRATION, MigrationState, Phase
-from trouped.storage.read.reader import Reader
+from trouped.storage.read.reader import Reader, View
 
 POLL_SECONDS: Final = 0.001
 SLOW_POLL_SECONDS: Final = 0.02
@@ -24,7 +24,14 @@ class Replica:
     `refresh` opens a read view, so no method may be called inside another view.
     """
 
-    def __init__(self, reader: Reader, applier: ApplierState) -> None:
+    def __init__(
+        self,
+        reader: Reader,
+        applier: ApplierState,
+        on_view: Callable[[View], None] = lambda _: None,
+    ) -> None:
+        """`on_view(view)` sees each state of the database before this object reports it."""
+        self._on_view = on_view
         self.reader = reader
         self._applier = applier
         self._index = -1
@@ -45,6 +52,7 @@ class Replica:
         """
         if self._index < max(at_least, self._applier.applied_index):
             with self.reader.view() as view:
+                self._on_view(view)
                 state = view.migration(has_source=True)
                 self._index, self.auth = view.applied_index, view.auth or FRESH
                 self.revision, self.compact_revision = view.revision, view.compact_revision

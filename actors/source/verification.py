@@ -112,12 +112,9 @@ async def _compare(
     """Read a key on both sides; return False if even the revision `newest` has been compacted."""
     for revision in (sample.revision, newest):
         read = pb.RangeRequest(key=sample.key, revision=revision)
-        ours = replica.range(read)
+        ours = sampled_answer(replica, read)
         if ours is None:
             continue
-        if ours.kvs and len(ours.kvs[0].value) > VALUE_BYTES_MAX:
-            read.keys_only = True
-            ours.kvs[0].value = b""
         try:
             theirs = await ask(session, "KV/Range", read, pb.RangeResponse)
         except CallError as error:
@@ -130,3 +127,12 @@ async def _compare(
             raise DivergedError(f"the source's revision {read.revision} is not the one copied")
         return True
     return False
+
+
+def sampled_answer(replica: Replica, read: pb.RangeRequest) -> pb.RangeResponse | None:
+    """Return the copy's answer to a read of one key. A large value makes the read `keys_only`."""
+    ours = replica.range(read)
+    if ours is not None and ours.kvs and len(ours.kvs[0].value) > VALUE_BYTES_MAX:
+        read.keys_only = True
+        ours.kvs[0].value = b""
+    return ours

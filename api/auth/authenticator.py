@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from trouped.api.auth.tokens import Source, Tokens, Users
 from trouped.kv.auth.ranges import NOTHING, interval
-from trouped.kv.auth.state import NOBODY, UNASKED, USERS_AND_ROLES, AuthState
+from trouped.kv.auth.state import FRESH, NOBODY, UNASKED, USERS_AND_ROLES, AuthState
 from trouped.kv.batch import Caller
 
 IDENTITIES_MAX: Final = 10_000
@@ -54,7 +54,7 @@ class Identity:
         self.caller: Caller = NOBODY
         self.packed = _UNKNOWN
         self.reads = NOTHING
-        self.used = 0.0
+        self.used = -inf
         self.ends = inf
 
 
@@ -76,6 +76,8 @@ class Authenticator:
         self.now = 0.0
         self.changed: Callable[[], None] = lambda: None
         """Called after users, roles or permissions have changed."""
+        self.before_refresh: Callable[[Users], None] | None = None
+        """Set while users can change without a higher auth revision. It may call `reload`."""
         self._by_certificate = by_certificate
         self._identities: dict[bytes, Identity] = {}
         self._token_bytes = 0
@@ -83,12 +85,23 @@ class Authenticator:
 
     def refresh(self, source: Users) -> None:
         """Load users and roles from a read transaction if they are newer than the cached ones."""
+        if self.before_refresh is not None:
+            self.before_refresh(source)
         packed = source.auth
         if packed is not None and packed > self.packed:
-            rows = source.auth_rows(USERS_AND_ROLES) if packed & 1 else None
-            self.state = AuthState(packed, rows)
-            self.packed, self.on = packed, self.state.enabled
-            self.changed()
+            self._load(packed, source)
+
+    def reload(self, source: Users) -> None:
+        """Load users and roles whatever their auth revision, and forget all token lookups."""
+        for identity in self._identities.values():
+            identity.packed = _UNKNOWN
+        self._load(source.auth or FRESH, source)
+
+    def _load(self, packed: int, source: Users) -> None:
+        rows = source.auth_rows(USERS_AND_ROLES) if packed & 1 else None
+        self.state = AuthState(packed, rows)
+        self.packed, self.on = packed, self.state.enabled
+        self.changed()
 
     def full_state(self, source: Source) -> AuthState:
         """Return all users and roles.
@@ -181,6 +194,11 @@ class Authenticator:
                 else:
                     identity.packed = _UNKNOWN
         return used
+
+    def source_tokens(self, used_since: float) -> set[str]:
+        """Return the source's parts of the tokens that have been accepted since a time."""
+        identities = self._identities.values()
+        return {one.source_token for one in identities if one.used >= used_since} - {""}
 
     def may_read(self, call: Any, key: bytes) -> bool:
         """Return True if the cache already shows that the caller may read `key` (fast path)."""

@@ -35,6 +35,7 @@ INVALID_OPTIONS: Final = "auth: invalid auth options"
 MISSING_KEY: Final = "auth: missing key data"
 MISMATCH: Final = "auth: public and private keys don't match"
 VERIFY_ONLY: Final = "auth: token signing attempted with verify-only key"
+_PROVISIONAL: Final = "trouped_provisional"
 _MALFORMED: Final = (ValueError, TypeError, OverflowError, RecursionError)
 """Built-in exceptions that some PyJWT versions raise for a bad token, instead of PyJWTError.
 
@@ -67,6 +68,8 @@ class JwtTokens:
     def __init__(self, options: str) -> None:
         """Parse the part of --auth-token after `jwt,`. Raises ValueError with etcd's text."""
         named = dict(option.partition("=")[::2] for option in options.split(",") if option)
+        self.is_provisional = False
+        """Tokens that are signed while this is set are valid only for as long as it stays set."""
         self.method = named.get("sign-method", "")
         try:
             ttl = named.get("ttl", "")
@@ -103,6 +106,8 @@ class JwtTokens:
         if self._signing_key is None:
             raise ValueError(VERIFY_ONLY)
         claims = {"username": user, "revision": revision, "exp": int(time.time() + self.ttl)}
+        if self.is_provisional:
+            claims[_PROVISIONAL] = True
         payload = json.dumps(claims, separators=(",", ":")).encode()
         return self._jws.encode(payload, self._signing_key, self.method)
 
@@ -113,6 +118,8 @@ class JwtTokens:
             seconds_left = _seconds_left(claims)
         except (jwt.PyJWTError, *_MALFORMED) as error:
             raise EtcdError(INVALID_AUTH_TOKEN) from error
+        if _PROVISIONAL in claims and not self.is_provisional:
+            raise EtcdError(INVALID_AUTH_TOKEN)
         user, revision = claims.get("username"), claims.get("revision")
         if not isinstance(user, str) or not isinstance(revision, int | float):
             raise EtcdError(INVALID_AUTH_TOKEN)

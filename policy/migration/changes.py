@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from trouped.etcdpb.kv_pb2 import Event as WatchEvent
+from trouped.kv.auth.state import FRESH
 from trouped.kv.replay import Event, EventKind, Row
 from trouped.kv.store import SUB_BITS, row_id
 
 BATCH_BYTES: Final = 256 << 10
 """The size at which a batch of rows is full. One Raft entry holds one batch."""
+END_ALL_TOKENS: Final[Event] = (0, EventKind.AUTH_STATE, 0, FRESH)
+"""Disables authentication. A later event of the same step can enable it again without a gap."""
 _ROW_BYTES: Final = 32
 
 
@@ -41,6 +44,20 @@ def batches(rows: Iterable[Row], *, whole_revisions: bool) -> Iterator[list[Row]
         size += len(row[1]) + len(row[5]) + _ROW_BYTES
     if batch:
         yield batch
+
+
+def possibly_new_leases(rows: Sequence[Row], first_key: Callable[[int], bytes | None]) -> set[int]:
+    """Return the leases of `rows` that may be new, although their ids may be known.
+
+    A revocation deletes all keys of a lease, so a lease that keeps a key is still the same one.
+    `first_key(lease)` returns a key that the lease had before the rows.
+    """
+    leases = {lease for _, _, _, _, lease, _ in rows if lease}
+    kept = {key: lease for lease in leases if (key := first_key(lease))}
+    for _, key, _, _, lease, _ in rows:
+        if kept.get(key, lease) != lease:
+            del kept[key]
+    return leases.difference(kept.values())
 
 
 def auth_events(

@@ -19,12 +19,15 @@ from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS
 from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.gateway.kv.proposals import Receiver
 from trouped.actors.gateway.kv.reads import Serve
+from trouped.actors.gateway.migration.provisional_users import ProvisionalUsers
 from trouped.actors.gateway.migration.relay import Relay
+from trouped.actors.gateway.migration.source_tokens import renew_source_tokens
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.source.client import Source
 from trouped.actors.source.connection import client_of
 from trouped.actors.source.replica import Replica
 from trouped.actors.source.users import SourceUsers
+from trouped.api.auth.tokens import TTL_SECONDS
 from trouped.api.backend import Changed, LeaseAnswer, T, W, Waiter
 from trouped.api.v3.lease import RENEW
 from trouped.etcdpb import rpc_pb2 as pb
@@ -60,7 +63,7 @@ class MigrationDispatcher:
         config, status = resources.actor.context.config, resources.status
         self._actor = resources.actor
         self.local = local
-        self.replica = Replica(local.reader, status.applier)
+        self.replica = Replica(local.reader, status.applier, ProvisionalUsers(local.guard).check)
         source = Source(client_of(config), self.replica, self.current_state)
         self.relay = Relay(
             config,
@@ -76,6 +79,12 @@ class MigrationDispatcher:
         self._tasks: set[asyncio.Task[None]] = set()
         self._bytes = 0
         self._cut_off_watches()
+        ttl_seconds = config.auth_token_ttl_seconds or TTL_SECONDS
+        self._renewals = self._actor.loop.create_task(
+            renew_source_tokens(local.guard, source, self.replica, ttl_seconds)
+        )
+        # An unexpected error is raised in this callback, and so crashes the actor.
+        self._renewals.add_done_callback(lambda task: task.cancelled() or task.result())
 
     def _subscribe(self) -> None:
         self.local.reads.has_serializable_clients = True  # see watch/commit_subscription.py

@@ -92,7 +92,10 @@ class MigrationServices:
         async def work() -> None:
             token = "" if self._relay.refusal() else await self._source_token(data)
             call.context = SOURCE_TOKEN_MARK + token if token else None
-            if not token or await self._has_users():
+            if self._replica.state.is_loading and not self._replica.has_own_data:
+                again = partial(self._authenticate, usual, call, data)
+                usual(cast(Call, _ProvisionalLogin(call, self._migration, again)), data)
+            elif not token or await self._has_users():
                 usual(call, data)
             else:
                 usual(cast(Call, _EarlyLogin(call, self._replica.state.problem)), data)
@@ -168,6 +171,33 @@ class _EarlyLogin:
         self._call.fail(
             by_text(self._code, self._text) if status in (AUTH_FAILED, AUTH_NOT_ENABLED) else status
         )
+
+
+class _ProvisionalLogin:
+    """Stands in for a login to a partial copy, whose users may be replaced during the login."""
+
+    def __init__(
+        self, call: Call, migration: MigrationDispatcher, again: Callable[[], None]
+    ) -> None:
+        self._call = call
+        self._migration = migration
+        self._again = again
+        self._users = migration.local.guard.state.users
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._call, name)
+
+    def reply(self, response: bytes) -> None:
+        """Hand out the token, or log in again if it may stem from another source's password."""
+
+        async def work() -> None:
+            state = await self._migration.current_state()
+            if state.is_loading and self._migration.local.guard.state.users == self._users:
+                self._call.reply(response)
+            else:
+                self._again()
+
+        self._migration.start(self._call, work)
 
 
 class _Refused:

@@ -22,6 +22,12 @@ def checked(result):
     return (result, b"") if isinstance(result, int) else result
 
 
+def lease_ttls(cluster):
+    """Return the TTL of each lease of a source or a copy."""
+    with cluster.driver.reader.view() as view:
+        return {lease.id: lease.ttl for lease in view.leases()}
+
+
 class Etcd:
     """A cluster. Like etcd, it writes a Raft entry for AuthStatus and for a list of alarms."""
 
@@ -94,8 +100,17 @@ class Etcd:
             case "Maintenance/Snapshot":
                 dump(self.driver.directory, file := io.BytesIO())
                 return pb.SnapshotResponse(blob=file.getvalue())
-            case "Lease/LeaseLeases" | "Cluster/MemberList":
-                return pb.LeaseLeasesResponse()  # either list is empty
+            case "Cluster/MemberList":
+                return pb.MemberListResponse()
+        return self._answer_about_leases(method, data)
+
+    def _answer_about_leases(self, method, data):
+        ttls = lease_ttls(self)
+        if method == "Lease/LeaseLeases":
+            return pb.LeaseLeasesResponse(leases=[{"ID": one} for one in ttls])
+        if method == "Lease/LeaseTimeToLive":
+            lease_id = pb.LeaseTimeToLiveRequest.FromString(data).ID
+            return pb.LeaseTimeToLiveResponse(grantedTTL=ttls.get(lease_id, 0))
         raise EtcdError(by_text(Code.UNIMPLEMENTED, method))
 
     def _hash(self, revision):

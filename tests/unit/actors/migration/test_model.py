@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from tests.support.migration.model import mistakes
+from tests.support.migration.model.etcd import lease_ttls
 from tests.support.migration.model.network import Address
 from tests.support.migration.model.world import SOURCE_ID, run, until
 from trouped.actors.mirror.hashes import Hashes
@@ -239,3 +240,51 @@ async def test_source_that_is_briefly_unavailable_is_not_gone(world, copy):
     world.addresses[0].lead_to(None)
     asyncio.get_running_loop().call_later(2, world.addresses[0].lead_to, world.source)
     assert "still answers" in await outcome(copy, force=True)
+
+
+@story
+async def test_copy_continues_from_the_revision_to_which_the_source_has_compacted(world, copy):
+    copy.kill_mirror()
+    world.put_directly(world.source)
+    await mistakes.compact(world)
+    copy.start()
+    assert await world.put(copy)
+    assert not await outcome(copy)
+
+
+@story
+async def test_compaction_to_the_next_revision_does_not_hide_another_history(world, copy):
+    other = world.new_cluster(SOURCE_ID)
+    for _ in range(2):
+        world.put_directly(other)
+    other.write(pb.CompactionRequest(revision=3))
+    await world.lead_to(other)
+    await until(lambda: has_ended(copy.state))
+    assert list(copy.history()) == [2]
+
+
+@story
+async def test_compacted_revision_that_has_lost_a_deletion_is_not_replayed(world, copy):
+    copy.kill_mirror()
+    delete = {"request_delete_range": {"key": world.source.keys[0]}}
+    world.source.write(pb.TxnRequest(success=[delete, {"request_put": {"key": b"new"}}]))
+    world.source.keys.append(b"new")  # the watch delivers only the put
+    await mistakes.compact(world)
+    copy.start()
+    await until(lambda: has_ended(copy.state))
+    assert "compacted part of revision 3" in copy.state.problem
+
+
+@story
+async def test_lease_that_is_granted_again_gets_its_new_ttl_with_its_key_or_in_turn(world, copy):
+    source, leases = world.source, range(1, 41)
+    for lease in leases:
+        source.write(pb.LeaseGrantRequest(ID=lease, TTL=5))
+    await until(lambda: lease_ttls(copy) == lease_ttls(source))
+    for lease in leases:
+        source.write(pb.LeaseRevokeRequest(ID=lease))
+        source.write(pb.LeaseGrantRequest(ID=lease, TTL=3600))
+    source.write(pb.PutRequest(key=b"leased", lease=40))
+    assert await world.read(copy)
+    assert lease_ttls(copy)[40] == 3600
+    await until(lambda: lease_ttls(copy) == lease_ttls(source))
