@@ -115,6 +115,7 @@ ARCHIVER: Final = ChildSpec(
     exit_code=89,
     reason="only with --backup-url; a failing backup must not stop the member",
     backoff_max=2.0,
+    shutdown=6.0,  # it may wait for its last upload
     restarts=100,  # more than the backoff allows in one period
     oom_score_adj=400,
     nice=5,  # yields to clients, but still gets enough of a busy CPU to keep up

@@ -15,6 +15,7 @@ from tests.support.backup.checks import (
     kill_actors_and_leaders,
     wait_archived,
 )
+from tests.support.backup.fake_s3 import fake_s3
 from tests.support.backup.load import Load
 from tests.support.backup.s3 import (
     BUCKET,
@@ -27,6 +28,7 @@ from tests.support.backup.s3 import (
 )
 from tests.support.space import troupectl
 from trouped.pytest_trouped.cluster import Cluster
+from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.errors import ArchiveError, NameTakenError
 from trouped.storage.archive.segment import list_sequences, segment_name
 from trouped.storage.archive.urls import open_bucket
@@ -147,3 +149,20 @@ def check_damage(bucket, data_dir):
         assert f"Error: {name} is " in done.stderr
         assert "the last restorable revision before it is " in done.stderr
         assert not data_dir.exists()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("pause_seconds", "is_saved"), [(0.8, True), (60, False)])
+def test_stop_waits_for_a_slow_store_or_warns(tmp_path, confine, pause_seconds, is_saved):
+    with fake_s3() as server:
+        confine(server.server_port)
+        flags = [f"--backup-url={URL}", "--backup-interval=10m"]
+        with Cluster(tmp_path, 1, flags=flags) as cluster:
+            (member,) = cluster.members
+            cluster.wait_for(lambda: "archived a snapshot" in member.log, "the snapshot")
+            revision = cluster.client(member).put(b"last", b"")
+            server.pause_seconds = pause_seconds
+            assert member.terminate() == 0
+        server.pause_seconds = 0
+        assert (list_chains(open_bucket(URL))[-1].end[0] == revision) == is_saved
+        assert ("may lack the last changes" in member.log) != is_saved
