@@ -43,9 +43,6 @@ class View(Protocol):
         Returns None if the response is so large that it needs `Backend.scan_txn`.
         """
 
-    def check_txn(self, request: TxnRequest) -> None:
-        """Raise the EtcdError, if any, with which etcd would reject this write transaction."""
-
     def members(self) -> list[Member]:
         """Return the members of the cluster, ordered by ID."""
 

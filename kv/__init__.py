@@ -15,12 +15,13 @@ Main modules:
 - apply.py, txn.py and range.py implement Put, DeleteRange, Txn and Range.
 - writer.py buffers changes, and store.py defines the storage interface.
 - replay.py writes revisions that were recorded in another store.
-- session.py and result_replay.py make each request take effect exactly once.
+- session.py makes each request take effect exactly once.
+- pages.py and response_size.py bound the memory that an entry needs.
 - lease_ops.py holds the replicated state of leases.
 - watch.py matches changes to watchers, and cluster.py tracks the members.
 - auth/ holds users and roles, v2/ the tree of the v2 API, and migration/ the state of a copy.
 
-Limits: revisions end at 2**39 - 1, one revision holds fewer than 2**24 changes, and a response is
-at most 512 MiB. The result of an existing operation must never change between releases, because
-members of different releases apply the same entries during a rolling upgrade.
+Limits: revisions end at 2**39 - 1, and one revision holds fewer than 2**24 changes. The effect of
+an existing operation must never change between releases, because members of different releases
+apply the same entries during a rolling upgrade.
 """

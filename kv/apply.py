@@ -8,6 +8,7 @@ member id and Raft term. The semantics follow etcd 3.5's applierV3backend.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from google.protobuf.message import Message
@@ -28,10 +29,10 @@ from trouped.kv.errors import (
     FUTURE_REV,
     KEY_NOT_FOUND,
     LEASE_NOT_FOUND,
-    RESPONSE_TOO_LARGE,
     TOO_MANY_CHANGES,
     EtcdError,
 )
+from trouped.kv.pages import pages
 from trouped.kv.range import add_kvs, range_bounds
 from trouped.kv.response_size import SizeBudget
 from trouped.kv.store import KV, SUB_BITS, SUB_MAX, Progress, Reads, Result
@@ -42,9 +43,9 @@ ALARMS: Final = (AlarmType.NOSPACE, AlarmType.CORRUPT)
 
 
 def result_of(writer: HistoryWriter, response: Message, budget: SizeBudget) -> Result:
-    """Serialize a response into a Result; return an error if it exceeded `budget`."""
+    """Serialize a response into a Result; defer it if it exceeded `budget`."""
     if budget.is_over:
-        return -RESPONSE_TOO_LARGE.number
+        return writer.revision, writer.next_revision - 1
     body = response.SerializeToString()
     return (writer.revision, body) if body else writer.revision
 
@@ -64,7 +65,8 @@ def put(
         value = previous[1] if (previous := writer.get(key)) else b""
     if request.ignore_lease:
         lease = previous[5] if (previous := without_value(writer, key)) else NO_LEASE
-    if request.prev_kv and (previous := writer.get(key)) and budget.takes((previous,)):
+    wants_previous = request.prev_kv and not budget.is_over
+    if wants_previous and (previous := writer.get(key)) and budget.takes((previous,)):
         set_kv(response, previous)
     writer.put(key, value, lease)
 
@@ -108,17 +110,19 @@ def delete_range(
 ) -> None:
     """Delete a key or a range, and fill in `response` except for its header."""
     writer.counts.deletes += 1
-    key, prev_kv = request.key, request.prev_kv
+    key, prev_kv = request.key, request.prev_kv and not budget.is_over
+    found: Iterable[Sequence[KV]]
     if request.range_end:
-        found = writer.scan(key, range_bounds(request.range_end), values=prev_kv)
+        found = pages(writer, key, range_bounds(request.range_end), values=prev_kv)
     else:
         kv = writer.get(key) if prev_kv else without_value(writer, key)
-        found = [] if kv is None else [kv]
-    if prev_kv and budget.takes(found):
-        add_kvs(response.prev_kvs, found)
-    for kv in found:
-        writer.delete(kv[0])
-    response.deleted = len(found)
+        found = () if kv is None else ([kv],)
+    for page in found:
+        if prev_kv and budget.takes(page):
+            add_kvs(response.prev_kvs, page)
+        for kv in page:
+            writer.delete(kv[0])
+        response.deleted += len(page)
 
 
 def without_value(reads: Reads, key: bytes) -> KV | None:
@@ -165,8 +169,8 @@ def apply_compact(progress: Progress, request: CompactionRequest) -> Result:
     return progress.revision
 
 
-def apply_alarm(alarms: set[tuple[int, int]], revision: int, request: AlarmRequest) -> Result:
-    """Raise, clear or list alarms.
+def apply_alarm(alarms: set[tuple[int, int]], request: AlarmRequest) -> bytes:
+    """Raise, clear or list alarms, and return the serialized response.
 
     Clearing an alarm that is not raised changes nothing. Neither does raising an unknown alarm type
     (etcd panics in that case).
@@ -184,8 +188,7 @@ def apply_alarm(alarms: set[tuple[int, int]], revision: int, request: AlarmReque
     response = AlarmResponse()
     for member_id, kind in listed:
         response.alarms.add(memberID=member_id, alarm=kind)
-    body = response.SerializeToString()
-    return (revision, body) if body else revision
+    return response.SerializeToString()
 
 
 def takes_space(request: TxnRequest) -> bool:

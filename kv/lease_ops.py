@@ -136,13 +136,13 @@ class Leases:
     def _revoke(self, lease: Lease, progress: Progress) -> Result:
         writer = self._writer
         writer.sync()
-        keys = self._store.lease_keys(lease.id)
-        check_changes(len(keys))
+        count = self._store.count_lease_keys(lease.id)
+        check_changes(count)
         writer.start(progress.revision)
-        for key in keys:
+        for key in self._store.lease_keys(lease.id) if count else ():
             writer.delete(key)
-        writer.counts.deletes += len(keys)
-        writer.counts.txns += len(keys) > 1
+        writer.counts.deletes += count
+        writer.counts.txns += count > 1
         progress.revision = writer.revision
         self._store.delete_lease(lease.id)
         self.facts.append((LeaseEvent.REVOKED, lease.id, 0, lease.granted_index))

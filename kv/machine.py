@@ -10,6 +10,8 @@ Invariants:
 - Entries arrive in order and exactly once: each entry's index is the applied index plus one.
 - Some changes are buffered in memory until `flush` writes them into the store's transaction. After
   a rollback, the caller must call `reload` to discard the buffered changes too.
+- The memory that an entry needs depends on its size, and not on the keys that it reads or changes.
+  Ranges are read in pages (pages.py), and large responses are deferred (response_size.py).
 - The revision grows by one for each request that changes a key, and not otherwise. While the
   cluster is a copy, only the source's revisions are applied (migration/).
 """
@@ -51,10 +53,14 @@ from trouped.kv.errors import (
 )
 from trouped.kv.lease_ops import LEASE_OPS, Leases
 from trouped.kv.migration.apply import Migration
-from trouped.kv.response_size import RESPONSE_BYTES_MAX, SizeBudget
-from trouped.kv.result_replay import BODY_BYTES_MAX, is_recalled, recall
+from trouped.kv.response_size import (
+    BODY_BYTES_MAX,
+    ENTRY_BYTES_MAX,
+    SHORT_BODY_BYTES_MAX,
+    SizeBudget,
+)
 from trouped.kv.session import CLOSED, Sessions
-from trouped.kv.store import Kept, Result, Store
+from trouped.kv.store import Result, Store
 from trouped.kv.txn import apply_txn
 from trouped.kv.writer import HistoryWriter
 
@@ -76,13 +82,8 @@ _CHANGES_GUARDS = frozenset((Op.AUTH, Op.ALARM, Op.FOLLOW))
 # An enum's members are slow to look up.
 _OPEN_SESSION, _PUT, _TXN = Op.OPEN_SESSION, Op.PUT, Op.TXN
 _TOKEN_OPS = (AuthOp.TOKEN_ADD, AuthOp.TOKENS_USED)
-V2_LARGE_BYTES = 64 << 20
-"""Limits the total size of the large results in one Raft entry.
-
-Once the total reaches this size, further large v2 results are replaced by errors. A gateway renders
-all of an entry's v2 results as JSON in one event-loop iteration, and this much data blocks it for a
-second.
-"""
+REQUEST_BYTES = 512
+"""About the memory that a request takes until the next `flush`, beyond its data and response."""
 
 Outcome: TypeAlias = tuple[int, int, Sequence[Result | None]]
 """What applying a Raft entry yields: (session id, id of the first request, each request's result).
@@ -98,18 +99,19 @@ class Machine:
     __slots__ = (
         "_auth",
         "_begins",
-        "_big",
         "_leases",
         "_migration",
         "_refuses",
         "_report_progress",
+        "_response_bytes",
         "_sessions",
         "_state",
         "_store",
         "_v2",
         "_writer",
         "counts",
-        "large_bytes",
+        "has_deferred",
+        "held_bytes",
         "progress",
     )
 
@@ -129,10 +131,10 @@ class Machine:
         self._begins = begins
         self._report_progress = report_progress
         self.counts = counts or Counts()
-        self.large_bytes = 0
-        """The total size of the last entry's responses that were too large to store for retries."""
+        self._response_bytes = 0  # of the current entry
+        self.has_deferred = False
+        """Whether the last entry has deferred a response."""
         self._store = store
-        self._big: dict[int, int] = {}  # see `_kept`
         self.reload()
 
     def reload(self) -> None:
@@ -140,7 +142,8 @@ class Machine:
         self._state = self._store.load()
         self.progress = self._state.progress
         """The applied index, the revision and the like. Callers must not change it."""
-        self._big = {}
+        self.held_bytes = 0
+        """The size of the requests and results since the last `flush`. The caller must limit it."""
         self._writer = HistoryWriter(
             self._store, self.progress.hash, self.counts, self._report_progress
         )
@@ -237,10 +240,11 @@ class Machine:
         assert term >= progress.applied_term, f"term {term} after {progress.applied_term}"
         progress.applied_index = index
         progress.applied_term = term
-        self.large_bytes = 0
+        self._response_bytes, self.has_deferred = 0, False
         if not data:
             return 0, 0, []
         session_id, mark, first_id, ops, requests, callers = batch_fields(data)
+        self.held_bytes += len(data) + REQUEST_BYTES * len(ops)
         self._begins(ops)
         session = self._sessions.open_sessions.get(session_id)
         if session is None or not ops or ops[0] == _OPEN_SESSION:
@@ -251,8 +255,7 @@ class Machine:
             return session_id, first_id, self._retry_results(session, decode_batch(data))
         results = self._execute(ops, requests, callers)
         session.highest = first_id + len(ops) - 1
-        kept = self._kept(results) if self._big else results
-        self._sessions.unsaved[session_id].append((first_id, kept))
+        self._sessions.unsaved[session_id].append((first_id, results))
         return session_id, first_id, results
 
     def apply_conf_change(
@@ -286,6 +289,7 @@ class Machine:
         Raises RevisionOverflowError.
         """
         rows = self._writer.sync()
+        self.held_bytes = 0
         self.progress.hash = self._writer.hash
         self._sessions.flush()
         if self._v2 is not None:
@@ -298,9 +302,7 @@ class Machine:
     def _other_results(self, batch: Batch) -> list[Result]:
         """Apply a batch that opens a session, only advances its mark, or has no open session."""
         if not batch.session:
-            results = self._execute(batch.ops, batch.requests, batch.callers)
-            self._big.clear()
-            return results
+            return self._execute(batch.ops, batch.requests, batch.callers)
         session = self._sessions.open_sessions.get(batch.session)
         if session is not None and not batch.ops and batch.mark > session.mark:
             session.mark = batch.mark
@@ -311,8 +313,11 @@ class Machine:
         """Answer the requests of a batch that have been applied before, and apply the others."""
         self._sessions.save(session)  # its mark may have advanced
         answers = self._sessions.seen(session, batch)
+        for result in answers.values():
+            if isinstance(result, tuple):
+                self._count_response(result[1])
         return [
-            self._result_again(batch, position, answers[batch.first_id + position])
+            answers[batch.first_id + position]
             if batch.first_id + position in answers
             else self._result_late(session, batch, position)
             for position in range(len(batch.requests))
@@ -325,30 +330,8 @@ class Machine:
         results = self._execute(batch.ops[one], batch.requests[one], callers)
         request_id = batch.first_id + position
         session.highest = max(session.highest, request_id)
-        self._sessions.unsaved[session.id].append((request_id, self._kept(results)))
+        self._sessions.unsaved[session.id].append((request_id, results))
         return results[0]
-
-    def _result_again(self, batch: Batch, position: int, kept: Kept | None) -> Result | None:
-        if kept is None:
-            return None
-        if is_recalled(kept):
-            self._writer.sync()
-        compact = self.progress.compact_revision
-        return recall(self._store, batch.ops[position], batch.requests[position], kept, compact)
-
-    def _kept(self, results: list[Result]) -> list[Kept]:
-        """Convert results to the form in which they are stored for retries.
-
-        A large result is replaced by (its revision, the revision at which its request started),
-        from which result_replay.py can recompute it. `_execute` notes such results in `_big`.
-        """
-        kept: list[Kept] = list(results)
-        for position, began in self._big.items():
-            result = results[position]
-            assert not isinstance(result, int)
-            kept[position] = (result[0], began)
-        self._big.clear()
-        return kept
 
     def _open_session(self, batch: Batch, position: int) -> Result:
         if batch.ops[position] != Op.OPEN_SESSION:
@@ -370,34 +353,45 @@ class Machine:
         """
         progress = self.progress
         results: list[Result] = []
-        guards = self._writable_ranges(callers, len(ops)) if self._auth.state.enabled else None
+        guards = self._writable_ranges(callers) if self._auth.state.enabled else None
         set_value = self._prefetch(ops, requests) if len(ops) > 1 else None
         for op, data in zip(ops, requests, strict=True):
             if op == _PUT and not self._refuses:
                 request = PutRequest.FromString(data)
                 if not (
                     request.lease or request.prev_kv or request.ignore_value or request.ignore_lease
-                ) and (guards is None or guards[len(results)].holds(request.key)):
+                ) and (guards is None or guards(len(results)).holds(request.key)):
                     # A plain Put reads nothing and cannot fail.
                     revision = progress.revision = progress.revision + 1
                     self._writer.put_alone(revision, request.key, request.value)
                     results.append(revision)
                     continue
             elif set_value is not None and op == Op.V2 and (body := set_value(data)) is not None:
+                self._count_response(body)
+                if self._response_bytes >= ENTRY_BYTES_MAX:
+                    set_value = None
                 results.append((progress.revision, body))
                 continue
             if results:
                 self._report_progress()
-            revision = progress.revision
             result = self._execute_one(op, data, callers[len(results)] if callers else UNASKED)
-            if not isinstance(result, int) and len(result[1]) > BODY_BYTES_MAX:
-                if op != Op.V2:  # v2 has no history to replay, so its results are stored whole
-                    self._big[len(results)] = revision
-                self.large_bytes += len(result[1])
+            if not isinstance(result, int):
+                self._count_response(result[1])
             results.append(result)
             if op in _CHANGES_GUARDS:
-                guards, set_value = self._writable_ranges(callers, len(ops)), None
+                guards, set_value = self._writable_ranges(callers), None
         return results
+
+    def _count_response(self, body: bytes | int) -> None:
+        if isinstance(body, int):
+            self.has_deferred = True
+        else:
+            self._response_bytes += len(body)
+            self.held_bytes += len(body)
+
+    def _is_too_large(self, body: bytes) -> bool:
+        """Whether the current entry has no room left for a response."""
+        return self._response_bytes >= ENTRY_BYTES_MAX and len(body) > SHORT_BODY_BYTES_MAX
 
     def _prefetch(
         self, ops: bytes, requests: list[bytes]
@@ -416,17 +410,17 @@ class Machine:
         self._v2.prefetch(list(compress(requests, map(Op.V2.__eq__, ops))))
         return None if self._auth.state.enabled else self._v2.set_value
 
-    def _writable_ranges(self, callers: list[Caller] | None, count: int) -> list[Ranges] | None:
-        """Return the writable ranges of each request's caller; None if auth is disabled."""
+    def _writable_ranges(self, callers: list[Caller] | None) -> Callable[[int], Ranges] | None:
+        """Map a request's position to what its caller may write; None if auth is disabled."""
         auth = self._auth.state
         if not auth.enabled:
             return None
-        if callers is None:
-            return [NOTHING] * count
-        if callers.count(callers[0]) == count:
-            return [auth.writable(callers[0])] * count
-        known = {caller: auth.writable(caller) for caller in set(callers)}
-        return [known[caller] for caller in callers]
+        if not callers:
+            return lambda position: NOTHING
+        if callers.count(callers[0]) == len(callers):
+            return ([auth.writable(callers[0])] * len(callers)).__getitem__
+        # The ranges of all callers together may not fit into memory.
+        return lambda position: auth.writable(callers[position])
 
     def _execute_one(self, op: int, data: bytes, caller: Caller) -> Result:
         try:
@@ -489,8 +483,8 @@ class Machine:
         writer, progress = self._writer, self.progress
         auth = self._auth.state
         writer.start(progress.revision, caller[0])
-        # Small responses are always allowed, since they cannot make an entry's results too large.
-        budget = SizeBudget(max(BODY_BYTES_MAX, RESPONSE_BYTES_MAX - self.large_bytes))
+        has_room = self._response_bytes < ENTRY_BYTES_MAX
+        budget = SizeBudget(BODY_BYTES_MAX if has_room else SHORT_BODY_BYTES_MAX)
         result: Result
         if op == _TXN:
             txn = TxnRequest.FromString(data)
@@ -528,10 +522,12 @@ class Machine:
     def _execute_cluster_op(self, op: int, data: bytes) -> Result:
         state, revision = self._state, self.progress.revision
         if op == Op.ALARM:
-            result = apply_alarm(state.alarms, revision, AlarmRequest.FromString(data))
+            body = apply_alarm(state.alarms, AlarmRequest.FromString(data))
             self._store.save_alarms(sorted(state.alarms))
             self._note_refusals()
-            return result
+            if self._is_too_large(body):
+                raise EtcdError(RESPONSE_TOO_LARGE)
+            return (revision, body) if body else revision
         if op == Op.COMPACT:  # the gateway has checked permissions; the compactor has no user
             return apply_compact(self.progress, CompactionRequest.FromString(data))
         if op == Op.FOLLOW:
@@ -559,9 +555,10 @@ class Machine:
             self._open_v2(self._store.v2_rows(make=True))
         assert self._v2 is not None
         body = self._v2.execute(data, guarded=self._auth.state.enabled)
-        limit = RESPONSE_BYTES_MAX if self.large_bytes < V2_LARGE_BYTES else BODY_BYTES_MAX
-        if len(body) > limit:
-            raise EtcdError(RESPONSE_TOO_LARGE)  # each small request can return a large value
+        if self._is_too_large(body):  # each small request can return a large value
+            from trouped.kv.v2.deferred import shorten
+
+            return shorten(self.progress.revision, body)
         return (self.progress.revision, body) if body else self.progress.revision
 
     def _open_v2(self, rows: Rows | None) -> None:

@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.kv.errors import COMPACTED, FUTURE_REV, EtcdError
+from trouped.kv.pages import PAGE_BYTES, size_of
 from trouped.kv.response_size import SizeBudget
 from trouped.kv.store import KV, Reads
 
@@ -159,7 +160,7 @@ def range_response(
 ) -> RangeResponse:
     """Return a RangeResponse without header. Raises EtcdError.
 
-    Keys are omitted if they would exceed the size limit in `budget`.
+    The response is incomplete if it exceeds `budget`.
     """
     revision = check_revision(request.revision, current, compact)
     response = RangeResponse()
@@ -180,7 +181,11 @@ def range_response(
         return response
     limit = fetch_limit(request)
     values = not request.keys_only or request.sort_target == RangeRequest.VALUE
-    kvs = reads.scan(key, end, revision, limit, values=values)
+    bytes_max = 0 if budget is None else max(budget.left_bytes, PAGE_BYTES)
+    kvs = reads.scan(key, end, revision, limit, values=values, bytes_max=bytes_max)
+    if budget is not None and size_of(kvs, values=values) > bytes_max:
+        budget.exceed()
+        return response
     response.count = len(kvs)
     if limit and len(kvs) >= limit:
         response.count = reads.count(key, end, revision)

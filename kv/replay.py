@@ -11,8 +11,9 @@ tombstones are among the rows.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
+from io import BytesIO
 from typing import Any, Final, TypeAlias
 
 import msgpack
@@ -20,6 +21,7 @@ import msgpack
 from trouped.base.records import frozen
 from trouped.kv.auth.state import USERS_AND_ROLES
 from trouped.kv.lease_ops import TTL_MAX, LeaseEvent, LeaseFact
+from trouped.kv.pages import PAGE_BYTES, ROW_BYTES
 from trouped.kv.store import (
     NO_ROW,
     REVISION_MAX,
@@ -66,6 +68,9 @@ _EVENT_TYPES: Final[dict[int, tuple[type, type]]] = {
     EventKind.AUTH_STATE: (int, int),
 }
 _INT64_END: Final = 1 << 63
+_DECODE_ERRORS: Final = (ValueError, TypeError, LookupError, msgpack.OutOfData)
+_UNDECODABLE: Final = "a batch of revisions cannot be decoded"
+_WRONG_TYPE: Final = "a batch of revisions has a field of the wrong type"
 
 
 class ReplayError(Exception):
@@ -115,49 +120,116 @@ def decode_revisions(data: bytes) -> Revisions:
             and all(tuple(map(type, row)) == _ROW_TYPES for row in rows)
             and all(tuple(map(type, e)) == (int, int, *_EVENT_TYPES[e[1]]) for e in events)
         )
-    except (ValueError, TypeError, LookupError) as error:
-        raise ReplayError(f"a batch of revisions cannot be decoded: {error!r}") from None
+    except _DECODE_ERRORS as error:
+        raise ReplayError(f"{_UNDECODABLE}: {error!r}") from None
     if not is_typed:
-        raise ReplayError("a batch of revisions has a field of the wrong type")
+        raise ReplayError(_WRONG_TYPE)
     return Revisions(after, rows, events, compact_revision)
 
 
+def decode_lazily(data: bytes) -> tuple[Revisions, Iterator[Row]]:
+    """Return a batch without its rows, and decode those on demand. Both raise ReplayError.
+
+    One revision can have millions of rows, which take twenty times their encoded size to replay.
+    """
+    try:
+        unpacker = msgpack.Unpacker(BytesIO(data), max_buffer_size=0)
+        unpacker.read_array_header()
+        unpacker.skip()
+        start = unpacker.tell()
+        unpacker.skip()
+        end = unpacker.tell()
+    except _DECODE_ERRORS as error:
+        raise ReplayError(f"{_UNDECODABLE}: {error!r}") from None
+    return decode_revisions(data[:start] + msgpack.packb(()) + data[end:]), _rows(data, start)
+
+
+def _rows(data: bytes, start: int) -> Iterator[Row]:
+    stream = BytesIO(data)
+    stream.seek(start)
+    unpacker = msgpack.Unpacker(stream, use_list=False, max_buffer_size=0)
+    try:
+        for _ in range(unpacker.read_array_header()):
+            row = unpacker.unpack()
+            if tuple(map(type, row)) != _ROW_TYPES:
+                raise ReplayError(_WRONG_TYPE)
+            yield row
+    except _DECODE_ERRORS as error:
+        raise ReplayError(f"{_UNDECODABLE}: {error!r}") from None
+
+
 def replay(
-    batch: Revisions, store: Store, writer: HistoryWriter, progress: Progress
+    batch: Revisions,
+    store: Store,
+    writer: HistoryWriter,
+    progress: Progress,
+    rows: Iterable[Row] | None = None,
 ) -> list[LeaseFact]:
     """Write a batch into the open transaction, and return the lease events for the lessor.
 
     Advances the revision and compact revision of `progress`, and the hash of `writer`. The caller
     saves both. Raises ReplayError on a gap or an overlap, or if a row does not follow from its
     key's previous row, which means that the two stores have diverged.
+
+    `rows` takes the place of the batch's rows, after `decode_lazily`.
     """
     if batch.after != progress.revision:
         raise ReplayError(
             f"the batch follows revision {batch.after}, but the store is at {progress.revision}"
         )
     writer.sync()
-    latest = store.latest({row[1] for row in batch.rows}) if batch.rows else {}
-    history = _link(batch, latest)
-    for event in batch.events:
-        _check_event(event)
-    if history:
-        writer.write_recorded(history, latest)
+    hash_before = writer.hash
+    try:
+        last = _write_rows(batch.after, batch.rows if rows is None else rows, store, writer)
+        for event in batch.events:
+            _check_event(event)
+    except ReplayError:
+        if batch.rows or rows is not None:  # an unfinished copy has later rows, and gets events
+            store.discard_after(batch.after)
+        writer.hash = hash_before
+        raise
     facts = []
     for event in batch.events:
         # A store that keeps a journal (storage/archive) dates each event by the current revision.
-        progress.revision = min(batch.last, max(progress.revision, event[0]))
+        progress.revision = min(last, max(progress.revision, event[0]))
         facts.append(_apply_event(event, store, progress.applied_index))
-    progress.revision = batch.last
+    progress.revision = last
     if progress.compact_revision < batch.compact_revision <= progress.revision:
         progress.compact_revision = batch.compact_revision
     return [fact for fact in facts if fact is not None]
 
 
-def _link(batch: Revisions, latest: dict[bytes, Latest]) -> list[HistoryRow]:
-    """Check the rows and link each to its key's previous row. Updates `latest`."""
+def _write_rows(after: int, rows: Iterable[Row], store: Store, writer: HistoryWriter) -> int:
+    """Check and write the rows that follow a revision, page by page. Return the last revision."""
+    revision, following = after, -1
+    for page in _pages(rows):
+        latest = store.latest({row[1] for row in page})
+        writer.write_recorded(_link(page, revision, following, latest), latest)
+        revision, following = page[-1][0] >> SUB_BITS, page[-1][0] + 1
+    return revision
+
+
+def _pages(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    page, size = [], 0
+    for row in rows:
+        page.append(row)
+        size += ROW_BYTES + len(row[1]) + len(row[5])
+        if size > PAGE_BYTES:
+            yield page
+            page, size = [], 0
+    if page:
+        yield page
+
+
+def _link(
+    rows: list[Row], revision: int, following: int, latest: dict[bytes, Latest]
+) -> list[HistoryRow]:
+    """Check the rows and link each to its key's previous row. Updates `latest`.
+
+    The rows begin the revision after `revision`, or continue it with the row id `following`.
+    """
     history: list[HistoryRow] = []
-    revision, following = batch.after, -1
-    for row, key, create_revision, version, lease, value in batch.rows:
+    for row, key, create_revision, version, lease, value in rows:
         if row != following:
             revision += 1
             if row != revision << SUB_BITS or revision > REVISION_MAX:

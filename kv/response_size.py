@@ -1,13 +1,11 @@
-"""Limits a response to 512 MiB, in a way that gives the same outcome on every member.
+"""Limits the responses that the state machine builds, so that an entry needs little memory.
 
-A limit is needed because a protobuf message cannot exceed 2 GiB, and memory usually runs out before
-that. Every member applies each write request, and the request must not fail on only some members.
-The limit is therefore checked against the size of the key-value pairs that the request reads, which
-is the same on every member, and not against free memory.
+A request of a few bytes can ask for the whole database, and every member applies it, again after
+each restart. The state machine therefore builds only small responses. Any other is *deferred*: the
+result names the revisions around the request (kv.store.Deferred), and the gateway that has the
+client reads the response from the history (storage/read/write_scan.py).
 
-If a response exceeds the limit, the client gets an error but the request's writes still take
-effect. etcd also keeps the writes when a response is too large to send. machine.py additionally
-applies the limit to the combined size of all responses over 64 KiB in one Raft entry.
+The limits never decide whether a write happens, so they may differ between releases.
 """
 
 from __future__ import annotations
@@ -15,29 +13,34 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from trouped.kv.pages import size_of
 from trouped.kv.store import KV
 
-RESPONSE_BYTES_MAX: Final = 512 << 20
-ROW_BYTES: Final = 64
-"""The maximum encoded size of a KeyValue, excluding its key and value."""
+BODY_BYTES_MAX: Final = 64 << 10
+"""The most bytes of key-value pairs in a response that is not deferred."""
+ENTRY_BYTES_MAX: Final = 4 << 20
+SHORT_BODY_BYTES_MAX: Final = 2 << 10
+"""The limit on each further response, once those of an entry total ENTRY_BYTES_MAX."""
 
 
 class SizeBudget:
-    """Tracks how many more bytes one response may hold before it is too large."""
+    """Tracks how many more bytes of key-value pairs one response may hold."""
 
-    __slots__ = ("_left",)
+    __slots__ = ("left_bytes",)
 
-    def __init__(self, limit: int | None = None) -> None:
-        """`limit` is in bytes, and defaults to RESPONSE_BYTES_MAX."""
-        self._left = RESPONSE_BYTES_MAX if limit is None else limit
+    def __init__(self, limit_bytes: int) -> None:
+        self.left_bytes = limit_bytes
 
     @property
     def is_over(self) -> bool:
         """Whether the response has exceeded its limit, so that no more rows should be collected."""
-        return self._left < 0
+        return self.left_bytes < 0
 
     def takes(self, rows: Sequence[KV], *, keys_only: bool = False) -> bool:
         """Add the size of key-value pairs to the response; return False if it is now too large."""
-        values = 0 if keys_only else sum([len(row[1]) for row in rows])
-        self._left -= sum([len(row[0]) for row in rows]) + values + ROW_BYTES * len(rows)
-        return self._left >= 0
+        self.left_bytes -= size_of(rows, values=not keys_only)
+        return self.left_bytes >= 0
+
+    def exceed(self) -> None:
+        """Give up the response, because building it would need too many pairs in memory."""
+        self.left_bytes = -1

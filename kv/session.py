@@ -17,7 +17,7 @@ A retry may reach the Raft log before the original, so every batch is checked ag
    is a duplicate and gets that result. Otherwise the request is new, and is applied.
 
 A result is stored in the database transaction that produced it, and is kept at least until the mark
-passes its request. A large result is not stored but recomputed on a retry (result_replay.py).
+passes its request. A result never holds a large response (response_size.py).
 
 Each session records its member's id and its `slot`, the number of the gateway within that member (0
 for `gateway-0`). When a gateway opens a session, for example after a restart, all earlier sessions
@@ -33,7 +33,7 @@ from typing import Final
 
 from trouped.kv.batch import Batch
 from trouped.kv.errors import SESSION_CLOSED
-from trouped.kv.store import Kept, KeptResults, Session, Store
+from trouped.kv.store import KeptResults, Result, Session, Store
 
 CLOSED_KEPT: Final = 8
 CLOSED: Final = -SESSION_CLOSED.number
@@ -100,13 +100,13 @@ class Sessions:
         """Have the next `flush` write a session, even if it has no new results."""
         self.unsaved.setdefault(session.id, [])
 
-    def seen(self, session: Session, batch: Batch) -> dict[int, Kept | None]:
+    def seen(self, session: Session, batch: Batch) -> dict[int, Result | None]:
         """Find the requests of a batch that are duplicates; return their results by id.
 
         A request below the session's low-water mark maps to None. New requests are omitted.
         """
         first, last = batch.first_id, batch.first_id + len(batch.requests) - 1
-        answers: dict[int, Kept | None] = dict(
+        answers: dict[int, Result | None] = dict(
             self._store.results(session.id, first, min(last, session.highest))
         )
         for run_first, results in self.unsaved.get(session.id, ()):

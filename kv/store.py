@@ -43,20 +43,20 @@ HistoryRow: TypeAlias = tuple[int, bytes, int, int, int, int, bytes]
 The previous row id points to the key's preceding change, and is 0 if there is none.
 """
 
-Result: TypeAlias = int | tuple[int, bytes]
-"""A request's result, in one of three forms.
+Deferred: TypeAlias = tuple[int, int]
+"""Stands for a large response (response_size.py): (revision after the request, revision before it).
+
+For a v2 request, the second number refers to its event (v2/deferred.py).
+"""
+
+Result: TypeAlias = int | tuple[int, bytes] | Deferred
+"""A request's result, as it is sent to the gateway and stored for retries.
 
 A positive integer is the revision of a response with an empty body. A tuple is (revision,
-serialized response). A negative integer is an error: the negated `Status.number`.
+serialized response), or Deferred. A negative integer is an error: the negated `Status.number`.
 """
 
-Kept: TypeAlias = Result | tuple[int, int]
-"""A result as stored for retries.
-
-A large result is reduced to (revision after the request, revision before the request).
-"""
-
-KeptResults: TypeAlias = list[tuple[int, Sequence[Kept]]]
+KeptResults: TypeAlias = list[tuple[int, Sequence[Result]]]
 """Stored results, in groups with consecutive request ids: (first id, results)."""
 
 
@@ -156,10 +156,12 @@ class Reads(Protocol):
         limit: int = 0,
         *,
         values: bool = True,
+        bytes_max: int = 0,
     ) -> Sequence[KV]:
         """Return the keys in [key, end) in order, at most `limit` of them (0: all).
 
-        Without `values`, the values may be left empty.
+        Without `values`, the values may be left empty. With `bytes_max`, the result may end early,
+        once it exceeds that size (pages.size_of).
         """
         ...
 
@@ -173,6 +175,10 @@ class AuthRows(Protocol):
 
     def auth_rows(self, prefix: str) -> Mapping[str, bytes]:
         """Return the stored users, roles or tokens whose row names start with `prefix`."""
+        ...
+
+    def iter_auth_rows(self, prefix: str) -> Iterable[tuple[str, bytes]]:
+        """Like `auth_rows`, but in bounded memory. The caller may delete the rows meanwhile."""
         ...
 
     def save_auth(self, name: str, value: bytes) -> None:
@@ -216,6 +222,10 @@ class Store(Reads, AuthRows, Protocol):
 
         The row ids must ascend. `latest` describes the newest row of each changed key.
         """
+        ...
+
+    def discard_after(self, revision: int) -> None:
+        """Undo the open transaction's `write` of all rows after a revision."""
         ...
 
     def save_progress(self, progress: Progress) -> None:
@@ -277,8 +287,12 @@ class Store(Reads, AuthRows, Protocol):
         """Return a lease, or None."""
         ...
 
-    def lease_keys(self, lease_id: int) -> Sequence[bytes]:
-        """Return the keys attached to a lease, sorted."""
+    def lease_keys(self, lease_id: int) -> Iterable[bytes]:
+        """Yield the keys attached to a lease, in order. The caller may delete them meanwhile."""
+        ...
+
+    def count_lease_keys(self, lease_id: int) -> int:
+        """Return how many keys are attached to a lease."""
         ...
 
     def lease_key(self, lease_id: int, key: bytes) -> bytes | None:
@@ -310,7 +324,7 @@ class Store(Reads, AuthRows, Protocol):
         """
         ...
 
-    def results(self, session_id: int, first_id: int, last_id: int) -> dict[int, Kept]:
+    def results(self, session_id: int, first_id: int, last_id: int) -> dict[int, Result]:
         """Return a session's stored results for request ids in [first_id, last_id].
 
         Results below the low-water mark may or may not be included.

@@ -4,16 +4,13 @@ Rules, following Txn in etcd 3.5's applierV3backend:
 
 1. All compares, including nested ones, see the state before the txn. The branch of the txn and of
    each nested txn is therefore chosen before any operation runs.
-2. The chosen operations are then validated: first all puts, then all ranges. One failure refuses
-   the txn, and nothing changes. This order decides which error is stored, so it must be the same in
-   all trouped releases. etcd 3.7 validates in request order instead, so the error shown to the
-   client is computed separately, by `check_in_order`.
+2. The chosen operations are then validated in order, as in etcd 3.7. One failure refuses the txn,
+   and nothing changes. Releases up to 0.4 refuse the same txns, but may name another of the faults.
 3. The operations are applied in order, and each sees the effects of the earlier ones.
 4. Each operation's response has a header with a revision. A put reports the txn's new revision; a
    range or a delete reports the revision that it saw. A nested txn has an empty header. The gateway
    actor adds the outermost header.
-5. If the response is too large (response_size.py), the txn still takes effect, but the client gets
-   an error.
+5. A large response is deferred (response_size.py). The remaining ranges are then not read.
 """
 
 from __future__ import annotations
@@ -41,6 +38,7 @@ from trouped.kv.apply import (
     without_value,
 )
 from trouped.kv.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND, EtcdError
+from trouped.kv.pages import pages
 from trouped.kv.range import is_small, range_bounds, range_response
 from trouped.kv.response_size import SizeBudget
 from trouped.kv.store import KV, SUB_BITS, Reads, Result
@@ -68,8 +66,6 @@ _RELATIONS: Final[dict[int, Callable[[Any, Any], bool]]] = {
     Compare.GREATER: operator.gt,
     Compare.LESS: operator.lt,
 }
-CHECKS: Final = frozenset((KEY_NOT_FOUND, LEASE_NOT_FOUND, FUTURE_REV, COMPACTED))
-"""The errors that checking a txn's operations can raise."""
 
 
 def is_read_only(request: TxnRequest) -> bool:
@@ -131,8 +127,12 @@ def _holds_now(reads: Reads, compare: Compare) -> bool:
     """Return whether a compare holds for every key in its range. Loads values only if needed."""
     if compare.range_end:
         end = range_bounds(compare.range_end)
-        kvs = reads.scan(compare.key, end, values=compare.target == _VALUE)
-        return all(map(partial(holds, compare), kvs)) if kvs else holds_for_none(compare)
+        has_keys = False
+        for page in pages(reads, compare.key, end, values=compare.target == _VALUE):
+            if not all(map(partial(holds, compare), page)):
+                return False
+            has_keys = True
+        return has_keys or holds_for_none(compare)
     if compare.target == _VALUE:
         kv = reads.get(compare.key)
         return kv is not None and holds(compare, kv)
@@ -163,28 +163,25 @@ def holds(compare: Compare, kv: KV) -> bool:
 
 
 def _check(writer: HistoryWriter, steps: list[Step], compact: int) -> None:
-    """Validate a txn's puts, check that its changes fit one revision, and validate its ranges.
+    """Validate a txn's operations, and check that its changes fit one revision.
 
     The number of changes is the number of puts plus the number of existing keys in each deleted
     range. Counting before the txn runs is safe: a delete cannot also remove a key that the txn
     puts, because api/v3/validate.py rejects such a txn.
     """
     changes = 0
-    ranges = []
     for kind, request, _ in steps:
         if kind == _PUT:
-            if needs_previous(request) and without_value(writer, request.key) is None:
-                raise EtcdError(KEY_NOT_FOUND)
             if request.lease and not writer.has_lease(request.lease):
                 raise EtcdError(LEASE_NOT_FOUND)
+            if needs_previous(request) and without_value(writer, request.key) is None:
+                raise EtcdError(KEY_NOT_FOUND)
             changes += 1
         elif kind == _DELETE:
             changes += deletes(writer, request)
         else:
-            ranges.append(request)
+            _check_range(request, writer.revision, compact)
     check_changes(changes)
-    for request in ranges:
-        _check_range(request, writer.revision, compact)
 
 
 def _check_range(request: RangeRequest, current: int, compact: int) -> None:
@@ -197,42 +194,6 @@ def _check_range(request: RangeRequest, current: int, compact: int) -> None:
         raise EtcdError(FUTURE_REV)
     if request.revision and request.revision < compact:
         raise EtcdError(COMPACTED)
-
-
-def check_in_order(
-    reads: Reads,
-    has_lease: Callable[[int], bool],
-    request: TxnRequest,
-    current: int,
-    compact: int,
-) -> None:
-    """Raise the EtcdError that etcd 3.7 would report for this txn, if there is one.
-
-    A txn can have several faults, and the client sees only the first one found. `apply_txn` checks
-    all puts before all ranges, as etcd 3.5 does. This function follows etcd 3.7, which checks the
-    operations in request order, and checks a put's lease before its key.
-
-    If any compare covers a range of keys, this function checks nothing, because evaluating that
-    compare could take too long.
-    """
-    if compares_ranges(request):
-        return
-    for kind, asked, _ in _choose(reads, request, TxnResponse()):
-        if kind == _RANGE:
-            _check_range(asked, current, compact)
-        elif kind == _PUT:
-            if asked.lease and not has_lease(asked.lease):
-                raise EtcdError(LEASE_NOT_FOUND)
-            if needs_previous(asked) and without_value(reads, asked.key) is None:
-                raise EtcdError(KEY_NOT_FOUND)
-
-
-def compares_ranges(request: TxnRequest) -> bool:
-    """Return whether any compare, including those of nested txns, covers a range of keys."""
-    return any(compare.range_end for compare in request.compare) or any(
-        op.HasField("request_txn") and compares_ranges(op.request_txn)
-        for op in _both_branches(request)
-    )
 
 
 # --- execution ------------------------------------------------------------------------------------

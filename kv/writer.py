@@ -4,7 +4,8 @@ A change is only appended to a list. The list is written at the end of the trans
 query looks up the previous versions of all its keys, and a few statements insert all its rows.
 
 Reads see the buffered changes without writing them, so txns share statements just as puts do. Only
-a read of a past revision, and some reads of a key range, write the buffer first.
+a read of a past revision, and some reads of a key range, write the buffer first. A request that
+changes very many keys also writes it whenever it is full.
 
 Invariants:
 
@@ -27,6 +28,7 @@ from zlib import crc32
 
 from trouped.kv.counts import Counts
 from trouped.kv.errors import RevisionOverflowError
+from trouped.kv.pages import size_of
 from trouped.kv.store import KV, NO_ROW, REVISION_MAX, SUB_BITS, SUB_MAX, HistoryRow, Latest, Store
 
 Change: TypeAlias = tuple[int, bytes, bytes | None, int]
@@ -34,6 +36,10 @@ Change: TypeAlias = tuple[int, bytes, bytes | None, int]
 
 MERGED_KEYS_MAX: Final = 256
 """With more changed keys than this, a range read writes the buffer instead of searching it."""
+BUFFER_BYTES_MAX: Final = 2 << 20
+"""The buffer is full at this size of its keys. Values do not count, because the entry has them."""
+CHANGE_BYTES: Final = 256
+"""What a change counts towards that size, beyond its key."""
 _HEAD: Final = Struct(">qqqqi")
 _HASHED: Final = _HEAD.pack
 _HEAD_BYTES: Final = _HEAD.size
@@ -50,6 +56,7 @@ class HistoryWriter:
     __slots__ = (
         *("_changed", "_changes", "_history", "_known", "_leases", "_note_progress", "_store"),
         *("_sub", "_user", "attached", "counts", "hash", "next_revision", "revision", "values"),
+        "_bytes",
     )
 
     def __init__(
@@ -75,6 +82,7 @@ class HistoryWriter:
         self.next_revision = 1
         """The revision of the current request's changes."""
         self._sub = 0
+        self._bytes = 0
         self._user = ""
         self.values: dict[bytes, bytes | None] = {}
         """The newest value of each key with a buffered change; None if the key is deleted."""
@@ -110,6 +118,10 @@ class HistoryWriter:
         self._changes.append((self.revision << SUB_BITS | self._sub, key, value, lease))
         self._sub += 1
         self.values[key] = value
+        self._bytes += CHANGE_BYTES + len(key)
+        if self._bytes > BUFFER_BYTES_MAX:
+            self.sync()
+            self._note_progress()
 
     def delete(self, key: bytes) -> None:
         """Buffer the deletion of an existing key."""
@@ -151,13 +163,18 @@ class HistoryWriter:
         limit: int = 0,
         *,
         values: bool = True,
+        bytes_max: int = 0,
     ) -> Sequence[KV]:
         """Implement `Reads.scan`."""
         changed = self._begin_range(key, end, revision)
         # Each changed key may hide a stored one, which then does not count towards the limit.
-        stored = self._store.scan(key, end, revision, limit and limit + len(changed), values=values)
+        most = limit and limit + len(changed)
+        stored = self._store.scan(key, end, revision, most, values=values, bytes_max=bytes_max)
         if not changed:
             return stored
+        if 0 < bytes_max < size_of(stored, values=values):  # it may end before a changed key
+            self.sync()
+            return self._store.scan(key, end, revision, limit, values=values, bytes_max=bytes_max)
         kvs = [kv for kv in stored if kv[0] not in self.values]
         kvs += filter(None, map(self.get, changed))
         return sorted(kvs)[: limit or None]
@@ -194,6 +211,7 @@ class HistoryWriter:
                 self._link()
             self._store.write(history, self._changed)
         self._history, self._changed, self._known = [], {}, {}
+        self._bytes = 0
         self.values, self.attached, self._leases = {}, {}, set()
         return history
 

@@ -18,11 +18,12 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import islice
-from time import monotonic_ns
+from time import monotonic, monotonic_ns
 from typing import Any, Final
 
 from trouped.actors.applier.disk_space import DiskSpace, Waiting
 from trouped.actors.applier.maintenance import Maintenance
+from trouped.actors.applier.prune_hold import PruneHold
 from trouped.actors.applier.publisher import Publisher
 from trouped.actors.messages import Apply, Checkpointed, InstallSnapshot, Prune, Vacuum
 from trouped.actors.metrics.apply import ApplyTimes, shared_counts
@@ -31,6 +32,7 @@ from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.free_memory import KEPT_AT_REST_BYTES, FreeMemory
 from trouped.actors.shared.applier_state import ApplierStateWriter
+from trouped.actors.shared.gateway_state import gateway_states
 from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine, Outcome
 from trouped.kv.operations import operations_of
@@ -60,8 +62,8 @@ APPLY_SECONDS_MAX: Final = 1.0
 
 The limit bounds the work that is repeated if the applier is killed in the middle of a transaction.
 """
-LARGE_BYTES_MAX: Final = 64 << 20
-"""The limit on the total size of the large responses that one transaction holds in memory."""
+HELD_BYTES_MAX: Final = 8 << 20
+"""A transaction also ends once its requests and results take this much memory."""
 _NORMAL: Final = EntryType.NORMAL
 
 
@@ -79,6 +81,8 @@ class Applier(Actor):
         self._store_class = JournaledStore if context.config.backup_url else SqliteStore
         self._shared = ApplierStateWriter(self.shm)
         self._publisher = Publisher(self, self._shared)
+        self._prune_hold = PruneHold(gateway_states(self.shm))
+        self._defers = False  # whether the open transaction has a deferred result for a gateway
         self._memory = FreeMemory()
         self._checks_state = context.config.state_hash_check
         self._slow_ns = int(context.config.warning_apply_duration_seconds * 1e9)
@@ -151,7 +155,9 @@ class Applier(Actor):
     @handles(Prune)
     def prune(self, message: Prune) -> None:
         """Queue one step of deleting compacted history, to run after the waiting entries."""
-        self._maintenance.request_prune(message)
+        compacted = min(message.revision, self._machine.compact_revision)
+        revision = self._prune_hold.limit(monotonic(), compacted)
+        self._maintenance.request_prune(Prune(message.rows, revision))
 
     @handles(Vacuum)
     def vacuum(self, message: Vacuum) -> None:
@@ -210,6 +216,8 @@ class Applier(Actor):
         self._applied_index = progress.applied_index
         self._publisher.committed(machine, ops, answers, rows)
         self._sample_state()
+        if self._defers:
+            self._prune_hold.deferred_at, self._defers = monotonic(), False
         self._times.transactions.append((ops, self._counts.refused, executed_ns, took_ns))
         self._ops, self._counts.refused = [], b""
         if took_ns > self._slow_ns:
@@ -220,7 +228,7 @@ class Applier(Actor):
         self._maintenance.after_transaction(began_ns / 1e9)
 
     def _execute(self, entries: list[Waiting], end_ns: float) -> dict[str, list[Outcome]]:
-        """Execute entries in order, stopping early at the time `end_ns` or at LARGE_BYTES_MAX.
+        """Execute entries in order, stopping early at the time `end_ns` or at HELD_BYTES_MAX.
 
         It also stops where all members sample their state hash.
 
@@ -228,22 +236,21 @@ class Applier(Actor):
         """
         machine, publisher = self._machine, self._publisher
         answers: dict[str, list[Outcome]] = {}
-        large_bytes = 0
         for index, (term, kind, data) in enumerate(entries, self._applied_index + 1):
             publisher.unreported_bytes += len(data)
             if kind == _NORMAL:
                 outcome = self._apply_entry(index, term, data)
-                large_bytes += machine.large_bytes
                 if outcome[0] in publisher.sessions:
                     answers.setdefault(publisher.sessions[outcome[0]], []).append(outcome)
+                    self._defers |= machine.has_deferred
             else:
                 failpoints.hit("beforeApplyOneConfChange")
                 self._execute_conf_change(index, term, kind, data)
             is_sampled = self._checks_state and index % SAMPLE_INTERVAL == 0
-            if is_sampled or large_bytes > LARGE_BYTES_MAX or monotonic_ns() >= end_ns:
+            if is_sampled or machine.held_bytes > HELD_BYTES_MAX or monotonic_ns() >= end_ns:
                 self.note_progress()  # the next transaction follows in the same Flush
                 break
-        if large_bytes > KEPT_AT_REST_BYTES:
+        if machine.held_bytes > KEPT_AT_REST_BYTES:
             self._memory.use()
         return answers
 
@@ -371,6 +378,7 @@ class Applier(Actor):
 
     def _load_machine(self) -> None:
         """Build the state machine on top of the store that has just been opened."""
+        self._store.report_progress_to(self.note_progress)
         self._machine = Machine(
             self._store, self._begin_operations, self.note_progress, self._counts
         )

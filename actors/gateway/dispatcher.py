@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from trouped.actors.gateway.admin.auth_size import AuthSizeLimit
 from trouped.actors.gateway.admin.leader_transfer import Transfers
 from trouped.actors.gateway.admin.member_changes import MemberChanges
 from trouped.actors.gateway.kv.catch_up import (
@@ -30,7 +31,7 @@ from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import LeaseAsk, Propose, ReadIndex
 from trouped.api.backend import Changed, LeaseAnswer, T, W, Waiter
 from trouped.api.header import HeaderWriter
-from trouped.api.v3.kv import SMALL_RESPONSE_BYTES, refused
+from trouped.api.v3.kv import SMALL_RESPONSE_BYTES
 from trouped.kv.batch import Caller, Op
 from trouped.kv.cluster import Kind, Member
 from trouped.kv.errors import (
@@ -58,6 +59,8 @@ UNREAD_BYTES_MAX: Final = 256 << 20
 Beyond this limit the client's writes are still applied, but a write's response that is larger than
 SMALL_RESPONSE_BYTES is replaced by an error, to bound the gateway's memory.
 """
+UNREAD_BYTES_MIN: Final = 16 << 20
+"""The same limit while the memory for responses overflows (response_memory.py)."""
 NEEDS_CALLER: Final = {Op.AUTH} | {
     op for op, rpc in BY_OP.items() if rpc.access in (Access.USER, Access.KEYS)
 }
@@ -72,6 +75,7 @@ DROPPED: Final = (
     "trouped: request was applied, but its response was dropped "
     "because too many responses are waiting for the copy to catch up with the source"
 )
+_AUTH: Final = Op.AUTH  # an enum's members are slow to look up
 
 
 class LocalDispatcher:
@@ -113,6 +117,7 @@ class LocalDispatcher:
             member_id=status.member_id,
             room=lambda: in_flight_room(actor.context.data_dir / "member", self.proposals),
         )
+        self._auth_size = AuthSizeLimit(reader, lambda: resources.memory.capacity)
         self.lease_calls = LeaseCalls(
             actor.name,
             self._send_lessor,
@@ -203,6 +208,8 @@ class LocalDispatcher:
             return
         if self.guard.on and op in NEEDS_CALLER and self.guard.known(answer) is None:
             self._authenticate_and_propose(op, request, answer, lambda caller: None)
+            return
+        if op == _AUTH and self._auth_size.refuses(request, answer):
             return
         self.proposals.add(op, request, answer)
         self._actor.schedule_flush()
@@ -297,7 +304,7 @@ class LocalDispatcher:
         try:
             if not isinstance(answer, Call):
                 answer.answered(revision, body)
-            elif len(body) > SMALL_RESPONSE_BYTES and answer.unread_bytes > UNREAD_BYTES_MAX:
+            elif len(body) > SMALL_RESPONSE_BYTES and not _may_queue(answer, len(body)):
                 answer.finish(Code.RESOURCE_EXHAUSTED, UNREAD)
             else:
                 answer.reply(self.header(revision) + body)
@@ -306,10 +313,7 @@ class LocalDispatcher:
 
     def _refuse(self, answer: Receiver, status: Status) -> None:
         try:
-            if isinstance(answer, Call):
-                refused(self, answer, status)
-            else:
-                answer.fail(status)
+            answer.fail(status)
         except Exception as error:  # noqa: BLE001
             fail_request(answer, error)
 
@@ -326,3 +330,9 @@ class LocalDispatcher:
         self._actor.send(
             "raft-node", ReadIndex(self._actor.name, read_id, self.reads.operations()), 0
         )
+
+
+def _may_queue(call: Call, size: int) -> bool:
+    """Count a write's response as unsent output, and return whether it may be queued."""
+    limit = UNREAD_BYTES_MAX if call.reserve_memory(size) else UNREAD_BYTES_MIN
+    return call.unread_bytes <= limit

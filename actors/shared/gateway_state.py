@@ -123,6 +123,18 @@ class GatewayState(SharedState):
     )
     """Since when this gateway's first queued list has waited, in CLOCK_MONOTONIC ns; or 0."""
 
+    response_revision = Slot(
+        Cell.SHARED + 8,
+        readers="applier",
+        ordering=Ordering.DATABASE,
+        if_stale=(
+            "Pruning waits longer, or a write that was applied gets an error: the gateway checks "
+            "what was pruned in the transaction that reads the response."
+        ),
+        why_shared="Gateways have no stream to the applier.",
+    )
+    """The oldest revision from which this gateway has yet to read a write's response; or 0."""
+
 
 class GatewayStateWriter(GatewayState, Writer):
     """Writable view of one gateway's shared-memory values. Only that gateway may create one."""

@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from trouped.api.backend import Backend, Dispatcher, View
+from trouped.api.backend import Backend, View
 from trouped.api.v3.validate import (
     READS_MUCH,
     check_delete_request,
@@ -46,7 +46,7 @@ from trouped.kv.errors import (
 )
 from trouped.kv.quota import hides_puts
 from trouped.kv.range import has_filters, is_in_key_order, is_small
-from trouped.kv.txn import CHECKS, is_serializable, is_small_txn
+from trouped.kv.txn import is_serializable, is_small_txn
 from trouped.net.grpc.connection import Call
 from trouped.net.grpc.frames import MALFORMED_MESSAGE, MALFORMED_REQUEST
 
@@ -170,7 +170,6 @@ class KvService:
         if kinds <= _READ_ONLY:
             self._read_txn(call, request)
             return
-        call.context = request  # for refused()
         if READS_MUCH in kinds or "request_txn" in kinds:
             self._backend.if_reads_fit(call, request, partial(self._write_txn, call, request, data))
         else:
@@ -222,26 +221,6 @@ def check_space(view: View) -> None:
     """Raise etcd's "database space exceeded" error while the NOSPACE alarm is active."""
     if any(kind == AlarmType.NOSPACE for _, kind in view.alarms()):
         raise EtcdError(NO_SPACE)
-
-
-def refused(backend: Dispatcher[View], call: Call, status: Status) -> None:
-    """Fail a call whose proposal the state machine has rejected with `status`.
-
-    A txn may be invalid for several reasons, and the state machine may find a different error first
-    than etcd would. A rejected txn is therefore checked again in etcd's order, in a read
-    transaction, and fails with the first error found there, or else with `status`. The txn changed
-    nothing, so an error found in this slightly later state is equally valid.
-    """
-    request = call.context
-    if not isinstance(request, TxnRequest) or status not in CHECKS:
-        call.fail(status)
-        return
-
-    def serve(view: View, call: Call) -> None:
-        view.check_txn(request)
-        call.fail(status)
-
-    backend.read(call, serve, serializable=True)
 
 
 class _PhysicalCompaction:

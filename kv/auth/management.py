@@ -362,7 +362,7 @@ class AuthManager:
         be very many tokens, so the callers that delete expired tokens pass a prefix to limit the
         work. The default, an empty prefix, examines every token.
         """
-        for name, value in self._store.auth_rows(TOKEN_ROW + begin).items():
+        for name, value in self._store.iter_auth_rows(TOKEN_ROW + begin):
             if is_over(*decode_used(value)):
                 self._store.delete_auth(name)
 

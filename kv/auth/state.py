@@ -40,12 +40,16 @@ USERS_AND_ROLES: Final = "auth/"
 TOKEN_ROW: Final = "auth_token/"
 FRESH: Final = 2
 """`AuthState.packed` of a new cluster: revision 1, authentication disabled."""
+CACHE_BYTES_MAX: Final = 16 << 20
+"""Limits the cached permissions, which are copied for each combination of roles."""
+PERMISSION_BYTES: Final = 100
+"""The memory that a cached permission takes beyond its keys."""
 
 
 class AuthState:
     """The users and roles by name, and whether authentication is enabled."""
 
-    __slots__ = ("_ranges", "enabled", "revision", "roles", "users")
+    __slots__ = ("_cached_bytes", "_of_roles", "_ranges", "enabled", "revision", "roles", "users")
 
     def __init__(self, packed: int = FRESH, rows: Mapping[str, bytes] | None = None) -> None:
         """Restore the state from a stored `packed` value and the stored users and roles."""
@@ -54,6 +58,8 @@ class AuthState:
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
         self._ranges: dict[str, tuple[Ranges, Ranges]] = {}  # user -> (readable, writable), cached
+        self._of_roles: dict[tuple[str, ...], tuple[Ranges, Ranges]] = {}  # shared among users
+        self._cached_bytes = 0  # the size of the permissions that went into `_ranges`
         for name, value in sorted((rows or {}).items()):
             if name.startswith(USER_ROW):
                 self.users[name.removeprefix(USER_ROW)] = User.FromString(value)
@@ -68,6 +74,8 @@ class AuthState:
     def changed(self) -> None:
         """Clear the cached permissions after a user or role has changed."""
         self._ranges.clear()
+        self._of_roles.clear()
+        self._cached_bytes = 0
 
     # --- checks -----------------------------------------------------------------------------------
 
@@ -132,13 +140,21 @@ class AuthState:
             return NOTHING, NOTHING
         if ROOT in user.roles:
             return EVERYTHING, EVERYTHING
+        roles = tuple(user.roles)
+        if roles in self._of_roles:
+            return self._of_roles[roles]
         permissions = [
             permission
             for role in user.roles
             if role in self.roles
             for permission in self.roles[role].keyPermission
         ]
-        return _ranges(permissions, Permission.READ), _ranges(permissions, Permission.WRITE)
+        if self._cached_bytes > CACHE_BYTES_MAX:
+            self.changed()
+        self._cached_bytes += sum(PERMISSION_BYTES + each.ByteSize() for each in permissions)
+        merged = _ranges(permissions, Permission.READ), _ranges(permissions, Permission.WRITE)
+        self._of_roles[roles] = merged
+        return merged
 
 
 def _ranges(permissions: Sequence[Permission], kind: int) -> Ranges:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from trouped.base.records import replaced
@@ -20,7 +20,13 @@ from trouped.kv.migration.state import (
     is_allowed,
     is_current,
 )
-from trouped.kv.replay import EventKind, ReplayError, Revisions, decode_revisions, replay
+from trouped.kv.replay import (
+    EventKind,
+    ReplayError,
+    Revisions,
+    decode_lazily,
+    replay,
+)
 from trouped.kv.store import NO_ROW
 
 if TYPE_CHECKING:
@@ -79,7 +85,7 @@ class Migration:
                 progress.revision, progress.compact_revision = revision, compact_revision
                 self._store.add_blanks(blanks)
             case Verb.REPLAY, (batch,):
-                self._replay(decode_revisions(batch))
+                self._replay(*decode_lazily(batch))
             case Verb.UPDATE, (events,):
                 due = [event for event in events if not self._is_early(event)]
                 self._replay(Revisions(progress.revision, (), due))
@@ -105,8 +111,8 @@ class Migration:
         _, kind, lease_id, _ = event
         return kind == EventKind.LEASE_REVOKED and bool(self._store.lease_key(lease_id, b""))
 
-    def _replay(self, batch: Revisions) -> None:
-        self._leases.facts += replay(batch, self._store, self._writer, self._progress)
+    def _replay(self, batch: Revisions, rows: Iterable[Row] | None = None) -> None:
+        self._leases.facts += replay(batch, self._store, self._writer, self._progress, rows)
         for _, kind, _, packed in batch.events:
             if kind == EventKind.AUTH_STATE:
                 self._auth.load(packed)

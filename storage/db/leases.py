@@ -9,13 +9,13 @@ microseconds per row with or without it.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 import apsw
 
 from trouped.kv.store import Lease
-from trouped.storage.db.queries import Queries
+from trouped.storage.db.queries import Queries, fetch_page
 from trouped.storage.db.row_sum import LEASES, RowSum
 from trouped.storage.read.reopening_reader import ReopeningReader
 
@@ -25,11 +25,10 @@ _SOME: Final = (
     "SELECT l.id, l.ttl, l.remaining_ttl, l.granted_index "
     "FROM carray(?) wanted CROSS JOIN leases l ON l.id = wanted.value"
 )
-_KEY: Final = (
-    "SELECT key FROM key WHERE lease = ? AND lease != 0 AND version > 0 AND key >= ? "
-    "ORDER BY key LIMIT 1"
-)
-_KEYS: Final = "SELECT key FROM key WHERE lease = ? AND lease != 0 AND version > 0 ORDER BY key"
+_ATTACHED: Final = "FROM key WHERE lease = ? AND lease != 0 AND version > 0"
+_KEYS: Final = f"SELECT key {_ATTACHED} AND key >= ? ORDER BY key"
+_KEY: Final = f"{_KEYS} LIMIT 1"
+_COUNT: Final = f"SELECT count(*) {_ATTACHED}"
 
 
 def load_lease(queries: Queries, lease_id: int) -> Lease | None:
@@ -53,7 +52,7 @@ def load_lease_ids(queries: Queries) -> list[int]:
 
 def load_lease_keys(queries: Queries, lease_id: int) -> list[bytes]:
     """Return the keys attached to a lease, sorted."""
-    return [key for (key,) in queries.execute(_KEYS, (lease_id,)).fetchall()]
+    return [key for (key,) in queries.execute(_KEYS, (lease_id, b"")).fetchall()]
 
 
 def load_lease_key(queries: Queries, lease_id: int, key: bytes) -> bytes | None:
@@ -81,9 +80,20 @@ class LeaseTable(Queries):
         """Implement `Store.lease`."""
         return load_lease(self, lease_id)
 
-    def lease_keys(self, lease_id: int) -> list[bytes]:
+    def lease_keys(self, lease_id: int) -> Iterator[bytes]:
         """Implement `Store.lease_keys`."""
-        return load_lease_keys(self, lease_id)
+        start = b""
+        while True:
+            rows, has_more = fetch_page(self.execute(_KEYS, (lease_id, start)))
+            yield from (key for (key,) in rows)
+            if not has_more:
+                return
+            start = rows[-1][0] + b"\0"
+
+    def count_lease_keys(self, lease_id: int) -> int:
+        """Implement `Store.count_lease_keys`."""
+        count: int = self.execute(_COUNT, (lease_id,)).get
+        return count
 
     def lease_key(self, lease_id: int, key: bytes) -> bytes | None:
         """Implement `Store.lease_key`."""

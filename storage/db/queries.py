@@ -1,7 +1,7 @@
 """SQL reads of keys, shared by the writer and all readers.
 
 The `history` table has one row per change of a key, and the `key` table points to each key's newest
-history row. row_search.py finds a key's older rows. Every method fetches all rows of its statements
+history row. row_search.py finds a key's older rows. Every method finishes or closes its statements
 before it returns, because an open cursor would keep its read transaction open.
 """
 
@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import apsw
 
+from trouped.kv.pages import PAGE_BYTES, ROW_BYTES, first_page
 from trouped.kv.store import KV, NO_ROW, SUB_BITS, Latest
 from trouped.storage.db.row_search import RowSearch, row_array
 
@@ -67,6 +68,22 @@ def bindings(key: bytes, end: bytes | None, *more: int) -> tuple[Any, ...]:
     return (key, *more) if end is None else (key, end, *more)
 
 
+def fetch_page(cursor: Any, sized_column: int = 0) -> tuple[list[Any], bool]:
+    """Fetch rows until one of their columns totals PAGE_BYTES, and close the cursor.
+
+    Returns the rows, and whether more may follow. A limit on their number would not bound their
+    memory, because a key can be as large as a value.
+    """
+    rows, size = [], 0
+    for row in cursor:
+        rows.append(row)
+        size += ROW_BYTES + len(row[sized_column])
+        if size > PAGE_BYTES:
+            cursor.close()
+            return rows, True
+    return rows, False
+
+
 class Queries:
     """Implements kv.store.Reads on a connection; the caller owns the transaction."""
 
@@ -97,12 +114,16 @@ class Queries:
         limit: int = 0,
         *,
         values: bool = True,
+        bytes_max: int = 0,
     ) -> Sequence[KV]:
         """Implement `Reads.scan`."""
         if revision:
-            return list(islice(self._scan_old(key, end, revision, values=values), limit or None))
+            old = self._scan_old(key, end, revision, values=values)
+            return first_page(islice(old, limit or None), bytes_max)
         statement = scan_statement(bounded=end is not None, values=values)
-        kvs: Sequence[KV] = self.execute(statement, bindings(key, end, limit or -1)).fetchall()
+        cursor = self.execute(statement, bindings(key, end, limit or -1))
+        kvs = first_page(cursor, bytes_max)
+        cursor.close()
         return kvs
 
     def count(self, key: bytes, end: bytes | None, revision: int = 0) -> int:
@@ -120,7 +141,7 @@ class Queries:
         bound = "" if end is None else "AND key < ?"
         statement = f"SELECT key, id FROM key WHERE key >= ? {bound} ORDER BY key LIMIT ?"
         read_row = rows_statement(values=values)
-        while newest := self.execute(statement, bindings(key, end, SLICE_KEYS)).fetchall():
+        while newest := fetch_page(self.execute(statement, bindings(key, end, SLICE_KEYS)))[0]:
             for row in RowSearch(newest, revision).finish(self.execute).values():
                 yield from self.execute(read_row, (row_array([row]),)).fetchall()
             key = newest[-1][0] + b"\0"

@@ -62,10 +62,15 @@ class RowSearch:
 
     __slots__ = ("_after", "_before", "_bound", "_budget", "_open", "rows")
 
-    def __init__(self, newest: Iterable[tuple[bytes, int]], revision: int) -> None:
-        """Start from `newest`, which has each key with the id of its newest row."""
+    def __init__(
+        self, newest: Iterable[tuple[bytes, int]], revision: int, changes: int = 0
+    ) -> None:
+        """Start from `newest`, which has each key with the id of its newest row.
+
+        The search also sees the first `changes` rows of the next revision.
+        """
         self.rows = dict(newest)
-        bound = self._bound = row_id(revision + 1)
+        bound = self._bound = row_id(revision + 1) + changes
         self._open = [key for key, row in self.rows.items() if row >= bound]
         self._before = self._after = bound  # the rows between these two have been read
         self._budget = min(FIRST_ROWS, ROWS_MAX)

@@ -18,7 +18,7 @@ from typing import Final
 import apsw
 import msgpack
 
-from trouped.kv.store import Kept, KeptResults, Session
+from trouped.kv.store import KeptResults, Result, Session
 from trouped.storage.db.database import DatabaseError
 from trouped.storage.db.leases import LeaseTable
 from trouped.storage.db.queries import Queries
@@ -131,7 +131,7 @@ class SessionTable(LeaseTable):
         self._numbers += 1
         return self._numbers
 
-    def results(self, session_id: int, first_id: int, last_id: int) -> dict[int, Kept]:
+    def results(self, session_id: int, first_id: int, last_id: int) -> dict[int, Result]:
         """Implement `Store.results`."""
         return load_results(self, session_id, first_id, last_id)
 
@@ -140,12 +140,14 @@ class SessionTable(LeaseTable):
         self._free += [number for _, number, _ in self._rows.pop(session_id, ())]
 
 
-def load_results(queries: Queries, session_id: int, first_id: int, last_id: int) -> dict[int, Kept]:
+def load_results(
+    queries: Queries, session_id: int, first_id: int, last_id: int
+) -> dict[int, Result]:
     """Return a session's stored results for request ids in [first_id, last_id].
 
     The result may include requests below the session's low-water mark.
     """
-    found: dict[int, Kept] = {}
+    found: dict[int, Result] = {}
     for (packed,) in queries.execute(
         "SELECT results FROM session_results WHERE session = ? AND first_id <= ? AND last_id >= ?",
         (signed(session_id), last_id, first_id),

@@ -8,7 +8,7 @@ opening it reads only a few rows of metadata.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from operator import add, attrgetter
 from pathlib import Path
@@ -19,11 +19,11 @@ import msgpack
 
 from trouped.kv.auth.state import FRESH
 from trouped.kv.cluster import Member, Past
-from trouped.kv.store import HistoryRow, Latest, Progress, State
+from trouped.kv.store import HistoryRow, Latest, Progress, State, row_id
 from trouped.raft.state import ConfState
 from trouped.storage.db.bulk_insert import BulkInsert
 from trouped.storage.db.database import BUSY_MILLISECONDS, sqlite_wal_bytes
-from trouped.storage.db.queries import Queries
+from trouped.storage.db.queries import Queries, fetch_page
 from trouped.storage.db.row_sum import USERS_AND_ROLES
 from trouped.storage.db.schema import BLANKS, V2_EXISTS, signed, unsigned
 from trouped.storage.db.sessions import SessionTable
@@ -38,6 +38,8 @@ AUTH: Final = "auth"
 """The key in the `meta` table that stores State.auth."""
 RELEASE: Final = "release"
 """The key in the `meta` table that stores State.release."""
+PROGRESS_INSTRUCTIONS: Final = 10_000
+"""The instructions of SQLite's virtual machine between two reports of progress."""
 # OR FAIL avoids a statement journal. After an error the whole transaction is rolled back anyway.
 _INSERT_HISTORY: Final = BulkInsert("INSERT OR FAIL INTO history VALUES {}", columns=7)
 _UPSERT_KEY: Final = BulkInsert(
@@ -46,6 +48,7 @@ _UPSERT_KEY: Final = BulkInsert(
     "lease = excluded.lease",
     columns=5,
 )
+_NAMED_ROWS: Final = "SELECT name, value FROM meta WHERE name >= ? AND name < ? ORDER BY name"
 _PROGRESS: Final = (
     "UPDATE progress SET applied_index = ?, applied_term = ?, revision = ?, "
     "compact_revision = ?, hash = ? WHERE one = 1"
@@ -73,6 +76,15 @@ class SqliteStore(SessionTable):
     def _committed(self, connection: apsw.Connection, name: str, frames: int) -> int:
         self._frames = frames
         return apsw.SQLITE_OK
+
+    def report_progress_to(self, report: Callable[[], None]) -> None:
+        """Have `report()` called while a long statement runs, to show that it does not hang."""
+
+        def keep_running() -> bool:
+            report()
+            return False
+
+        self._connection.set_progress_handler(keep_running, PROGRESS_INSTRUCTIONS)
 
     def total_changes(self) -> int:
         """Return how many rows this connection has changed so far."""
@@ -236,6 +248,19 @@ class SqliteStore(SessionTable):
         _UPSERT_KEY.run(self.execute, sorted(key_rows))
         _INSERT_HISTORY.run(self.execute, history)
 
+    def discard_after(self, revision: int) -> None:
+        """Implement `Store.discard_after`. A savepoint would keep each changed page in memory."""
+        newest = "SELECT key, id, prev FROM history WHERE id >= ? ORDER BY id DESC"
+        while rows := fetch_page(self.execute(newest, (row_id(revision + 1),)))[0]:
+            for key, row, previous in rows:
+                self.execute("DELETE FROM history WHERE id = ?", (row,))
+                self.execute("DELETE FROM key WHERE key = ?", (key,))
+                self.execute(
+                    "INSERT INTO key SELECT key, id, create_revision, version, lease "
+                    "FROM history WHERE id = ?",
+                    (previous,),
+                )
+
     def save_conf_state(self, conf_state: ConfState) -> None:
         """Implement `Store.save_conf_state`."""
         self.set_meta(
@@ -273,7 +298,8 @@ class SqliteStore(SessionTable):
 
     def clear_keys(self) -> None:
         """Implement `Store.clear_keys`."""
-        self.execute("DELETE FROM key; DELETE FROM history")
+        # Without a condition, SQLite empties a table in one instruction and reports no progress.
+        self.execute("DELETE FROM key WHERE true; DELETE FROM history WHERE true")
 
     def add_blanks(self, revisions: Sequence[int]) -> None:
         """Implement `Store.add_blanks`."""
@@ -314,6 +340,16 @@ class SqliteStore(SessionTable):
         """Implement `AuthRows.auth_rows`."""
         return load_auth_rows(self, prefix)
 
+    def iter_auth_rows(self, prefix: str) -> Iterator[tuple[str, bytes]]:
+        """Implement `AuthRows.iter_auth_rows`."""
+        start, end = prefix, _prefix_end(prefix)
+        while True:
+            rows, has_more = fetch_page(self.execute(_NAMED_ROWS, (start, end)), sized_column=1)
+            yield from rows
+            if not has_more:
+                return
+            start = rows[-1][0] + "\0"
+
     def save_auth(self, name: str, value: bytes) -> None:
         """Implement `AuthRows.save_auth`."""
         self.row_sum.subtract(USERS_AND_ROLES, "name = ?", name)
@@ -352,9 +388,11 @@ def meta(queries: Queries, name: str, default: T) -> T:
 
 def load_auth_rows(queries: Queries, prefix: str) -> dict[str, bytes]:
     """Return the rows of users, roles or tokens whose names begin with a prefix."""
-    statement = "SELECT name, value FROM meta WHERE name >= ? AND name < ?"
-    end = prefix[:-1] + chr(ord(prefix[-1]) + 1)
-    return dict(queries.execute(statement, (prefix, end)).fetchall())
+    return dict(queries.execute(_NAMED_ROWS, (prefix, _prefix_end(prefix))).fetchall())
+
+
+def _prefix_end(prefix: str) -> str:
+    return prefix[:-1] + chr(ord(prefix[-1]) + 1)
 
 
 def load_conf_state(queries: Queries) -> ConfState:

@@ -63,7 +63,7 @@ _LOOK_UP: Final = (
     "created, modified, expires FROM carray(?) wanted "
     "CROSS JOIN v2_node node ON parent = ? AND name = wanted.value"
 )
-LOOK_UP_BYTES: Final = 64 << 10
+LOOK_UP_BYTES: Final = 8 << 10
 """The largest value that `look_up` prefetches. Larger ones are read when they are needed."""
 _HEADS: Final = (
     "SELECT last, first, heads FROM v2_events WHERE last >= ? AND first <= ? ORDER BY last"
@@ -82,12 +82,14 @@ _CHANGE: Final = (
 )
 EVENTS_ROW_BYTES: Final = 1 << 20
 """The size at which a row of `v2_events` is full. Reading one event loads its whole row."""
-BUFFER_BYTES_MAX: Final = 16 << 20
+BUFFER_BYTES_MAX: Final = 4 << 20
 """The most bytes of v2 paths, values and events that the writer buffers in memory.
 
 A limit is needed because a request of a few bytes can produce megabytes of this data. Every member
 applies the same request, so without the limit all members could run out of memory at once.
 """
+NODE_BYTES: Final = 256
+"""The memory that a cached node takes beyond its path and value."""
 _DUE: Final = (
     "SELECT expires, parent, name FROM v2_node WHERE expires != 0 "
     "ORDER BY expires, parent, name LIMIT 1"
@@ -151,7 +153,7 @@ class TreeReads:
             return known[path]
         rows = self._execute(_NODE, path.rpartition(b"/")[::2]).fetchall()
         node = known[path] = Node(path, bool(rows[0][0]), *rows[0][1:]) if rows else None
-        self._cached_bytes += len(path) + (len(node.value) if node else 0)
+        self._cached_bytes += NODE_BYTES + len(path) + (len(node.value) if node else 0)
         if self._cached_bytes > BUFFER_BYTES_MAX:
             self._empty_cache()
         return node
@@ -161,6 +163,8 @@ class TreeReads:
 
     def look_up(self, paths: Sequence[bytes]) -> None:
         """Prefetch many nodes with one statement per directory, for later calls of `node`."""
+        if self._cached_bytes > BUFFER_BYTES_MAX:
+            self._empty_cache()
         wanted: dict[bytes, dict[bytes, bytes]] = {}
         for path in paths:
             if path and path not in self._known:
@@ -180,6 +184,7 @@ class TreeReads:
                     del known[path]
                 else:
                     known[path] = Node(path, bool(is_dir), value, created, modified, expires)
+                    self._cached_bytes += len(value)
 
     def children(self, path: bytes, after: bytes = b"", limit: int = -1) -> Sequence[Node]:
         """Implement `Reads.children`."""

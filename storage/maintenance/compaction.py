@@ -64,14 +64,17 @@ def _prune(store: SqliteStore, compact: int, rows: int) -> PruneProgress:
     if target != compact:
         position = min(position, row_id(max(target, 0)))
         store.set_meta("prune_target", compact)
+    # The keys are not loaded, because each can be as large as a value.
     seen = store.execute(
-        "SELECT id, key, prev, version FROM history WHERE id >= ? AND id < ? ORDER BY id LIMIT ?",
+        "SELECT id, prev, version FROM history WHERE id >= ? AND id < ? ORDER BY id LIMIT ?",
         (position, row_id(compact + 1), rows),
     ).fetchall()
-    obsolete = [(previous,) for _, _, previous, _ in seen if previous]
-    dead = [(row, key) for row, key, _, version in seen if version == 0 and row < row_id(compact)]
-    removed = _delete_rows(store, obsolete) + _delete_rows(store, [(row,) for row, _ in dead])
-    store.executemany("DELETE FROM key WHERE id = ? AND key = ?", dead)
+    obsolete = [(previous,) for _, previous, _ in seen if previous]
+    dead = [(row,) for row, _, version in seen if version == 0 and row < row_id(compact)]
+    store.executemany(
+        "DELETE FROM key WHERE id = ?1 AND key = (SELECT key FROM history WHERE id = ?1)", dead
+    )
+    removed = _delete_rows(store, obsolete) + _delete_rows(store, dead)
     finished = len(seen) < rows
     if finished:
         store.set_meta("pruned_to", compact)

@@ -20,14 +20,14 @@ from typing import TYPE_CHECKING, Final
 import apsw
 
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
-from trouped.kv.auth.state import TOKEN_ROW
+from trouped.kv.auth.state import TOKEN_ROW, USERS_AND_ROLES
 from trouped.kv.cluster import Member, Past
 from trouped.kv.encoding import encode_kvs
 from trouped.kv.migration.state import MigrationState
 from trouped.kv.range import is_small, range_response
 from trouped.kv.response_size import SizeBudget
-from trouped.kv.store import SUB_BITS, Lease, Result, row_id
-from trouped.kv.txn import check_in_order, read_txn
+from trouped.kv.store import SUB_BITS, Deferred, Lease, Result, row_id
+from trouped.kv.txn import read_txn
 from trouped.raft.state import ConfState
 from trouped.storage.db.database import generation, open_current
 from trouped.storage.db.leases import (
@@ -57,6 +57,7 @@ from trouped.storage.read.piece_cache import KEYS_MIN
 from trouped.storage.read.scan import HashScan, Scan, ScanPool, never
 from trouped.storage.read.txn_scan import TxnScan
 from trouped.storage.read.windows import BATCH_BYTES, EDGE
+from trouped.storage.read.write_scan import WriteScan
 
 if TYPE_CHECKING:
     from trouped.storage.db.v2_tree import EmptyTree, TreeReads
@@ -181,16 +182,6 @@ class View:
         """
         return scan.step_in(self._queries, self.revision, self.compact_revision, deadline)
 
-    def check_txn(self, request: TxnRequest) -> None:
-        """Raise the EtcdError for which etcd would refuse a txn that writes, if there is one."""
-        check_in_order(
-            self._queries,
-            lambda lease_id: self.lease(lease_id) is not None,
-            request,
-            self.revision,
-            self.compact_revision,
-        )
-
     def session_open(self, session_id: int) -> bool:
         """Return whether a session is open."""
         statement = "SELECT 1 FROM sessions WHERE id = ? AND NOT closed"
@@ -199,24 +190,14 @@ class View:
     def session_results(self, session_id: int, ids: Iterable[int]) -> dict[int, Result]:
         """Return the stored results of a session's requests, by request id.
 
-        A request is omitted if it has not been applied, if its result was deleted after the request
-        was answered, or if its result was too large to store. The applier recomputes a large result
-        if the request is proposed again.
+        A request is omitted if it has not been applied, or if its result was deleted after the
+        request was answered.
         """
         wanted = set(ids)
         if not wanted:
             return {}
-        found: dict[int, Result] = {}
-        for request_id, kept in load_results(
-            self._queries, session_id, min(wanted), max(wanted)
-        ).items():
-            if request_id not in wanted:
-                continue
-            if isinstance(kept, int):
-                found[request_id] = kept
-            elif isinstance(kept[1], bytes):
-                found[request_id] = kept[0], kept[1]
-        return found
+        found = load_results(self._queries, session_id, min(wanted), max(wanted))
+        return {request_id: found[request_id] for request_id in wanted & found.keys()}
 
     def v2(self) -> TreeReads | EmptyTree:
         """Return the tree of the v2 API."""
@@ -398,6 +379,10 @@ class Reader:
         scan.auth = auth
         return scan
 
+    def scan_write(self, op: int, request: bytes, result: Deferred) -> WriteScan:
+        """Start reading the deferred response to a write that has been applied."""
+        return WriteScan(self._pool, op, request, result)
+
     def scan_tree(self, floor: int, write: Write) -> TreeScan:
         """Start a large listing of the v2 API's tree."""
         from trouped.storage.read.v2_scan import TreeScan
@@ -428,6 +413,11 @@ class Reader:
         from trouped.storage.read.state_hash import StateHash
 
         return StateHash(self._pool, 0, floor)
+
+    def auth_bytes(self) -> int:
+        """Return the stored size of all users and roles."""
+        statement = "SELECT total(length(name) + length(value)) FROM meta WHERE name GLOB ?"
+        return int(self._queries.execute(statement, (USERS_AND_ROLES + "*",)).get)
 
     def sizes(self) -> tuple[int, int]:
         """Return the database's (total size, bytes in use).

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterable, Iterator
 from functools import partial
 
 from trouped.etcdpb.rpc_pb2 import Compare, RangeResponse, ResponseHeader, TxnRequest, TxnResponse
@@ -11,7 +11,7 @@ from trouped.kv.txn import chosen_ranges, holds, holds_for_none
 from trouped.raft.varint import varint
 from trouped.storage.read.range_pieces import RangePieces
 from trouped.storage.read.scan import ScanPool, SlicedRead
-from trouped.storage.read.windows import RangeCursor, list_kvs
+from trouped.storage.read.windows import RangeCursor, Source, list_kvs
 
 
 class TxnScan(SlicedRead):
@@ -49,12 +49,8 @@ class TxnScan(SlicedRead):
 
     def work(self) -> Iterator[None]:
         """Implement `SlicedRead.work`."""
-        self._succeeded = True
         self._answers = []
-        for compare in self._request.compare:
-            yield from self._compare(compare)
-            if not self._succeeded:
-                break
+        self._succeeded = yield from all_hold(self, self._request.compare)
         for asked in chosen_ranges(
             self._request, self._succeeded, self.revision, self.compact_revision
         ):
@@ -64,17 +60,6 @@ class TxnScan(SlicedRead):
             yield from answer.work()
             yield
         self._done = True
-
-    def _compare(self, compare: Compare) -> Iterator[None]:
-        key = compare.key
-        end = range_bounds(compare.range_end) if compare.range_end else key + b"\0"
-        cursor = RangeCursor(self, key, end, values=compare.target == Compare.VALUE)
-        passes = partial(holds, compare)
-        while self._succeeded and not cursor.done:
-            self._succeeded = all(map(passes, (yield from cursor.read(list_kvs))))
-            yield
-        if not cursor.count:
-            self._succeeded = holds_for_none(compare)
 
     def body(self) -> list[bytes]:
         """Return the pieces of the whole TxnResponse, without header, once the scan is done."""
@@ -86,6 +71,21 @@ class TxnScan(SlicedRead):
             size = sum(map(len, response_range))
             body += _response_op(size), *response_range
         return body
+
+
+def all_hold(source: Source, compares: Iterable[Compare]) -> Generator[None, None, bool]:
+    """Return whether all compares hold, yielding often."""
+    for compare in compares:
+        end = range_bounds(compare.range_end) if compare.range_end else compare.key + b"\0"
+        cursor = RangeCursor(source, compare.key, end, values=compare.target == Compare.VALUE)
+        passes = partial(holds, compare)
+        while not cursor.done:
+            if not all(map(passes, (yield from cursor.read(list_kvs)))):
+                return False
+            yield
+        if not cursor.count and not holds_for_none(compare):
+            return False
+    return True
 
 
 def _response_op(size: int) -> bytes:

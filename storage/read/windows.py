@@ -53,6 +53,8 @@ class Source(Protocol):
     """
 
     at: int
+    changes: int
+    """The read also sees this many rows of the next revision, as an operation of a txn did."""
     queries: Queries
     compact_revision: int
     newest: int
@@ -154,7 +156,7 @@ def _search(
     source: Source, statement: str, parameters: tuple[Any, ...]
 ) -> Generator[None, None, Collection[int]]:
     """Return the row ids, at revision `source.at`, of the keys that a statement selects."""
-    search = RowSearch(source.queries.execute(statement, parameters), source.at)
+    search = RowSearch(source.queries.execute(statement, parameters), source.at, source.changes)
     while not search.done:
         search.step(source.queries.execute)
         yield

@@ -15,7 +15,6 @@ import msgpack
 
 from tests.support.api.backend import Backend
 from tests.support.kv.driver import MemoryDriver, SqliteDriver, finish
-from trouped.api.v3.kv import refused
 from trouped.base.records import replaced
 from trouped.kv.batch import Caller, Op, encode_batch
 from trouped.kv.cluster import (
@@ -125,12 +124,12 @@ class Replica(Backend):
         self.batches.append((entry, results))
         if all(isinstance(result, int) and result < 0 for result in results):
             assert self.contents() == before, "a refused request changed the store"
-        for answer, result in zip(answers, results, strict=True):
+        for op, request, answer, result in zip(ops, requests, answers, results, strict=True):
             assert result is not None
             revision, body = (result, b"") if isinstance(result, int) else result
-            if revision < 0 and hasattr(answer, "context"):
-                refused(self, answer, by_number(-revision))  # type: ignore[arg-type]
-            elif revision < 0:
+            if isinstance(body, int):
+                body = self.database.response(op, request, (revision, body))
+            if revision < 0:
                 answer.fail(by_number(-revision))
             elif hasattr(answer, "answered"):
                 answer.answered(revision, body)

@@ -27,7 +27,6 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.state import ROLE_ROW, USER_ROW, USERS_AND_ROLES
 from trouped.kv.batch import Op, decode_batch, encode_batch
 from trouped.kv.lease_ops import encode_checkpoints, encode_expiry
-from trouped.kv.result_replay import LOST
 from trouped.net.grpc.connection import Method
 from trouped.net.grpc.router import build_router
 from trouped.policy.lease_expiry import SECOND_NS, Lessor
@@ -135,7 +134,7 @@ def _retry(replica: Replica, entry: bytes, first_results: list[Any]) -> None:
     before = replica.contents()
     is_answered = decode_batch(entry).first_id < replica.mark
     for result, first in zip(replica.apply(entry), first_results, strict=True):
-        assert result in ((None,) if is_answered else (first, LOST)), "a retry got another result"
+        assert result == (None if is_answered else first), "a retry got another result"
     assert replica.contents() == before, "a retry was applied twice"
 
 

@@ -112,7 +112,7 @@ def test_small_v2_requests_take_bounded_memory(
     driver: SqliteDriver, monkeypatch: pytest.MonkeyPatch, requests: list[V2Request]
 ) -> None:
     monkeypatch.setattr(v2_tree, "BUFFER_BYTES_MAX", 200_000)
-    monkeypatch.setattr("trouped.kv.machine.V2_LARGE_BYTES", 200_000)
+    monkeypatch.setattr("trouped.kv.machine.ENTRY_BYTES_MAX", 200_000)
     driver.entries(v2_entry(V2Request(Verb.SET, b"/file", value=b"v" * 50_000)))
     entry = v2_entry(*requests)
 

@@ -95,13 +95,10 @@ class SimStore(MemoryStore):
 
     def session_results(self, session_id: int, ids: range) -> dict[int, Result]:
         """See storage.read.reader.View."""
-        found: dict[int, Result] = {}
-        for request_id, kept in self.results(session_id, ids.start, ids.stop - 1).items():
-            if isinstance(kept, int):
-                found[request_id] = kept
-            elif isinstance(kept[1], bytes):
-                found[request_id] = kept[0], kept[1]
-        return found
+        return self.results(session_id, ids.start, ids.stop - 1)
+
+    def report_progress_to(self, report: object) -> None:
+        """There are no long statements."""
 
 
 def _fork(data: _Data) -> _Data:

@@ -41,9 +41,9 @@ from trouped.kv.errors import (
 )
 from trouped.kv.operations import operations_of
 from trouped.kv.session import CLOSED
+from trouped.kv.store import Deferred
 from trouped.net.grpc.call import Call
 
-Result = int | tuple[int, bytes]
 Receiver = Call | Answer
 CREDIT_REQUESTS: Final = 5000
 CREDIT_BYTES: Final = 64 << 20
@@ -123,6 +123,8 @@ class Proposals:
         """Whether the session has ended permanently. Every request then fails with STOPPED."""
         self.needs_flush = False
         """Whether `flush` has work: requests are queued, or the batching window awaits results."""
+        self.deliver_deferred: Callable[[int, bytes, Receiver, Deferred], None]
+        """Called with (op, request, answer, result) if the result lacks its response."""
         self._is_removed = is_removed
         self._send = send
         self._deliver = deliver
@@ -280,7 +282,7 @@ class Proposals:
             if not answer.closed:
                 answer.fail(STOPPED)
 
-    def applied(self, first_id: int, results: list[Result | list[int | bytes] | None]) -> None:
+    def applied(self, first_id: int, results: Sequence[Any]) -> None:
         """Deliver the results of the batch whose first request has the number `first_id`.
 
         Results for a batch that was already answered are ignored. If the results say that another
@@ -298,6 +300,7 @@ class Proposals:
         assert len(results) == count, f"{len(results)} results for {count} requests"
         self._outstanding -= count
         self._outstanding_bytes -= len(batch.message.batch)
+        needs_requests = False
         for answer, result in zip(batch.answers, results, strict=True):
             if answer.closed:
                 continue
@@ -306,15 +309,29 @@ class Proposals:
                     self._deliver(answer, result, b"")
                 elif result != _AUTH_CHANGED or self._retry_after_auth_change is None:
                     self._refuse(answer, by_number(-result))
+                else:
+                    needs_requests = True
             elif result is None:
                 answer.fail(ANSWERED_ALREADY)
+            elif type(result[1]) is int:
+                needs_requests = True
             else:
-                self._deliver(answer, result[0], result[1])  # type: ignore[index,arg-type]
-        if _AUTH_CHANGED in results and self._retry_after_auth_change is not None:
-            known = decode_batch(batch.message.batch)
-            for offset, answer in enumerate(batch.answers):
-                if results[offset] == _AUTH_CHANGED and not answer.closed:
-                    self._retry_after_auth_change(known.ops[offset], known.requests[offset], answer)
+                self._deliver(answer, result[0], result[1])
+        if needs_requests:
+            self._pass_on_requests(batch, results)
+
+    def _pass_on_requests(self, batch: _Batch, results: Sequence[Any]) -> None:
+        """Handle the results that need their request again: deferred responses, and retries."""
+        known = decode_batch(batch.message.batch)
+        for op, request, answer, result in zip(
+            known.ops, known.requests, batch.answers, results, strict=True
+        ):
+            if answer.closed:
+                continue
+            if result == _AUTH_CHANGED and self._retry_after_auth_change is not None:
+                self._retry_after_auth_change(op, request, answer)
+            elif isinstance(result, list | tuple) and type(result[1]) is int:
+                self.deliver_deferred(op, request, answer, (result[0], result[1]))
 
     def unanswered(self) -> Iterator[tuple[int, int]]:
         """Yield (first id, count) for every batch in flight."""

@@ -11,8 +11,8 @@ from google.protobuf.message import Message
 from tests.compat.differential.ties import settle_ties
 from tests.compat.differential.workload import Workload
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND
 from trouped.kv.range import has_filters, is_in_key_order
-from trouped.kv.txn import CHECKS
 from trouped.pytest_trouped.client import Answer
 
 PROGRESS_EVERY: Final = 5000
@@ -99,7 +99,7 @@ def refuses_sort_order(request: Message, a: Answer, b: Answer) -> bool:
 
 def refuses_in_other_order(request: Message, a: Answer, b: Answer) -> bool:
     """Whether the servers report different errors for a txn that has several."""
-    checks = {status.text for status in CHECKS}
+    checks = {status.text for status in (KEY_NOT_FOUND, LEASE_NOT_FOUND, FUTURE_REV, COMPACTED)}
     return isinstance(request, pb.TxnRequest) and a.text in checks and b.text in checks
 
 

@@ -17,12 +17,14 @@ from trouped.kv.machine import Machine
 from trouped.kv.range import range_response
 from trouped.kv.store import Result
 from trouped.kv.txn import read_txn
+from trouped.kv.v2.deferred import restore
 from trouped.storage.db.database import open_or_create
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.maintenance.compaction import prune_slice
 from trouped.storage.read.reader import Reader
 from trouped.storage.read.scan import Scan
 from trouped.storage.read.txn_scan import TxnScan
+from trouped.storage.read.write_scan import WriteScan
 
 OPS = {
     "PutRequest": Op.PUT,
@@ -163,6 +165,15 @@ class SqliteDriver(MemoryDriver):
         assert scan.revision == self.machine.revision
         return body
 
+    def response(self, op: int, request: bytes, result: Any) -> bytes:
+        """Read a deferred response, as a gateway does. Raises EtcdError."""
+        if op != Op.V2:
+            return finish(self.reader.scan_write(op, request, result))
+        with self.reader.view() as view:
+            body = restore(view.v2(), result[1])
+        assert body is not None
+        return body
+
     def prune(self) -> None:
         """Prune in small slices."""
         while not prune_slice(self.store, 3).finished:
@@ -179,7 +190,7 @@ class SqliteDriver(MemoryDriver):
         self.store.close()
 
 
-def finish(scan: Scan | TxnScan) -> bytes:
+def finish(scan: Scan | TxnScan | WriteScan) -> bytes:
     """Step a scan to its end and return the response's bytes."""
     try:
         while not scan.step():

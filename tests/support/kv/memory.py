@@ -20,11 +20,11 @@ from trouped.kv.store import (
     NO_ROW,
     SUB_BITS,
     HistoryRow,
-    Kept,
     KeptResults,
     Latest,
     Lease,
     Progress,
+    Result,
     Session,
     State,
     row_id,
@@ -101,6 +101,7 @@ class MemoryStore:
         limit: int = 0,
         *,
         values: bool = True,
+        bytes_max: int = 0,
     ) -> Sequence[KV]:
         """Implement `Reads.scan`."""
         keys = sorted(self._data.latest)
@@ -125,6 +126,12 @@ class MemoryStore:
             assert row[0] > max(self._data.history, default=0), "row ids ascend"
             self._data.history[row[0]] = row
         self._data.latest.update(latest)
+
+    def discard_after(self, revision: int) -> None:
+        """Implement `Store.discard_after`."""
+        kept = [row for row in self._data.history.values() if row[0] < row_id(revision + 1)]
+        self._data.history = {row[0]: row for row in kept}
+        self._data.latest = {row[1]: (row[0], *row[3:6]) for row in kept}
 
     def save_progress(self, progress: Progress) -> None:
         """Implement `Store.save_progress`."""
@@ -177,6 +184,10 @@ class MemoryStore:
         """Implement `AuthRows.auth_rows`."""
         return {name: row for name, row in self._data.auth.items() if name.startswith(prefix)}
 
+    def iter_auth_rows(self, prefix: str) -> Iterable[tuple[str, bytes]]:
+        """Implement `AuthRows.iter_auth_rows`."""
+        return self.auth_rows(prefix).items()
+
     def save_auth(self, name: str, value: bytes) -> None:
         """Implement `AuthRows.save_auth`."""
         self._data.auth[name] = value
@@ -205,6 +216,10 @@ class MemoryStore:
         """Implement `Store.lease_keys`."""
         latest = self._data.latest
         return sorted(key for key, row in latest.items() if row[2] and row[3] == lease_id)
+
+    def count_lease_keys(self, lease_id: int) -> int:
+        """Implement `Store.count_lease_keys`."""
+        return len(self.lease_keys(lease_id))
 
     def lease_key(self, lease_id: int, key: bytes) -> bytes | None:
         """Implement `Store.lease_key`."""
@@ -238,7 +253,7 @@ class MemoryStore:
         first_id = min(first for first, _ in results)
         self._data.kept[session.id][first_id] = copy.deepcopy(results)
 
-    def results(self, session_id: int, first_id: int, last_id: int) -> dict[int, Kept]:
+    def results(self, session_id: int, first_id: int, last_id: int) -> dict[int, Result]:
         """Implement `Store.results`."""
         return {
             request_id: result

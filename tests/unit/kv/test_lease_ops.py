@@ -24,7 +24,6 @@ from trouped.etcdpb.rpc_pb2 import (
 )
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import (
-    KEY_NOT_FOUND,
     LEASE_EXIST,
     LEASE_NOT_FOUND,
     LEASE_TTL_TOO_LARGE,
@@ -85,11 +84,11 @@ def test_a_put_with_an_unknown_lease_is_refused(driver: MemoryDriver) -> None:
     assert driver.machine.revision == 1
 
 
-def test_in_a_txn_a_missing_key_is_found_before_a_missing_lease(driver: MemoryDriver) -> None:
+def test_in_a_txn_a_missing_lease_is_found_before_a_missing_key(driver: MemoryDriver) -> None:
     request = TxnRequest(success=[RequestOp(request_put=put(b"a", 9, ignore_value=True))])
     request.success[0].request_put.value = b""
 
-    assert driver.propose(request) == [-KEY_NOT_FOUND.number]
+    assert driver.propose(request) == [-LEASE_NOT_FOUND.number]
 
 
 def test_keys_are_attached_detached_and_attached_again(driver: MemoryDriver) -> None:

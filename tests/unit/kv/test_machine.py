@@ -33,13 +33,11 @@ from trouped.kv.errors import (
     CORRUPT,
     MEMBER_NOT_FOUND,
     NO_SPACE,
-    RESPONSE_TOO_LARGE,
     SESSION_CLOSED,
     TOO_MANY_CHANGES,
     RevisionOverflowError,
 )
 from trouped.kv.machine import Machine
-from trouped.kv.response_size import ROW_BYTES
 from trouped.kv.store import REVISION_MAX, SUB_MAX, Progress
 from trouped.kv.txn import is_read_only, is_serializable
 from trouped.kv.writer import HistoryWriter
@@ -146,42 +144,6 @@ def test_an_alarm_that_does_not_exist_is_not_raised(driver: MemoryDriver) -> Non
     assert driver.propose(unknown, AlarmRequest()) == [1, 1]
 
 
-def test_a_response_that_is_too_large_is_refused_and_its_writes_stay(
-    driver: MemoryDriver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The limit does not depend on memory or protobuf, so all members refuse the same."""
-    for module, name, limit in (
-        (trouped.kv.machine, "RESPONSE_BYTES_MAX", 4 * (ROW_BYTES + 1001)),
-        (trouped.kv.machine, "BODY_BYTES_MAX", 100),  # small responses are always allowed
-    ):
-        monkeypatch.setattr(module, name, limit)
-    driver.propose(*(put(name, b"v" * 1000) for name in (b"a", b"b", b"c")))
-    ranges, fits, delete = TxnRequest(), TxnRequest(), TxnRequest()
-    for txn, times in ((ranges, 2), (fits, 1)):
-        txn.success.add().request_put.CopyFrom(put(b"d"))
-        for _ in range(times):
-            txn.success.add().request_range.CopyFrom(RangeRequest(key=b"a", range_end=b"d"))
-    for _ in range(2):
-        delete.success.add().request_put.CopyFrom(
-            PutRequest(key=b"a", value=b"v" * 1000, prev_kv=True)
-        )
-        delete.success.add().request_delete_range.CopyFrom(
-            DeleteRangeRequest(key=b"a", range_end=b"d", prev_kv=True)
-        )
-    several = DeleteRangeRequest(key=b"a", range_end=b"z", prev_kv=True)
-
-    (enough,) = driver.propose(fits)
-    results = driver.propose(ranges, delete, several)
-    again = driver.propose(several, put(b"e"))
-
-    assert not isinstance(enough, int)
-    assert enough[0] == 5
-    assert results == [-RESPONSE_TOO_LARGE.number] * 2 + [results[2]]
-    assert not isinstance(results[2], int)
-    assert results[2][0] == 8  # the put of `ranges`, what `delete` did, and this
-    assert again == [8, 9]
-
-
 def test_more_changes_than_a_revision_holds_are_refused_and_change_nothing(
     driver: MemoryDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -223,8 +185,7 @@ def test_slow_requests_report_progress() -> None:
 def test_the_responses_of_an_entry_are_bounded_together(
     driver: MemoryDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(trouped.kv.machine, "RESPONSE_BYTES_MAX", 4 * (ROW_BYTES + 1001))
-    monkeypatch.setattr(trouped.kv.machine, "BODY_BYTES_MAX", 100)
+    monkeypatch.setattr(trouped.kv.machine, "ENTRY_BYTES_MAX", 3000)
     driver.propose(*(put(name, b"v" * 1000) for name in (b"a", b"b", b"c")), put(b"s", b"small"))
     large, small = TxnRequest(), TxnRequest()
     for txn, key, end in ((large, b"a", b"d"), (small, b"s", b"t")):
@@ -232,15 +193,12 @@ def test_the_responses_of_an_entry_are_bounded_together(
         txn.success.add().request_range.CopyFrom(RangeRequest(key=key, range_end=end))
 
     first, second, third = driver.propose(large, large, small)
-    told = driver.machine.large_bytes
     again = driver.propose(large)
 
-    assert not isinstance(first, int)
-    assert second == -RESPONSE_TOO_LARGE.number
-    assert not isinstance(third, int)
-    assert third[0] == 8
-    assert told == len(first[1])
-    assert not isinstance(again[0], int)
+    assert second == (7, 6)
+    for result in (first, third, *again):
+        assert isinstance(result, tuple)
+        assert isinstance(result[1], bytes)
 
 
 def test_without_space_only_puts_are_refused(driver: MemoryDriver) -> None:

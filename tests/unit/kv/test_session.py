@@ -14,7 +14,7 @@ from trouped.etcdpb.rpc_pb2 import PutRequest, RangeRequest
 from trouped.kv.batch import Batch, Op, decode_batch, encode_batch
 from trouped.kv.errors import SESSION_CLOSED
 from trouped.kv.session import CLOSED_KEPT, Sessions
-from trouped.kv.store import Kept, Result, Session
+from trouped.kv.store import Result, Session
 
 pytestmark = pytest.mark.thorough
 
@@ -113,14 +113,14 @@ def test_every_request_is_applied_at_most_once_in_the_database(tmp_path: Path) -
 class NoLookup(Sessions):
     """Only what is marked as a retry would be looked up; here nothing is."""
 
-    def seen(self, session: Session, batch: Batch) -> dict[int, Kept | None]:
+    def seen(self, session: Session, batch: Batch) -> dict[int, Result | None]:
         return dict.fromkeys(range(batch.first_id, session.mark))
 
 
 class MarkIgnored(Sessions):
     """Results go when the mark passes, but what is below it is not dropped."""
 
-    def seen(self, session: Session, batch: Batch) -> dict[int, Kept | None]:
+    def seen(self, session: Session, batch: Batch) -> dict[int, Result | None]:
         mark, session.mark = session.mark, 0
         answers = super().seen(session, batch)
         session.mark = mark

@@ -16,33 +16,23 @@ import grpc
 from tests.compat.differential.auth.calls import Player, Step
 from tests.compat.differential.auth.workload import AuthWorkload, is_backwards
 from tests.support.member.tls import SecureMember
-from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import PERMISSION_DENIED
-from trouped.kv.txn import CHECKS, compares_ranges
 from trouped.pytest_trouped.member import Member
 
 # Cheap hashes and writes, and tokens that outlive a run; a year is more than any of them lasts.
 FLAGS: Final = ("--bcrypt-cost=4", "--auth-token-ttl=31536000", "--unsafe-no-fsync")
 SHORTEN_SECONDS: Final = 120.0
-_FAULTS: Final = frozenset(status.text for status in CHECKS)
 
 
 def alike(step: Step, ours: str, theirs: str) -> bool:
     """Whether two responses to a step are equivalent.
 
-    If a transaction that compares key ranges has several errors, each server may report a different
-    one. In etcd, permission for a range that ends before it begins depends on the shape of its
-    interval tree.
+    In etcd, permission for a range that ends before it begins depends on the shape of its interval
+    tree.
     """
-    if isinstance(step.request, pb.TxnRequest) and compares_ranges(step.request):
-        return ours == theirs or {_text(ours), _text(theirs)} <= _FAULTS
     if is_backwards(step.request):
         return ours == theirs or PERMISSION_DENIED.text in ours + theirs
     return ours == theirs
-
-
-def _text(response: str) -> str:
-    return response.partition(": ")[2]
 
 
 @dataclass(frozen=True)

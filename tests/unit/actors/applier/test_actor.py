@@ -88,10 +88,10 @@ def test_large_responses_end_their_transaction(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What one transaction holds in memory is bounded however many entries wait."""
-    monkeypatch.setattr(applier_module, "LARGE_BYTES_MAX", 100_000)
-    bench.apply(put(1, b"k", b"v" * 90_000))
+    monkeypatch.setattr(applier_module, "HELD_BYTES_MAX", 100_000)
+    bench.apply(put(1, b"k", b"v" * 40_000))
     bench.sent.clear()
-    again = PutRequest(key=b"k", value=b"w" * 90_000, prev_kv=True).SerializeToString()
+    again = PutRequest(key=b"k", value=b"w" * 40_000, prev_kv=True).SerializeToString()
 
     bench.apply(
         *(encode_batch(SESSION, 1, number, bytes([Op.PUT]), [again]) for number in range(2, 7))
@@ -100,6 +100,19 @@ def test_large_responses_end_their_transaction(
     told = [message for _, message in bench.sent if isinstance(message, Applied)]
     assert [len(message.batches) for message in told] == [2, 2, 1]
     assert [batch[1] for batch in bench.answers()] == [2, 3, 4, 5, 6]
+
+
+def test_pruning_spares_the_history_of_a_deferred_response(bench: Bench) -> None:
+    replace = PutRequest(key=b"k", prev_kv=True).SerializeToString()
+    compact = CompactionRequest(revision=3).SerializeToString()
+    bench.apply(put(1, b"k", bytes(100_000)))
+    bench.apply(encode_batch(SESSION, 1, 2, bytes([Op.PUT, Op.COMPACT]), [replace, compact]))
+
+    bench.actor.prune(Prune(100, 3))
+    bench.actor.flush(Flush())
+
+    assert bench.answers()[-1] == [SESSION, 2, [(3, 2), 3]]
+    assert bench.word(ApplierState.pruned_to) == 0
 
 
 def test_a_gateway_is_notified_of_other_commits_only_while_subscribed(bench: Bench) -> None:

@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.message import Message
 
 from tests.support.api.backend import CLUSTER_ID, MEMBER_ID, TERM, Backend, Caller
-from trouped.api.v3.kv import SMALL_RESPONSE_BYTES, KvService, refused
+from trouped.api.v3.kv import SMALL_RESPONSE_BYTES, KvService
 from trouped.etcdpb.rpc_pb2 import (
     AlarmType,
     CompactionRequest,
@@ -26,15 +26,10 @@ from trouped.kv.batch import Op
 from trouped.kv.errors import (
     COMPACTED,
     EMPTY_KEY,
-    FUTURE_REV,
-    KEY_NOT_FOUND,
-    LEASE_NOT_FOUND,
     NO_SPACE,
     REQUEST_TOO_LARGE,
     TOO_MANY_OPS,
     Code,
-    EtcdError,
-    Status,
 )
 from trouped.kv.txn import is_serializable
 from trouped.net.grpc.router import build_router
@@ -56,14 +51,9 @@ class View:
     revision = 9
     padding = b""
     raised: tuple[tuple[int, int], ...] = ()
-    fault: Status | None = None
 
     def alarms(self) -> tuple[tuple[int, int], ...]:
         return self.raised
-
-    def check_txn(self, request: TxnRequest) -> None:
-        if self.fault is not None:
-            raise EtcdError(self.fault)
 
     def range(self, request: RangeRequest) -> bytes:
         return RangeResponse(count=1).SerializeToString() + self.padding
@@ -342,34 +332,3 @@ def test_a_put_in_a_nested_txn_is_checked_against_the_alarms_first(
     assert harness.backend.reads[0][2] is False
     assert caller.outcomes == ([(NO_SPACE.code, NO_SPACE.text)] if refuses else [])
     assert harness.proposed() == ([] if refuses else [(Op.TXN, request.SerializeToString())])
-
-
-@pytest.mark.parametrize(
-    ("fault", "status", "reported"),
-    [
-        (FUTURE_REV, KEY_NOT_FOUND, FUTURE_REV),
-        (None, KEY_NOT_FOUND, KEY_NOT_FOUND),  # the later view finds no error
-        (FUTURE_REV, NO_SPACE, NO_SPACE),
-    ],
-)
-def test_a_rejected_txn_reports_its_first_error(
-    harness: Harness, fault: Status | None, status: Status, reported: Status
-) -> None:
-    harness.backend.view.fault = fault
-    caller: Any = harness.ask("Txn", TxnRequest(success=[PUT]))
-    backend: Any = harness.backend
-
-    refused(backend, caller, status)
-    backend.serve()
-
-    assert caller.outcomes == [(reported.code, reported.text)]
-
-
-def test_other_rejected_requests_report_the_state_machines_error(harness: Harness) -> None:
-    caller: Any = harness.ask("Put", PutRequest(key=b"k", lease=5))
-    backend: Any = harness.backend
-
-    refused(backend, caller, LEASE_NOT_FOUND)
-
-    assert caller.outcomes == [(LEASE_NOT_FOUND.code, LEASE_NOT_FOUND.text)]
-    assert backend.reads == []

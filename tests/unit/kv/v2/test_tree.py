@@ -10,14 +10,10 @@ from typing import Any
 
 import pytest
 
-import trouped.kv.machine
-import trouped.kv.v2.tree
 from tests.support.kv.driver import KINDS, SqliteDriver
 from tests.support.kv.v2_driver import TreeDriver
-from trouped.kv.batch import Op, encode_batch
-from trouped.kv.errors import RESPONSE_TOO_LARGE
 from trouped.kv.v2.node import Action, Event, Node
-from trouped.kv.v2.request import V2Request, Verb, encode_request
+from trouped.kv.v2.request import V2Request, Verb
 from trouped.kv.v2.rows import EVENTS_KEPT, REFRESH
 from trouped.kv.v2.text import TEXT_BYTES_MAX, event_line, kept_event
 from trouped.storage.db.v2_tree import LOOK_UP_BYTES
@@ -343,25 +339,3 @@ def kept(tree: TreeDriver) -> list[tuple[int, bytes, int, bytes]]:
     if not hasattr(rows, "events"):  # in memory
         return [(index, *event) for index, event in rows._data().events.items()]
     return [(*event, rows.event(event[0])) for event in rows.events(0, tree.index)]
-
-
-def test_large_results_of_small_requests_are_bounded(
-    tree: TreeDriver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A session's results share one row, which a thousand values of a megabyte would overflow."""
-    monkeypatch.setattr(trouped.kv.machine, "V2_LARGE_BYTES", 1500)
-    monkeypatch.setattr(trouped.kv.machine, "BODY_BYTES_MAX", 100)
-    monkeypatch.setattr(trouped.kv.v2.tree, "TEXT_BYTES_MAX", 10)
-    tree.set("/a", value="v" * 1000)
-    differs = V2Request(Verb.COMPARE_AND_SWAP, b"/a", prev_value=b"w")
-    replaces = V2Request(Verb.SET, b"/a", value=b"1")
-    datas = [encode_request(request) for request in (differs, differs, differs, replaces)]
-    tree.driver.open_session(7)
-
-    (applied,) = tree.driver.entries(encode_batch(7, 1, 1, bytes([Op.V2]) * 4, datas))
-
-    first, second, *others = applied.results
-    assert isinstance(first, tuple)
-    assert first == second
-    assert others == [-RESPONSE_TOO_LARGE.number] * 2
-    assert '"value":"1"' in tree.list()  # it was still applied

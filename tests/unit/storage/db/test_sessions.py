@@ -12,7 +12,7 @@ import pytest
 from tests.support.kv.memory import MemoryStore
 from tests.support.seeds import some
 from trouped.kv.session import Sessions
-from trouped.kv.store import Kept, KeptResults, Session
+from trouped.kv.store import KeptResults, Result, Session
 from trouped.storage.db.database import DatabaseError, open_or_create, open_writer
 from trouped.storage.db.sessions import ROW_BYTES_KEPT, ROWS_KEPT
 from trouped.storage.db.store import SqliteStore
@@ -34,7 +34,7 @@ def rows(store: SqliteStore) -> list[tuple[int, int, int]]:
     return found
 
 
-def keep(store: SqliteStore, session: Session, *results: Kept, late: int = 0) -> None:
+def keep(store: SqliteStore, session: Session, *results: Result, late: int = 0) -> None:
     """Keep results of the next requests in a transaction."""
     runs: KeptResults = [(late or session.highest + 1, list(results))]
     session.highest = max(session.highest, runs[0][0] + len(results) - 1)
@@ -142,7 +142,7 @@ def test_a_closed_session_has_no_results_and_its_rows_are_used_again(tmp_path: P
     assert rows(store) == [(1, 2, 2), (2, 2, 1)]
 
 
-def wanted(store: Any, sessions: dict[int, Session]) -> dict[tuple[int, int], Kept]:
+def wanted(store: Any, sessions: dict[int, Session]) -> dict[tuple[int, int], Result]:
     """Return all results that may still be asked for."""
     return {
         (session.id, request): result
@@ -197,7 +197,7 @@ class Both:
         if sessions[0] is None:
             return
         grow, size = self.random.randint(0, 12), self.random.choice((1, 3, 40))
-        results: list[Kept] = [self.random.choice((5, (6, b"x" * 5000), (7, 6)))] * size
+        results: list[Result] = [self.random.choice((5, (6, b"x" * 5000), (7, 6)))] * size
         for table, session in zip(self.tables, sessions, strict=True):
             assert session is not None
             session.mark = min(session.mark + grow, session.highest + 1)

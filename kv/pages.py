@@ -1,0 +1,43 @@
+"""Reads a key range in pages of bounded size, however many or large its keys and values are."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from trouped.kv.store import KV, Reads
+
+PAGE_BYTES: Final = 256 << 10
+"""A page ends with the pair that takes it beyond this size."""
+ROW_BYTES: Final = 64
+"""The maximum encoded size of a KeyValue, excluding its key and value."""
+
+
+def size_of(kvs: Iterable[KV], *, values: bool = True) -> int:
+    """Return the size of key-value pairs, with or without their values."""
+    size = 0
+    for kv in kvs:
+        size += ROW_BYTES + len(kv[0]) + (len(kv[1]) if values else 0)
+    return size
+
+
+def first_page(kvs: Iterable[KV], bytes_max: int) -> list[KV]:
+    """Take pairs until their `size_of` exceeds `bytes_max`, or all of them if that is 0."""
+    if not bytes_max:
+        return list(kvs)
+    page = []
+    for kv in kvs:
+        page.append(kv)
+        bytes_max -= ROW_BYTES + len(kv[0]) + len(kv[1])
+        if bytes_max < 0:
+            break
+    return page
+
+
+def pages(reads: Reads, key: bytes, end: bytes | None, *, values: bool) -> Iterator[Sequence[KV]]:
+    """Yield the newest pairs of [key, end). The caller may change the keys that it has received."""
+    while page := reads.scan(key, end, values=values, bytes_max=PAGE_BYTES):
+        yield page
+        if size_of(page, values=values) <= PAGE_BYTES:
+            return
+        key = page[-1][0] + b"\0"
