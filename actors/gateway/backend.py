@@ -12,6 +12,7 @@ from functools import partial
 
 from trouped.actors.gateway.admin.backups import Backups
 from trouped.actors.gateway.dispatcher import LocalDispatcher
+from trouped.actors.gateway.kv.deferred import DeferredResponses
 from trouped.actors.gateway.kv.scans import Scans, slice_scheduler
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.metrics.histograms import hash_times
@@ -21,7 +22,7 @@ from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Dispatcher
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from trouped.kv.auth.permissions import check_range, check_txn
-from trouped.kv.write_reads import loaded_ranges
+from trouped.kv.write_reads import PAGED_RELEASE, loaded_ranges
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call
 from trouped.storage.read.reader import View
@@ -45,6 +46,9 @@ class GatewayBackend:
         self._status = resources.status
         self._defragments = resources.defragments
         self.scans = Scans(reader, self.header, slice_scheduler(self, reader), resources.memory)
+        local.proposals.deliver_deferred = DeferredResponses(
+            reader, self.scans, resources.memory, resources.shared, actor.later
+        ).start
         self._backups = Backups(resources.directory, actor.loop, actor.log)
         self._hash_took = hash_times(actor.shm, actor.name)
         self._state_hash_took = hash_times(actor.shm, actor.name, GatewayMetric.HASH)
@@ -114,13 +118,16 @@ class GatewayBackend:
         self.read(call, serve, serializable=serializable)
 
     def if_reads_fit(self, call: Call, request: TxnRequest, write: Callable[[], None]) -> None:
-        """Call `write`, unless the ranges that a txn reads are too large for the applier's memory.
+        """Call `write`, unless the ranges that a txn reads are too large for the member's memory.
 
         They are measured only if the database is large enough for that.
         """
-        ranges = [RequestOp(request_range=each) for each in loaded_ranges(request)]
+        is_paged = self._status.lowest_release > PAGED_RELEASE
+        bytes_max = self.scans.write_reads_bytes_max(is_paged=is_paged)
+        loaded = loaded_ranges(request, is_paged=is_paged)
+        ranges = [RequestOp(request_range=each) for each in loaded]
         most = len(ranges) * self._status.db_in_use_bytes
-        if self._status.migration.is_copy or most <= self.scans.write_reads_bytes_max:
+        if self._status.migration.is_copy or most <= bytes_max:
             write()
             return
 
@@ -128,7 +135,7 @@ class GatewayBackend:
             guard = self.guard
             if guard.on:  # or else the refusal would tell a stranger how large a range is
                 check_txn(guard.state, guard.caller(call, view), request, view.lease_key)
-            self.scans.start_measuring(call, TxnRequest(success=ranges), view, write)
+            self.scans.start_measuring(call, TxnRequest(success=ranges), bytes_max, view, write)
 
         self.read(call, serve, serializable=not self.guard.on)
 

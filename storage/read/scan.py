@@ -157,6 +157,7 @@ class SlicedRead:
     restartable = True
     guarded = True  # reads keys, so it must be authorized again if the auth state changes
     whole = False  # must be read in one transaction
+    changes = 0  # see windows.Source
 
     def __init__(self, pool: ScanPool, floor: int) -> None:
         self._pool = pool

@@ -21,15 +21,16 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from trouped.actors.gateway.list_queue import ListRead, too_large
 from trouped.actors.gateway.response_memory import ResponseMemory
-from trouped.api.backend import Backend
+from trouped.api.backend import Answer, Backend
 from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
-from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, EtcdError
+from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, RESPONSE_TOO_LARGE, EtcdError
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
 from trouped.storage.read.reader import Reader, View
 from trouped.storage.read.scan import STEP_SECONDS, HashScan, Scan
 from trouped.storage.read.txn_scan import TxnScan
+from trouped.storage.read.write_scan import WriteScan
 
 if TYPE_CHECKING:
     from trouped.storage.read.history_hash import HistoryHash
@@ -46,8 +47,10 @@ ADVICE: Final = "set a limit and read the range in pages, or give the member mor
 WRITE_ADVICE: Final = (
     "nothing was written; set a limit, or read the range in pages outside the write"
 )
-WRITE_COPIES: Final = 8
-"""How many times their size the pairs that a write reads take, in the applier and the gateway."""
+WRITE_COPIES: Final = 2
+"""How many times their size the pairs in a write's response may take, if they are sorted."""
+UNPAGED_WRITE_COPIES: Final = 8
+"""The same for all pairs that a write reads, on a member of release 0.4 (kv/write_reads.py)."""
 Finished = Callable[[int, int, int, int], None]
 Authorize = Callable[[View], None]
 """Raises EtcdError unless the users and roles in a view allow a read."""
@@ -179,15 +182,20 @@ class Scans:
             and call.reserve_capacity(0)
         )
 
-    @property
-    def write_reads_bytes_max(self) -> int:
-        """The most that a write may read."""
-        return self._memory.list_bytes_max // WRITE_COPIES
+    def start_write_response(self, call: Call, scan: WriteScan, ended: Callable[[], None]) -> None:
+        """Answer a write that has been applied, and then call `ended`. It is never refused."""
+        job = _WriteResponseJob(scan, self._header, call, self.responded_large)
+        job.ended = ended
+        self.start(call, job)
+
+    def write_reads_bytes_max(self, *, is_paged: bool) -> int:
+        """Return the most that a write may read."""
+        return self._memory.list_bytes_max // (WRITE_COPIES if is_paged else UNPAGED_WRITE_COPIES)
 
     def start_measuring(
-        self, call: Call, reads: TxnRequest, view: View, write: Callable[[], None]
+        self, call: Call, reads: TxnRequest, bytes_max: int, view: View, write: Callable[[], None]
     ) -> None:
-        """Call `write` if the ranges in `reads` are within `write_reads_bytes_max`.
+        """Call `write` if the ranges in `reads` are within `bytes_max`.
 
         Short ranges, such as a mutex's, are measured in `view`, and so do not queue behind lists.
         """
@@ -195,7 +203,7 @@ class Scans:
         readable = [op for op in reads.success if _is_available(op.request_range.revision, view)]
         scan = self._reader.scan_txn(TxnRequest(success=readable), view.applied_index)
         scan.guarded = False
-        job = _MeasuringJob(scan, self.write_reads_bytes_max, write)
+        job = _MeasuringJob(scan, bytes_max, write)
         if self._may_answer(call, view, monotonic()) and view.begin_scan(scan, self._view_deadline):
             job.check_size()
             self._call_soon(guarded(call, write))  # deferred, because it may open a view
@@ -213,7 +221,7 @@ class Scans:
 
     def start(self, call: Call, job: Job) -> None:
         """Queue a job. Raises EtcdError if the backlog is full."""
-        if len(self._backlog) >= BACKLOG_MAX:
+        if len(self._backlog) >= BACKLOG_MAX and not isinstance(job, _WriteResponseJob):
             job.close()
             raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
         self._backlog.append((call, job))
@@ -265,7 +273,8 @@ class Scans:
         """Count the memory that a step has taken. Raises EtcdError if the list can never fit."""
         self._memory.hold(self._reader.pieces, self._reader.pieces.extra_bytes)
         if not self._lists.stepped(read):
-            raise EtcdError(self._lists.refusal(ADVICE))
+            is_applied = isinstance(read, WriteScan)
+            raise EtcdError(RESPONSE_TOO_LARGE if is_applied else self._lists.refusal(ADVICE))
 
     def _end(self, call: Call, job: Job) -> None:
         job.close()
@@ -273,7 +282,9 @@ class Scans:
             self._lists.end(job.read)
             job.read.rewind()  # an unfinished read is a reference cycle, and the GC may be off
         began = self._began.pop(call)
-        if call.closed or not isinstance(job, _MeasuringJob):  # a write is timed as a proposal
+        if isinstance(job, _WriteResponseJob):
+            job.ended()
+        elif call.closed or not isinstance(job, _MeasuringJob):  # a write is timed as a proposal
             self.took(call.path, monotonic() - began)
         if call in self._slow:
             connection = self._slow.pop(call)
@@ -288,7 +299,7 @@ class Scans:
         """
         if call not in self._slow:
             connection = call.connection
-            if self._slow_of[connection] >= BACKLOG_MAX:
+            if self._slow_of[connection] >= BACKLOG_MAX and not isinstance(job, _WriteResponseJob):
                 call.fail(REQUEST_TOO_MANY_REQUESTS)
                 self._end(call, job)
                 return
@@ -315,7 +326,7 @@ class _UnaryJob:
 
     def __init__(
         self,
-        scan: Scan | TxnScan,
+        scan: Scan | TxnScan | WriteScan,
         header: HeaderWriter,
         call: Call,
         responded_large: Callable[[], None],
@@ -341,6 +352,18 @@ class _UnaryJob:
         call.reply(pieces)
         if size >= LARGE_BYTES:
             self._responded_large()
+
+
+class _WriteResponseJob(_UnaryJob):
+    """The response to a write that has been applied (deferred.py)."""
+
+    ended: Callable[[], None]
+
+    def finish(self, call: Call | Answer) -> None:
+        if isinstance(call, Call):
+            super().finish(call)
+        else:
+            call.answered(self._scan.revision, b"".join(self._scan.body()))
 
 
 class _HashJob:

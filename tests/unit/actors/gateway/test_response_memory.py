@@ -32,6 +32,7 @@ KEYS: Final = 200
 VALUE_BYTES: Final = 1000
 CAPACITY: Final = 160 * VALUE_BYTES
 """A list of 100 keys fits, but not two of them, and not one of all keys."""
+WRITE_BYTES: Final = 15 * VALUE_BYTES
 ALL: Final[dict[str, Any]] = {"key": b"k", "range_end": b"l"}
 BY_MOD: Final[dict[str, Any]] = {"sort_target": "MOD", "sort_order": "DESCEND"}
 FUTURE: Final[dict[str, Any]] = {"request_range": {"key": b"k", "revision": 10**6}}
@@ -267,10 +268,19 @@ def test_a_write_proceeds_only_if_what_it_reads_fits(
     written: list[bool] = []
 
     with member.driver.reader.view() as view:
-        member.scans[0].start_measuring(caller, reads, view, lambda: written.append(True))
+        member.scans[0].start_measuring(
+            caller, reads, WRITE_BYTES, view, lambda: written.append(True)
+        )
     member.run()
 
     assert (bool(written), caller.status is None) == (fits, fits)
+
+
+def test_only_returned_pairs_are_measured_once_all_members_read_in_pages() -> None:
+    newest = {"request_range": ALL | BY_MOD | {"limit": 5}}
+    txn = TxnRequest(compare=[ALL | {"target": "VALUE"}], success=[newest])
+
+    assert list(loaded_ranges(txn, is_paged=True)) == [RangeRequest(**ALL, limit=5)]
 
 
 def test_a_write_that_reads_little_does_not_queue_behind_lists(
@@ -282,9 +292,9 @@ def test_a_write_that_reads_little_does_not_queue_behind_lists(
     few, many = (TxnRequest(success=[{"request_range": ALL | {"limit": n}}]) for n in (2, 100))
 
     with member.driver.reader.view() as view:
-        scans.start_measuring(caller, few, view, lambda: written.append("few"))
+        scans.start_measuring(caller, few, WRITE_BYTES, view, lambda: written.append("few"))
         with pytest.raises(EtcdError, match="nothing was written"):
-            scans.start_measuring(caller, many, view, lambda: written.append("many"))
+            scans.start_measuring(caller, many, WRITE_BYTES, view, lambda: written.append("many"))
         assert (len(scans), written) == (0, [])
     member.run()
 
