@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from tests.compat.upgrade.releases import COMMITS, WITH_BACKUP, samples, unavailable
+from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.member.etcdctl import Etcdctl
 from tests.support.member.v2_client import V2Client
 from tests.support.supervisor.toys import eventually
@@ -138,6 +139,7 @@ def test_released_data_opens_with_all_its_content(version: str, kind: str, tmp_p
         for number, member in enumerate(found, 1):
             with Client(member.endpoint) as client:
                 assert client.put(b"/new", member.name.encode()) == recorded["revision"] + number
+        wait_hashes_agree(found)
     finally:
         for member in found:
             member.stop()

@@ -15,6 +15,7 @@ from tests.compat.upgrade.upgrade_with_auth_setup import (
     enable_auth,
     log_in,
 )
+from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import trouped_binary
@@ -82,3 +83,4 @@ def test_access_is_the_same_at_all_members_during_an_upgrade(
                 check_deleted_user(cluster, root, issuer, f"deleted-{name}")
             check_access(cluster, tokens)
             check_replicas(cluster, root)
+        wait_hashes_agree(cluster.members)

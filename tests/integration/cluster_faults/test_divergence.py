@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import json
+import shutil
+import subprocess
 import urllib.request
 from contextlib import closing
 
 import pytest
 
+from tests.support.cluster_faults.snapshots import installed, write_until_compacted
+from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.member.patched import patched_trouped
+from tests.support.member.tls import TROUPECTL
 from tests.support.member.v2_client import V2Client
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
@@ -106,3 +111,44 @@ def test_a_member_that_has_lost_a_user_stops_at_rest(tmp_path, is_managed: bool)
             wrong.flags.append("--state-hash-check=false")
             wrong.spawn()
             cluster.wait_for(lambda: users() == [], "the member runs without the check")
+
+
+@pytest.mark.long
+def test_members_agree_after_a_snapshot_a_defragmentation_and_a_restore(tmp_path) -> None:
+    flags = ["--enable-v2", "--snapshot-count=20", "--snapshot-catchup-entries=5"]
+    with Cluster(tmp_path, flags=flags) as cluster:
+        leader = cluster.leader()
+        absent, other = cluster.others(leader)
+        client = cluster.client(leader)
+        cluster.wait_for(lambda: client.answer(pb.AuthRoleAddRequest(name="r")).ok, "a role exists")
+
+        def write() -> None:
+            lease = client.call(pb.LeaseGrantRequest(TTL=600), pb.LeaseGrantResponse).ID
+            client.call(pb.PutRequest(key=b"k", value=bytes(50_000), lease=lease), pb.PutResponse)
+            with V2Client(leader.endpoint) as v2:
+                assert v2.post("/queue", value=lease, ttl=1).status == 201
+
+        absent.kill()
+        write_until_compacted(cluster, absent, write)
+        absent.spawn()
+        cluster.wait_for(lambda: installed(absent) > 0, "it has a snapshot")
+        wait_hashes_agree(cluster.members)
+
+        compaction = pb.CompactionRequest(revision=client.put(b"k", b"v"), physical=True)
+        cluster.client(other).call(compaction, pb.CompactionResponse, 60)
+        cluster.client(other).call(pb.DefragmentRequest(), pb.DefragmentResponse, 60)
+        write()
+        wait_hashes_agree(cluster.members)
+
+        snapshot, backup = [TROUPECTL, "snapshot"], tmp_path / "backup.db"
+        subprocess.run([*snapshot, "save", backup, f"--endpoints={leader.endpoint}"], check=True)
+        own = ("--name", "--data-dir", "--initial-adv", "--initial-cluster=", "--initial-cluster-t")
+        for member in cluster.members:
+            member.kill()
+            shutil.rmtree(member.data_dir)
+            options = [flag for flag in member.command() if flag.startswith(own)]
+            subprocess.run([*snapshot, "restore", backup, *options], check=True)
+        cluster.spawn()
+        cluster.wait_ready()
+        wait_hashes_agree(cluster.members)
+        assert not any("data differs" in member.log for member in cluster.members)

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support import effort
+from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.migration.clusters import Target, etcd_cluster, fences, fill
 from tests.support.migration.load import Load, keep_alive
 from tests.support.space import troupectl
@@ -102,6 +103,7 @@ def kill_during_promotion(folder, step, victim, keys):
                 load.wait_for_writes()
 
             check(source, target, load, target.report("promote"))
+            wait_hashes_agree([member for member in target.members if member.running])
 
 
 @pytest.mark.long

@@ -17,7 +17,7 @@ def wait_hashes_agree(members: Sequence, timeout: float = 60.0) -> None:
         while True:
             seen = [link["state_hash"] for link in vitals(member.view).get("links", {}).values()]
             assert not any(one["differs"] for one in seen), f"{member.name}: {seen}"
-            if sum(one["compared_at"] >= index for one in seen) == len(members) - 1:
+            if sum(one["compared_at"] >= index for one in seen) >= len(members) - 1:
                 break
             assert time.monotonic() < deadline, f"{member.name} has not compared {index}: {seen}"
             time.sleep(0.1)
