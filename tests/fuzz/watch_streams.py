@@ -54,7 +54,9 @@ class Expected:
         assert [(e.type, e.kv) for e in received] == [(e.type, e.kv) for e in due], "wrong events"
         for event, original in zip(received, due, strict=True):
             is_owed = self.request.prev_kv and event.kv.mod_revision > gateway.compact_revision
-            if is_owed or event.HasField("prev_kv"):
+            if event.kv.create_revision == event.kv.mod_revision:
+                assert not event.HasField("prev_kv"), "a creation has a previous pair"
+            elif is_owed or event.HasField("prev_kv"):
                 assert self.request.prev_kv
                 assert event.prev_kv == original.prev_kv, "wrong previous pair"
         self.next = max(self.next, revision + 1)
