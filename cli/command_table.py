@@ -26,7 +26,7 @@ from trouped.net.go_syntax import MILLISECOND, SECOND, parse_int
 
 
 def _whole_number(text: str) -> int:
-    if not text.isdecimal():
+    if not text.replace("_", "").isdecimal():
         raise ValueError("expected a whole number of 0 or more")
     return int(text)
 

@@ -48,13 +48,17 @@ def _slots(state: type[SharedState]) -> dict[str, Slot]:
 METRICS: Final[Mapping[str, Mapping[str, Slot | int]]] = {
     "raft-node": {**_slots(RaftState), **layout.RaftMetric.__members__},
     "applier": {**_slots(ApplierState), **layout.ApplierMetric.__members__},
-    "gateway": {**_slots(GatewayState), **layout.GatewayMetric.__members__},
+    "gateway": {
+        **_slots(GatewayState),
+        **layout.GatewayMetric.__members__,
+        "FOLLOWS": GatewayState.subscribed,  # its name until release 0.3
+    },
     "transport": {**_slots(TransportState), **layout.TransportMetric.__members__},
     "lessor": layout.LessorMetric.__members__,
     "snapshotter": layout.SnapshotterMetric.__members__,
 }
 """The shared-memory slots and counters that a script may set, by kind of actor."""
-RETIRED: Final = {("applier", "ROLLBACKS")}
+RETIRED: Final = {("applier", "ROLLBACKS"), ("raft-node", "LAST_INDEX"), ("transport", "FAULTS")}
 """The (actor, metric) names that earlier releases accepted in a script's `metrics` line.
 
 Setting one of them is still allowed, but has no effect.

@@ -1,0 +1,213 @@
+"""Everything that a release offered to scripts, monitors and tests is still there.
+
+Each surface is taken from the installed release: from its help, its modules, its manual and its
+running members. No list has to be maintained, except for the deliberate changes below.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+from contextlib import closing
+from functools import cache
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from tests.compat.upgrade.releases import COMMITS
+from tests.compat.upgrade.rolling_upgrade_setup import of_release
+from tests.support.packaging.environment import ROOT
+from trouped.cli import shared_flags
+from trouped.cli.command_line import Parser, variable
+from trouped.cli.command_table import COMMANDS
+from trouped.net.go_syntax import SECOND
+from trouped.pytest_trouped.cluster import Cluster
+from trouped.pytest_trouped.member import trouped_binary
+from trouped.supervisor.config.flags import FLAGS
+
+pytestmark = [pytest.mark.e2e, pytest.mark.long]
+*OLDER, LATEST = COMMITS
+CHANGED_NUMBERS = {
+    # Decimal in all other releases.
+    ("0.4", "fault", "--count", "010"),
+    ("0.4", "fault", "--bytes", "010"),
+    # Octal in all later releases, as in etcdutl.
+    ("0.2", "snapshot restore", "--bump-revision", "010"),
+    ("0.2", "snapshot restore", "--initial-memory-map-size", "010"),
+    ("0.2", "snapshot hashkv", "--rev", "010"),
+}
+SPARSE_METRICS = r"trouped_(actor_current_message|edge_(dropped|gaps|lost))"
+"""These have samples only at times, so a scrape says nothing about them."""
+MANUAL = ("README.md", "docs/*.md")
+SOURCE = ("*.py", "*.sh", "bin", ":!tests", ":!benchmarks")
+SECONDS = 60
+
+
+@pytest.fixture(params=COMMITS)
+def version(request):
+    return request.param
+
+
+def output(*command):
+    return subprocess.check_output(command, text=True, cwd=ROOT, timeout=SECONDS)
+
+
+def found_in(version, pattern, paths):
+    """Return the matches in a release's files, or with `version` None in the present ones."""
+    commit = [COMMITS[version]] if version else []
+    return set(output("git", "grep", "-IohP", pattern, *commit, "--", *paths).splitlines())
+
+
+@cache
+def probed(binary):
+    python = sys.executable if binary == trouped_binary() else Path(binary).with_name("python")
+    return json.loads(output(python, "-P", Path(__file__).with_name("surface_probe.py")))
+
+
+def options_in(text):
+    """Return the options with which the lines of a help text begin."""
+    heads = re.findall(r"^ {2}(?: {4})?(-\S.*?)(?:  |$)", text, re.MULTILINE)
+    found = {name for head in heads for name in re.findall(r"(?:^|, )(--?\w[\w-]*)", head)}
+    return found - {"-h", "--help"}
+
+
+def test_flags_of_members_proxies_and_the_demo(released, version):
+    text = output(released(version), "--help")
+    names = {option.lstrip("-") for option in options_in(text)}
+
+    assert "data-dir" in names
+    assert names - set(FLAGS) == set()
+    for program in re.findall(r"^  trouped ([a-z][\w-]*)$", text, re.MULTILINE):
+        words = [program, "--help"] if program == "demo" else [program, "start", "--help"]
+        old, new = (
+            options_in(output(one, *words)) for one in (released(version), trouped_binary())
+        )
+        assert old
+        assert old - new == set(), program
+
+
+def test_documented_variables(released, version):
+    released(version)  # which skips the test if the commit is missing
+    pattern = r"\b(ETCD|ETCDCTL|TROUPED|GOFAIL|AWS)_[A-Z0-9_]*[A-Z0-9]\b"
+    present = found_in(None, pattern, (".", ":!*.md"))
+    present |= {f"ETCD_{name.upper().replace('-', '_')}" for name in FLAGS}
+    present |= {variable(flag.name) for group in shared_flags.GROUPS for flag in group}
+    documented = found_in(version, pattern, MANUAL)
+
+    assert documented - present == set()
+    assert documented & found_in(version, pattern, SOURCE) <= found_in(None, pattern, SOURCE)
+
+
+def check_accepted(command, option):
+    flag = command.find_flag(option.removeprefix("--"))
+    assert flag, f"{command.name} has lost {option}"
+    required = command.choices[:1] or command.usage.partition("[")[0].split()
+    value = {"write-out": "simple"}.get(flag.name, "1s" if flag.kind == "duration" else "1")
+    Parser().parse([*command.name.split(), *required, f"{option}={value}"], {})
+
+
+def test_commands_their_options_and_the_meaning_of_numbers(released, version):
+    old, new = probed(released(version))["commands"], {one.name: one for one in COMMANDS}
+
+    assert "fault" in old
+    assert old.keys() - new.keys() == set()
+    for name, facts in old.items():
+        for option in options_in(facts["help"]):
+            check_accepted(new[name], option)
+        for option, text, number in facts["numbers"]:
+            if (version, name, option, text) not in CHANGED_NUMBERS:
+                flag = new[name].find_flag(option.removeprefix("--"))
+                is_in_seconds = flag.kind == "duration" and isinstance(number, float)
+                expected = number * SECOND if is_in_seconds else number
+                assert flag.read(text, None) == expected, (name, option, text)
+
+
+def test_fixtures_messages_and_faults(released, version):
+    old, new = (set(probed(one)["names"]) for one in (released(version), trouped_binary()))
+
+    assert {"fixture member", "message Apply.terms", "member.Member.start"} <= old
+    assert not old - new, "\n".join(sorted(old - new))
+
+
+def test_names_of_metrics_that_a_scrape_may_lack(released, version):
+    released(version)
+    pattern = r'(?<=")trouped_\w+(?=")'
+
+    assert found_in(version, pattern, SOURCE) - found_in(None, pattern, SOURCE) == set()
+
+
+@pytest.mark.filterwarnings("ignore:import trouped:DeprecationWarning")
+def test_documented_imports(released, version):
+    released(version)
+    for statement in found_in(version, r"^from [\w.]+ import [\w, ]+$", MANUAL):
+        exec(statement, {})
+
+
+# --- running members ------------------------------------------------------------------------------
+
+
+def possible_routes(version):
+    """Return the paths that a release's source may stand for. Its member tells which exist."""
+    paths = found_in(version, r'(?<=["}])/[a-z][\w/.-]*(?=["?])', (*SOURCE, "*.proto"))
+    paths |= found_in(version, r"(?<=`)/[a-z][\w/.-]*(?=[`?])", MANUAL)
+    words = found_in(
+        version, r'(?<=")[a-z]+(\.json)?(?=")', ("*debug*.py", "*/cluster/queries.py", ":!tests")
+    )
+    pages = {f"/{word}{end}" for word in words for end in ("", ".json", "/applier.json")}
+    calls = found_in(version, r'(?<=[" ])([a-z]+(/[a-z-]+)+|watch)(?=[" ])', SOURCE)
+    paths |= {f"/debug/actors{one}" for one in paths | pages}
+    return paths | {f"/{api}/{call}" for api in ("v2", "v3") for call in calls}
+
+
+def is_served(member, path):
+    with closing(HTTPConnection(member.endpoint, timeout=SECONDS)) as connection:
+        connection.request("GET", path)
+        return connection.getresponse().status != 404
+
+
+def metrics(cluster):
+    """Return each series of a leader that has served requests, with its type and label names."""
+    client = cluster.client(leader := cluster.leader())
+    client.put(b"key", b"value")
+    client.get(b"key")
+    with closing(HTTPConnection(leader.endpoint, timeout=SECONDS)) as connection:
+        connection.request("GET", "/metrics")
+        families = list(text_string_to_metric_families(connection.getresponse().read().decode()))
+    families = [one for one in families if not re.fullmatch(SPARSE_METRICS, one.name)]
+    return {(family.name, family.type) for family in families} | {
+        (sample.name, label)
+        for one in families
+        for sample in one.samples
+        for label in sample.labels
+    }
+
+
+def with_features(folder, version):
+    flags = ["--enable-faults"] if version == "0.1" else ["--enable-faults", "--enable-v2"]
+    if version not in ("0.1", "0.2"):
+        flags += ["--manage-space", f"--backup-url=file://{folder}/backup"]
+    return Cluster(folder, size=2, flags=flags)
+
+
+@pytest.fixture(scope="module")
+def present(tmp_path_factory):
+    with with_features(tmp_path_factory.mktemp("present"), None) as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize(
+    "version", [*(pytest.param(one, marks=pytest.mark.slow) for one in OLDER), LATEST]
+)
+def test_routes_and_metrics(released, version, present, tmp_path):
+    with of_release(with_features(tmp_path, version), released(version)) as old:
+        routes = {path for path in possible_routes(version) if is_served(old.members[0], path)}
+        series = metrics(old)
+
+    assert {"/health", "/debug/actors/tree.json"} <= routes
+    lost = {path for path in routes if not is_served(present.members[0], path)}
+    lost |= set(map(" ".join, series - metrics(present)))
+    assert not lost, "\n".join(sorted(lost))
