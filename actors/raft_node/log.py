@@ -93,6 +93,11 @@ class DurableLog:
         failpoints.hit("walAfterSync")
         failpoints.hit("raftAfterSave")
 
+    def seal(self) -> None:
+        """Record that the last sync has completed (Wal.seal), unless the disk is full."""
+        with suppress(WalSpaceError):
+            self.wal.seal()
+
     def time_sync(self) -> float:
         """Write the last hard state again and sync it. Return the seconds that the sync took."""
         self.write((), self.wal.hard_state)

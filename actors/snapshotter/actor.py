@@ -1,4 +1,4 @@
-"""The snapshotter actor: SQLite WAL checkpoints, snapshot transfers, and purging of old files.
+"""The snapshotter actor: SQLite WAL checkpoints, snapshot transfers, purging and the scrub.
 
 Owns      the database's checkpoints; snapshot files while they are created, sent and received.
 Receives  Committed (the size of the SQLite WAL) from the applier; SendSnapshot from the raft node;
@@ -6,7 +6,8 @@ Receives  Committed (the size of the SQLite WAL) from the applier; SendSnapshot 
 Sends     Durable, SnapshotStatus and SnapshotReceived to the raft node; Checkpointed to the
           applier; PeerMessages to the transport.
 Crashes   on a message of any other type. Its jobs are idempotent, and a restarted snapshotter
-          resumes them from the files on disk.
+          resumes them from the files on disk. It stops the member if the scrub or a helper process
+          has found damage.
 
 Ordering: the applied index is read before a checkpoint starts, and is reported as durable only if
 that checkpoint copied the whole SQLite WAL. A busy database is a normal result, not an error.
@@ -35,6 +36,7 @@ from trouped.actors.metrics.layout import (
 )
 from trouped.actors.metrics.snapshot import receives, sends, snapshot_times
 from trouped.actors.peering.codec import decode_peer
+from trouped.actors.peering.joining import log_directory
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.shared.applier_state import ApplierState
@@ -55,6 +57,7 @@ from trouped.storage.db.database import DamagedDatabaseError, DiskFullError, exi
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.files import scaled
 from trouped.storage.fs.quarantine import Cause
+from trouped.storage.integrity.scrub import STEP_SECONDS, Scrub
 from trouped.storage.maintenance.checkpoint import Checkpointer
 from trouped.storage.maintenance.snapshot import sort_leftovers
 from trouped.storage.maintenance.snapshot_purge import purge, replaced
@@ -100,6 +103,8 @@ class Snapshotter(Actor):
         self._raft_log_bytes_at_checkpoint = self._raft.wal_bytes
         self._next_checkpoint = 0.0
         self._next_purge = time.monotonic() + PURGE_SECONDS
+        self._scrub = Scrub(context.data_dir / "member", log_directory(context))
+        self._next_scrub = time.monotonic() + STEP_SECONDS
         self._log_limit = LogLimit(PROBLEM_SECONDS)
         self._took = Histogram(self.shm, self.name, SnapshotterMetric.CHECKPOINT)
         self._making_took = snapshot_times(self.shm, SnapshotterMetric.MAKE)
@@ -163,7 +168,7 @@ class Snapshotter(Actor):
 
     @handles(Tick)
     def tick(self, message: Tick) -> None:
-        """Run the checkpoints, transfers and purges that are due."""
+        """Run the checkpoints, transfers, purges and scrub steps that are due."""
         if self._damage_record.exists():
             raise DamagedDatabaseError("another process of this member has found damage")
         # Pruning and defragmentation grow the SQLite WAL without advancing the applied index.
@@ -186,6 +191,10 @@ class Snapshotter(Actor):
             self._next_purge = message.now + (
                 PURGE_RETRY_SECONDS if self._purge() else PURGE_SECONDS
             )
+        # The raft node publishes the member's ID once it has recovered the Raft log.
+        may_scrub = message.now >= self._next_scrub and self._raft.member_id
+        if may_scrub and (checkpointer := self._current_checkpointer()):
+            self._next_scrub = message.now + self._scrub.step(checkpointer)
 
     # --- checkpoints ------------------------------------------------------------------------------
 

@@ -9,6 +9,8 @@ from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.privileges import become_data_owner
 from trouped.net.go_syntax import SECOND
 from trouped.storage.db.database import DatabaseError, exists
+from trouped.storage.fs.factory import default_files
+from trouped.storage.integrity.opening import prepare_database
 from trouped.storage.maintenance.vacuum import FAILURES
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.logs.sink import LogSink
@@ -45,4 +47,5 @@ def _defragment_data_dir(data_dir: Path, timeout: float) -> None:
 
     wait_for_lock(lambda: lock_data_dir(data_dir), check_timeout)
     repair_after_failed_sync(database)
+    prepare_database(database, default_files())
     defragment(database, LogSink(level="info", log_format="console", outputs=("stderr",)))

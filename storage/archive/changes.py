@@ -22,6 +22,7 @@ from trouped.storage.db.migration import load_migration
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import signed, unsigned
 from trouped.storage.db.store import meta
+from trouped.storage.db.zero_tails import VALUE
 
 SEGMENT_BYTES: Final = 4 << 20
 """A segment ends with the revision that brings it to this size."""
@@ -30,7 +31,7 @@ LAST_INDEX: Final = 1 << 62
 """A Raft index that stands for all events at a revision."""
 _ROW_BYTES: Final = 50
 _CACHE_KIB: Final = 2048  # nearly every page is read once
-_COLUMNS: Final = "SELECT id, key, create_revision, version, lease, value FROM history"
+_COLUMNS: Final = f"SELECT id, key, create_revision, version, lease, {VALUE} FROM history h"
 _EVENTS: Final = (
     "SELECT revision, raft_index, event FROM journal WHERE (revision, raft_index) > (?, ?) "
     "AND (revision, raft_index) <= (?, ?) ORDER BY revision, raft_index, offset"

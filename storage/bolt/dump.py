@@ -45,6 +45,7 @@ from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import BLANKS
 from trouped.storage.db.store import AUTH as STATE
 from trouped.storage.db.store import load_alarms, load_auth_rows, meta
+from trouped.storage.db.zero_tails import VALUE
 from trouped.storage.fs.quarantine import recording_damage
 
 SCHEMA_VERSION: Final = b"3.6.0"
@@ -54,7 +55,9 @@ etcd 3.6 refuses to start from a file of version 3.7. Earlier releases ignore th
 """
 _CACHE_KIB: Final = 2048  # nearly every page is read once
 _POSITION: Final = "SELECT revision, applied_index FROM progress"
-_CHANGES: Final = "SELECT id, key, create_revision, version, lease, value FROM history ORDER BY id"
+_CHANGES: Final = (
+    f"SELECT id, key, create_revision, version, lease, {VALUE} FROM history h ORDER BY id"
+)
 
 
 def dump(directory: Path, file: BinaryIO) -> tuple[int, int]:

@@ -14,6 +14,8 @@ Rules:
    Earlier versions have the WAL-reset bug, which can corrupt the database when one process
    checkpoints while another resets the SQLite WAL. trouped is exposed to this bug, because it
    checkpoints and writes in different processes.
+4. Every new file has page checksums (fs/checksum_vfs.py). Connections verify them, unless an older
+   release may have left them stale (checksum_markers.py).
 """
 
 from __future__ import annotations
@@ -26,7 +28,10 @@ from typing import Final
 
 import apsw
 
+from trouped.storage.db.checksum_markers import are_checksums_current, mark_checksums
 from trouped.storage.db.schema import APPLICATION_ID, FORMAT, TABLES
+from trouped.storage.db.zero_tails import add_zero_tail_check, zero_tail_index
+from trouped.storage.fs.checksum_vfs import CHECKSUM_BYTES, can_checksum
 from trouped.storage.fs.factory import default_files, default_vfs
 from trouped.storage.fs.files import Files, sync_ancestors, write_durably
 from trouped.storage.fs.long_paths import LongPathError, sqlite_path
@@ -79,11 +84,13 @@ def check_sqlite(version: str) -> None:
 def generation(directory: Path) -> str:
     """Return the name of the database file in use. Raises DatabaseError if there is none."""
     try:
-        name = (directory / CURRENT).read_text().strip()
+        name = (directory / CURRENT).read_text(errors="replace").strip()
     except FileNotFoundError as error:
         raise DatabaseError(f"{directory / CURRENT} does not exist") from error
     if not name.startswith("db.") or "/" in name:
-        raise DatabaseError(f"{directory / CURRENT} names {name!r}, which is no database file")
+        raise DamagedDatabaseError(
+            f"{directory / CURRENT} names {name!r}, which is no database file"
+        )
     return name
 
 
@@ -126,15 +133,15 @@ def create(directory: Path, files: Files | None = None, page_bytes: int | None =
     for name in files.list(directory):
         files.unlink(directory / name)
     connection = _connect(directory / FIRST_FILE, writable=True, make=True)
-    connection.pragma("page_size", page_bytes or PAGE_BYTES)
-    connection.pragma("auto_vacuum", "INCREMENTAL")
+    _write_header(connection, page_bytes or PAGE_BYTES)
     _set_up_writer(connection)
     with connection:
-        connection.execute(TABLES)
+        connection.execute(TABLES + zero_tail_index("history"))
     connection.pragma("application_id", APPLICATION_ID)
     connection.pragma("user_version", FORMAT)
     connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_TRUNCATE)
     connection.close()
+    mark_checksums(directory, files, current=can_checksum())
     set_current(directory, FIRST_FILE, files)
 
 
@@ -231,12 +238,21 @@ def open_checkpointer(path: Path) -> apsw.Connection:
     return connection
 
 
-def open_copy(path: Path) -> apsw.Connection:
-    """Create the destination of a database copy. It has no journal and is not synced."""
+def open_exclusive(path: Path) -> apsw.Connection:
+    """Open a database that no process has open, leaving its -wal and -shm files as they are."""
+    connection = _connect(path, writable=True)
+    connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
+    connection.pragma("locking_mode", "EXCLUSIVE")
+    return connection
+
+
+def open_copy(path: Path, source: apsw.Connection) -> apsw.Connection:
+    """Create the destination of a copy of `source`. It has no journal and is not synced."""
     check_sqlite(apsw.sqlite_lib_version())
     connection = _connect(path, writable=True, make=True)
     connection.pragma("journal_mode", "OFF")
     connection.pragma("synchronous", "OFF")
+    _write_header(connection, source.pragma("page_size"), checksums=bool(source.reserve_bytes()))
     connection.pragma("cache_size", -2048)
     connection.pragma("mmap_size", 0)
     return connection
@@ -251,14 +267,15 @@ def open_rewrite(path: Path, source: Path, page_bytes: int) -> apsw.Connection:
         connection = _connect(path, writable=True, make=True, flags=apsw.SQLITE_OPEN_URI)
         try:
             connection.pragma("locking_mode", "EXCLUSIVE", schema="main")
-            connection.pragma("page_size", page_bytes)
             connection.pragma("journal_mode", "OFF")
             connection.pragma("synchronous", "OFF")
-            connection.pragma("auto_vacuum", "INCREMENTAL")
+            _write_header(connection, page_bytes)
             connection.pragma("application_id", APPLICATION_ID)
             connection.pragma("user_version", FORMAT)
             connection.pragma("temp_store", "MEMORY")
             connection.execute("ATTACH ? AS source", (f"{sqlite_path(source).as_uri()}?mode=ro",))
+            if not are_checksums_current(source.parent):
+                connection.pragma("checksum_verification", "OFF", schema="source")
         except BaseException:
             connection.close(force=True)
             raise
@@ -280,6 +297,7 @@ def open_snapshot(path: Path) -> apsw.Connection:
     except (apsw.CantOpenError, LongPathError) as error:
         raise DatabaseError(f"{path} can't be opened: {error}") from error
     try:
+        _set_up_checks(connection, path)
         _check_format(connection, path)
     except (DatabaseError, apsw.Error):
         connection.close()
@@ -300,7 +318,22 @@ def _connect(path: Path, *, writable: bool, make: bool = False, flags: int = 0) 
     except (apsw.CantOpenError, LongPathError) as error:
         raise DatabaseError(f"{path} can't be opened: {error}") from error
     connection.set_busy_timeout(BUSY_MILLISECONDS)
+    _set_up_checks(connection, path)
     return connection
+
+
+def _set_up_checks(connection: apsw.Connection, path: Path) -> None:
+    add_zero_tail_check(connection)
+    if not are_checksums_current(path.parent):
+        connection.pragma("checksum_verification", "OFF")
+
+
+def _write_header(connection: apsw.Connection, page_bytes: int, *, checksums: bool = True) -> None:
+    """Write a new file's first page. The VFS gives no checksum to a page written before it."""
+    connection.pragma("page_size", page_bytes)
+    if checksums:
+        connection.reserve_bytes(reserve=CHECKSUM_BYTES)
+    connection.pragma("auto_vacuum", "INCREMENTAL")
 
 
 def _name(path: Path) -> tuple[str, int]:

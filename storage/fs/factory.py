@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from trouped.storage.fs.checksum_vfs import base_vfs
 from trouped.storage.fs.files import ACTOR_VARIABLE, FAULT_VARIABLE, RECORD_VARIABLE, Files, OsFiles
 
 
@@ -27,8 +28,8 @@ def default_files() -> Files:
     return OsFiles()
 
 
-def default_vfs(*, writable: bool = True) -> str | None:
-    """Return the name of the SQLite VFS that this process should use; None is SQLite's default."""
+def default_vfs(*, writable: bool = True) -> str:
+    """Return the name of the SQLite VFS that this process should use."""
     if directory := os.environ.get(RECORD_VARIABLE):
         from trouped.storage.fs.recording import process_vfs
 
@@ -37,4 +38,4 @@ def default_vfs(*, writable: bool = True) -> str | None:
         from trouped.storage.fs.faults import faulty_vfs
 
         return faulty_vfs(Path(control), os.environ.get(ACTOR_VARIABLE, ""))
-    return None
+    return base_vfs()

@@ -34,6 +34,7 @@ from typing import Any, Final
 
 import apsw
 
+from trouped.storage.fs.checksum_vfs import base_vfs
 from trouped.storage.fs.files import ACTOR_VARIABLE, OsFiles
 
 BLOCK_BYTES: Final = 512
@@ -153,7 +154,7 @@ class FaultyFiles(OsFiles):
 
 class _FaultyVfsFile(apsw.VFSFile):
     def __init__(self, files: FaultyDisk, name: Any, flags: list[int]) -> None:
-        super().__init__("unix", name, flags)
+        super().__init__(base_vfs(), name, flags)
         self._disk = files
 
     def xWrite(self, data: bytes, offset: int) -> None:  # noqa: N802 - SQLite's name
@@ -185,7 +186,7 @@ def _io_error(error: OSError, code: int) -> apsw.IOError:
 
 class _FaultyVfs(apsw.VFS):
     def __init__(self, files: FaultyDisk, name: str) -> None:
-        super().__init__(name, "unix")
+        super().__init__(name, base_vfs())
         self._disk = files
 
     def xOpen(self, name: Any, flags: list[int]) -> apsw.VFSFile:  # noqa: N802 - SQLite's name

@@ -100,7 +100,7 @@ def recorded_quarantine(member_dir: Path) -> Quarantine | None:
 
 @contextmanager
 def recording_damage(database: Path) -> Iterator[None]:
-    """Record the damage that a helper process meets. The snapshotter then stops the member."""
+    """Record damage met outside an actor's thread. The snapshotter then stops the member."""
     try:
         yield
     except Exception as error:

@@ -30,6 +30,7 @@ from typing import Any, Final
 import apsw
 import msgpack
 
+from trouped.storage.fs.checksum_vfs import base_vfs
 from trouped.storage.fs.files import OsFiles
 
 JOURNAL_NAME: Final = "journal"
@@ -200,9 +201,10 @@ class _RecordingVfsFile(apsw.VFSFile):
         # it exists. Two processes that create it concurrently both record a creation.
         created = flags[0] & apsw.SQLITE_OPEN_CREATE and path and not os.path.exists(path)
         self._handle = journal.opened(path, created=True) if created else None
-        super().__init__("unix", name, flags)
+        super().__init__(base_vfs(), name, flags)
         if path is not None and self._handle is None:
             self._handle = journal.opened(path, created=False)
+        self._is_database = bool(flags[0] & apsw.SQLITE_OPEN_MAIN_DB)
         self._read_only = bool(flags[0] & apsw.SQLITE_OPEN_READONLY)
         logs = apsw.SQLITE_OPEN_WAL | apsw.SQLITE_OPEN_MAIN_JOURNAL
         # SQLite's unix VFS syncs the directory at the first sync of a WAL or journal that was
@@ -218,9 +220,13 @@ class _RecordingVfsFile(apsw.VFSFile):
         super().xLock(level)
 
     def xWrite(self, data: bytes, offset: int) -> None:  # noqa: N802 - SQLite's name
+        written = bytearray(data)
+        if self._is_database:  # the checksum VFS puts the page's checksum into the buffer
+            super().xWrite(written, offset)
         if self._handle is not None:
-            self._journal.record(Kind.WRITE, self._handle, offset, bytes(data))
-        super().xWrite(data, offset)
+            self._journal.record(Kind.WRITE, self._handle, offset, bytes(written))
+        if not self._is_database:
+            super().xWrite(written, offset)
 
     def xTruncate(self, newsize: int) -> None:  # noqa: N802 - SQLite's name
         if self._handle is not None:
@@ -243,7 +249,7 @@ class _RecordingVfsFile(apsw.VFSFile):
 
 class _RecordingVfs(apsw.VFS):
     def __init__(self, journal: Journal, name: str) -> None:
-        super().__init__(name, "unix")
+        super().__init__(name, base_vfs())
         self._journal = journal
 
     def xOpen(self, name: Any, flags: list[int]) -> apsw.VFSFile:  # noqa: N802 - SQLite's name

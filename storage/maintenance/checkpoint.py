@@ -69,6 +69,15 @@ class Checkpointer:
         ((index,),) = self._execute("SELECT applied_index FROM progress").fetchall()
         return int(index)
 
+    @property
+    def descriptor(self) -> int:
+        """SQLite's own descriptor of the database file."""
+        return self._descriptor
+
+    def size(self) -> int:
+        """Return the database's size in bytes, including the pages that are only in its WAL."""
+        return int(self._connection.pragma("page_count")) * self._page_bytes
+
     def run(self) -> Checkpoint:
         """Run a passive checkpoint: copy the WAL pages that no reader blocks to the database file.
 

@@ -38,10 +38,13 @@ from trouped.storage.db.database import (
 )
 from trouped.storage.db.migration import load_migration
 from trouped.storage.db.page_size import choose_page_bytes, sample_history
+from trouped.storage.db.schema import V2_EXISTS
 from trouped.storage.db.store import SqliteStore
+from trouped.storage.db.zero_tails import zero_tail_index
 from trouped.storage.fs.failures import DISK_ERRORS
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.write_behind import begin_writing, descriptor_of
+from trouped.storage.integrity.rows import check_range, check_table
 from trouped.storage.maintenance.snapshot import SPARE_BYTES, watch_progress
 from trouped.storage.maintenance.snapshot_purge import used_indexes
 
@@ -85,7 +88,7 @@ def begin_rewrite(
     """Begin a rewrite if one is worth its cost and the disk has room. Raises one of FAILURES.
 
     A rewrite is worth its cost if the page size should change, or if the caller `defragments` and
-    the free pages are too many to vacuum in place.
+    the free pages are too many to vacuum in place, or the file has no page checksums yet.
     """
     if load_migration(store).is_loading:
         return None
@@ -96,7 +99,8 @@ def begin_rewrite(
         return None
     page_bytes = choose_page_bytes(sample_history(store), in_use, store.page_bytes)
     frees_much = size - in_use >= max(FREE_BYTES_MIN, size // FREE_PART_MIN)
-    if page_bytes == store.page_bytes and not (defragments and frees_much):
+    lacks_checksums = store.execute("PRAGMA checksum_verification").get == "0"
+    if page_bytes == store.page_bytes and not (defragments and (frees_much or lacks_checksums)):
         return None
     applied_index: int = store.execute("SELECT applied_index FROM progress").get
     used = used_indexes(directory, files)  # readers tell database files apart by their index
@@ -131,6 +135,7 @@ class Rewrite:
             for _, _, table, sql in self._missing_schema():
                 if table in _SLICED:
                     self._copy.execute(sql)
+            self._copy.execute(zero_tail_index("history"))
         except BaseException:
             self.close()
             raise
@@ -188,6 +193,7 @@ class Rewrite:
         if self._last_key is not None:
             after, self._last_key = self._last_key, self._chunk_end(_KEY_SIZES, self._last_key)
             if self._last_key is not None:
+                check_range(self._store, "key", after, self._last_key)
                 self._copy.execute(_COPY_KEYS, (after, self._last_key))
         return self._last_key is not None
 
@@ -196,6 +202,7 @@ class Rewrite:
         last = self._chunk_end(_ROW_SIZES, self._last_row)
         if last is None:
             return False
+        check_range(self._store, "history", self._last_row, last)
         self._copy.execute(_COPY_ROWS, (self._last_row, last))
         if last > self._newest_row_at_start:
             self._copy.execute(_UPDATE_KEYS, (max(self._last_row, self._newest_row_at_start), last))
@@ -223,6 +230,10 @@ class Rewrite:
             copy.execute(sql)
             if kind == "table":
                 copy.execute(f'INSERT INTO main."{name}" SELECT * FROM source."{name}"')
+        if copy.execute(V2_EXISTS).get:
+            for _ in check_table(self._store, "v2_node"):
+                report_progress()
+            copy.execute(zero_tail_index("v2_node"))
         copy.execute("COMMIT")
         copy.execute("DETACH source")
         copy.pragma("journal_mode", "WAL")

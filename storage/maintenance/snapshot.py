@@ -11,6 +11,8 @@ Rules:
    database.
 4. While this process has a file open through SQLite, it never opens the file directly as well.
    Closing the second descriptor would drop SQLite's POSIX locks on the file.
+5. The sender checks the pages in the same reading that gives the file's SHA-256. A wrong page
+   checksum under a right SHA-256 thus comes from an older release, and the receiver updates it.
 
 Long operations are generators that yield after about a millisecond of work and return their result.
 The caller interleaves them with other work and sets the pace.
@@ -18,9 +20,11 @@ The caller interleaves them with other work and sets the pace.
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import re
 from collections.abc import Callable, Generator
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
@@ -28,7 +32,9 @@ import apsw
 
 from trouped.base.records import frozen
 from trouped.raft.state import ConfState
+from trouped.storage.db.checksum_markers import MARKERS
 from trouped.storage.db.database import (
+    DamagedDatabaseError,
     DatabaseError,
     DiskFullError,
     open_copy,
@@ -41,6 +47,8 @@ from trouped.storage.db.store import load_conf_state
 from trouped.storage.fs.failures import is_disk_full
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.write_behind import begin_writing, descriptor_of
+from trouped.storage.integrity import rows
+from trouped.storage.integrity.pages import Pages
 
 STEP_BYTES: Final = 1 << 20
 CHECKSUM_BYTES: Final = 32
@@ -121,8 +129,11 @@ def make(directory: Path, files: Files) -> Generator[None, None, SnapshotFile]:
     try:
         yield from _copy(directory, path, files)
         index, term, conf_state = read_metadata(path)
-        checksum, size = yield from checksum_of(path, files)
-    except (apsw.Error, OSError, GeneratorExit):
+        with closing(open_snapshot(path)) as copy:
+            for table in rows.TABLES:
+                yield from rows.check_table(Queries(copy), table)
+        checksum, size = yield from checksum_of(path, files, _check_pages)
+    except (apsw.Error, DatabaseError, OSError, GeneratorExit):
         _remove(path, files)
         raise
     final = directory / f"snapshot.out.{term}-{index}.{checksum.hex()}"
@@ -141,7 +152,7 @@ def _copy(directory: Path, path: Path, files: Files) -> Generator[None, None, No
         # Start the read transaction now, which takes a first read. Without an open transaction,
         # every commit by the writer would restart the copy.
         source.execute("SELECT applied_index FROM progress").fetchall()
-        copy = open_copy(path)
+        copy = open_copy(path, source)
         try:
             descriptor = descriptor_of(path)
             with copy.backup("main", source, "main") as backup:
@@ -174,8 +185,21 @@ def read_metadata(path: Path) -> tuple[int, int, ConfState]:
         connection.close()
 
 
-def checksum_of(path: Path, files: Files) -> Generator[None, None, tuple[bytes, int]]:
-    """Return (SHA-256, size in bytes) of a file.
+def _check_pages(data: bytes, offset: int, files: Files, descriptor: int) -> None:
+    if damaged := Pages(functools.partial(files.pread, descriptor)).damaged(data, offset):
+        raise DamagedDatabaseError(f"the database's page at offset {damaged[0]} is damaged")
+
+
+def _update_pages(data: bytes, offset: int, files: Files, descriptor: int) -> None:
+    with suppress(DamagedDatabaseError):  # `verify` goes on to reject a file with a bad header
+        pages = Pages(functools.partial(files.pread, descriptor))
+        pages.update_checksums(data, offset, files, descriptor)
+
+
+def checksum_of(
+    path: Path, files: Files, visit: Callable[[bytes, int, Files, int], None]
+) -> Generator[None, None, tuple[bytes, int]]:
+    """Return (SHA-256, size in bytes) of a file, and `visit` each chunk that was hashed.
 
     This process must not have the file open through SQLite, whose locks would be dropped.
     """
@@ -185,6 +209,7 @@ def checksum_of(path: Path, files: Files) -> Generator[None, None, tuple[bytes, 
         size = 0
         while data := files.pread(descriptor, STEP_BYTES, size):
             digest.update(data)
+            visit(data, size, files, descriptor)
             size += len(data)
             yield
     finally:
@@ -196,7 +221,10 @@ def recheck(path: Path, files: Files) -> Generator[None, None, SnapshotFile | No
     """Verify an outgoing snapshot left by an earlier process; return None if it is damaged."""
     found = re.fullmatch(_OUTGOING, path.name)
     assert found is not None, f"{path.name} was not made to be sent"
-    checksum, size = yield from checksum_of(path, files)
+    try:
+        checksum, size = yield from checksum_of(path, files, _check_pages)
+    except DamagedDatabaseError:
+        return None
     if checksum.hex() != found[3]:
         return None
     index, term, conf_state = read_metadata(path)
@@ -217,7 +245,7 @@ def verify(
     large the file is. It calls `report_progress()` periodically instead, to show that the process
     is not stuck.
     """
-    checksum, size = yield from checksum_of(path, files)
+    checksum, size = yield from checksum_of(path, files, _update_pages)
     if size != announced.size:
         raise SnapshotError(f"{size} bytes instead of {announced.size}")
     if checksum != announced.checksum:
@@ -292,7 +320,7 @@ def sort_leftovers(directory: Path, files: Files) -> Leftovers:
             incoming[index, term] = Announced(index, term, size, bytes.fromhex(found[4]))
     newest = outgoing[max(outgoing)] if outgoing else None
     half = incoming[max(incoming)] if incoming else None
-    kept = {newest, half.partial_name if half else None}
+    kept = {*MARKERS, newest, half.partial_name if half else None}
     for name in files.list(directory):
         if name.startswith("snapshot.") and name not in kept:
             files.unlink(directory / name)

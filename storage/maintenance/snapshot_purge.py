@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from trouped.storage.db.checksum_markers import MARKERS
 from trouped.storage.db.database import generation, parse_file_name
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.gradual_removal import unlink_gradually
@@ -111,7 +112,7 @@ def _remove_unused(
 
 def _remove_orphans(directory: Path, files: Files) -> list[str]:
     """Remove sidecar files whose database is gone, left by an interrupted removal."""
-    names = set(files.list(directory))
+    names = set(files.list(directory)).difference(MARKERS)
     orphans = [
         name
         for name in sorted(names)

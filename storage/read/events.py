@@ -20,6 +20,7 @@ from trouped.kv.auth.state import FRESH
 from trouped.kv.store import HistoryRow, row_id
 from trouped.storage.db.row_search import row_array
 from trouped.storage.db.store import load_auth_rows
+from trouped.storage.db.zero_tails import VALUE
 from trouped.storage.read.reopening_reader import ReopeningReader
 
 CACHE_KIB: Final = 4096
@@ -30,10 +31,10 @@ _PROGRESS: Final = (
     f"ifnull((SELECT value FROM meta WHERE name = 'prune_place'), 0), {_AUTH} FROM progress"
 )
 _REVISION: Final = f"SELECT revision, {_AUTH} FROM progress"
-_COLUMNS: Final = "id, key, prev, create_revision, version, lease, value"
-_ROWS: Final = f"SELECT {_COLUMNS} FROM history WHERE id >= ? AND id < ? ORDER BY id LIMIT ?"
+_COLUMNS: Final = f"id, key, prev, create_revision, version, lease, {VALUE}"
+_ROWS: Final = f"SELECT {_COLUMNS} FROM history h WHERE id >= ? AND id < ? ORDER BY id LIMIT ?"
 _SOME: Final = (
-    "SELECT h.id, h.key, h.prev, h.create_revision, h.version, h.lease, h.value "
+    f"SELECT h.id, h.key, h.prev, h.create_revision, h.version, h.lease, {VALUE} "
     "FROM carray(?) wanted CROSS JOIN history h ON h.id = wanted.value"
 )
 

@@ -19,6 +19,7 @@ from trouped.kv.store import SUB_BITS, row_id
 from trouped.storage.bolt.records import KEY, Change, encode_change, revision_key
 from trouped.storage.db.row_search import RowSearch
 from trouped.storage.db.schema import BLANKS
+from trouped.storage.db.zero_tails import VALUE
 from trouped.storage.read.scan import SlicedHash
 
 ROWS_MAX: Final = 500
@@ -28,7 +29,7 @@ KEYS_KEPT: Final = 1000
 # A value edited in the SQLite shell usually becomes TEXT. The casts let such damage be hashed.
 _ROWS: Final = (
     "SELECT h.id, CAST(h.key AS BLOB), h.create_revision, h.version, h.lease, "
-    "CAST(h.value AS BLOB), ifnull(k.id, 0) "
+    f"CAST({VALUE} AS BLOB), ifnull(k.id, 0) "
     "FROM history h LEFT JOIN key k ON k.key = h.key WHERE h.id > ? AND h.id < ? "
     "ORDER BY h.id"
 )

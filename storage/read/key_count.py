@@ -17,6 +17,7 @@ import apsw
 
 from trouped.kv.store import row_id
 from trouped.storage.db.database import DatabaseError, open_current
+from trouped.storage.fs.quarantine import recording_damage
 
 _PROGRESS: Final = "SELECT revision, compact_revision FROM progress"
 _ALL: Final = "SELECT count(*) FROM key WHERE version > 0"
@@ -43,7 +44,8 @@ class KeyCount:
 
     def refresh(self) -> None:
         """Refresh `keys`. It keeps its value if the database cannot be read."""
-        with suppress(DatabaseError, apsw.Error, OSError):  # other readers report such errors
+        # Other readers report the errors that are not damage.
+        with suppress(DatabaseError, apsw.Error, OSError), recording_damage(self._directory):
             generation, connection = open_current(self._directory)
             with closing(connection):
                 self._count(connection, generation)

@@ -249,6 +249,14 @@ class Wal:
         if self._synced < self._sequence:
             self._sync_file(self._descriptor, self._sequence)
 
+    def seal(self) -> None:
+        """If the last record is synced, append one that says so. Raises as append() does.
+
+        Without it, recovery would take damage to that record for a torn write, and drop it.
+        """
+        if self._synced == self._sequence:
+            self.append((), self.hard_state)
+
     def _sync_file(self, descriptor: int, sequence: int) -> None:
         """Sync the file of a segment, and mark all records below `sequence` as durable."""
         try:

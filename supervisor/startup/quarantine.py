@@ -6,7 +6,11 @@ import os
 import sys
 from collections.abc import Mapping
 
+from trouped.storage.fs.checksum_vfs import can_checksum
+from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.failures import DISK_ERRORS, UNUSABLE, is_damage
 from trouped.storage.fs.quarantine import Cause, Quarantine, recorded_quarantine
+from trouped.storage.integrity.opening import prepare_database
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.logs.sink import LogSink
@@ -26,6 +30,21 @@ def is_quarantined(config: Config) -> bool:
         return found is not None or (config.member_dir / REPLACING).exists()
     except OSError as error:
         raise StartError(f'cannot use data dir "{config.data_dir}": {error}') from None
+
+
+def check_database(config: Config, sink: LogSink) -> None:
+    """Check the database before any actor opens it, and raise if it is damaged.
+
+    Any other error is left to the actors, which wait for space or exit with the reason.
+    """
+    if not can_checksum():
+        sink.log("warn", "page checksums are off: this apsw lacks cksumvfs; install PyPI's wheel")
+    try:
+        prepare_database(config.member_dir / "db", default_files())
+    except (*UNUSABLE, *DISK_ERRORS, OSError) as error:
+        if is_damage(error):
+            raise
+        sink.log("warn", "cannot check the database", error=str(error))
 
 
 def secure_record(config: Config, sink: LogSink, found: Quarantine | None = None) -> bool:

@@ -39,7 +39,12 @@ from trouped.supervisor.startup.data_directory import (
 )
 from trouped.supervisor.startup.listen import BoundSocket, bind_urls
 from trouped.supervisor.startup.member import serve
-from trouped.supervisor.startup.quarantine import is_quarantined, secure_record, start_again
+from trouped.supervisor.startup.quarantine import (
+    check_database,
+    is_quarantined,
+    secure_record,
+    start_again,
+)
 from trouped.supervisor.startup.remembered_flags import remember_flags
 from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
 from trouped.transport.local.cgroup import usable_memory_bytes
@@ -99,8 +104,8 @@ def _log_error(sink: LogSink, error: ConfigError, remedy: str = "") -> None:
 def start(config: Config, sink: LogSink) -> int:
     """Acquire ports and locks, then run the supervisor. Raises StartError or ConfigError."""
     for level, lines in (("info", config.notes), ("warn", config.warnings)):
-        for msg, found in lines:
-            sink.log(level, msg, **found)
+        for msg, fields in lines:
+            sink.log(level, msg, **fields)
     refuse_root_password(os.environ)
     published_page_port(os.environ)  # refuses a bad value before anything is created
     warn_if_unreachable(config, os.environ, sink)
@@ -167,6 +172,7 @@ def _prepare(
     """Prepare the locked data directory; return the final `config`, and whether it has data."""
     if repair_after_failed_sync(config.member_dir / "db"):
         sink.log("warn", "a sync had failed: the SQLite WAL has been rewritten")
+    check_database(config, sink)
     # Check for data again, because the process that held the lock before may have created it.
     initialized = is_initialized(config.wal_directory)
     config = _with_certificates(config, sink, initialized=initialized)

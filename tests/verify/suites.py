@@ -45,6 +45,7 @@ SUITES: Final = (
         "Acknowledged writes survive a power loss",
         "durability/test_power_loss.py unit/storage/wal/test_power.py",
     ),
+    Suite("bit-flips", "Damage on disk is never served", "durability/test_bit_flips.py"),
     Suite(
         "simulation",
         "Raft's invariants hold, and mutants are caught",

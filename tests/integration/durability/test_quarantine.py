@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.cluster_faults.managed import MANAGED, exit_code, ids, wait_logged
 from tests.support.cluster_faults.timing import FAST
-from tests.support.durability.damage import checkpointed, zero_page_with
+from tests.support.durability.damage import checkpointed, flip_in, zero_page_with
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
@@ -28,15 +28,21 @@ def fill_and_stop(cluster: Cluster, member: ClusterMember) -> Path:
     return checkpointed(member.data_dir / "member" / "db")
 
 
+def start_and_read(cluster: Cluster, member: ClusterMember) -> None:
+    """On a slow machine, the scrub may find the damage before the read does."""
+    member.spawn()
+    cluster.wait_for(lambda: "is damaged" in member.log or member.serves(), "a start", 120)
+    assert cluster.client(member).answer(READ, 1.0).message is None
+
+
 def test_damage_that_a_read_meets_keeps_the_member_down_until_repaired(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, flags=FAST) as cluster:
         (member,) = cluster.members
         path = fill_and_stop(cluster, member)
         whole = path.read_bytes()
         zero_page_with(path, VALUE)
-        member.start()
 
-        assert cluster.client(member).answer(READ, 5.0).message is None
+        start_and_read(cluster, member)
         assert exit_code(member) == STORAGE_EXIT_CODE
         member.spawn()
         assert exit_code(member) == STORAGE_EXIT_CODE
@@ -58,9 +64,8 @@ def test_a_damaged_member_replaces_itself_and_keeps_its_old_data(tmp_path: Path)
         member, before = cluster.members[0], ids(cluster)
         path = fill_and_stop(cluster, member)
         zero_page_with(path, VALUE)
-        member.start()
 
-        assert cluster.client(member).answer(READ, 5.0).message is None
+        start_and_read(cluster, member)
         wait_logged(cluster, member, "moved this member's data aside")
 
         assert ids(cluster)[member.name] != before[member.name]
@@ -73,9 +78,21 @@ def test_the_only_member_neither_moves_its_data_nor_founds_a_cluster(tmp_path: P
     with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
         (member,) = cluster.members
         path = fill_and_stop(cluster, member)
-        Quarantine(member.data_dir / "member", Cause.DIVERGED, "the hashes differ").write()
+        Quarantine(member.data_dir / "member", Cause.DAMAGED, "a bad page").write()
         member.spawn()
 
         assert exit_code(member) == STORAGE_EXIT_CODE
         assert "cannot replace itself" in member.log
         assert path.exists()
+
+
+@pytest.mark.long
+def test_the_scrub_stops_a_member_that_no_client_reads(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, flags=FAST) as cluster:
+        (member,) = cluster.members
+        flip_in(fill_and_stop(cluster, member), VALUE)
+        (member.data_dir / "member" / "scrub").unlink(missing_ok=True)
+        member.spawn()
+
+        assert exit_code(member) == STORAGE_EXIT_CODE
+        assert "the page at offset" in member.log

@@ -6,13 +6,12 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
-import apsw
 import pytest
 
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
-from trouped.storage.db.database import generation
+from trouped.storage.db.database import open_writer
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 FLAGS = (
@@ -32,7 +31,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def damage(member: ClusterMember, key: bytes) -> None:
     """Change a key's value directly in the database of a stopped member."""
     directory = member.data_dir / "member" / "db"
-    connection = apsw.Connection(str(directory / generation(directory)))
+    connection = open_writer(directory)
     connection.execute("UPDATE history SET value = 'damaged' WHERE key = ?", (key,))
     assert connection.changes() == 1
     connection.close()

@@ -19,6 +19,7 @@ from tests.support.actors.snapshotter_pair import (
 )
 from tests.support.seeds import some
 from tests.support.storage.snapshot_bench import CONF, TERM, Database
+from tests.support.storage.snapshot_files import snapshot_files
 from trouped.actors.snapshotter import sender as snapshot_sender
 from trouped.actors.snapshotter.peer_messages import (
     CHUNK_BYTES,
@@ -92,7 +93,7 @@ def test_a_follower_receives_the_file_and_raft_gets_its_metadata(start_link: Sta
     metadata = link.follower.delivered[0].snapshot.metadata
     assert (metadata.index, metadata.term, metadata.conf_state) == (2001, TERM, CONF)
     assert holds_snapshot(link.follower)
-    assert [n for n in FILES.list(link.follower.directory) if n.startswith("snapshot")] == []
+    assert snapshot_files(link.follower.directory) == []
 
 
 @pytest.mark.parametrize("seed", some(range(12), 2))
@@ -311,7 +312,7 @@ def test_an_unused_file_is_deleted_after_a_while(start_link: Start) -> None:
     link.now += LINGER_SECONDS
     link.step()
 
-    assert not any(n.startswith("snapshot") for n in FILES.list(link.leader.directory))
+    assert not snapshot_files(link.leader.directory)
     assert link.leader.sender.tick(link.now) is None
 
 
@@ -327,7 +328,7 @@ def test_at_most_two_files_exist(start_link: Start, tmp_path: Path) -> None:
         link.step()
 
     assert link.leader.sender.counts.made == FILES_MAX
-    assert len([n for n in FILES.list(link.leader.directory) if "snapshot" in n]) == FILES_MAX
+    assert len(snapshot_files(link.leader.directory)) == FILES_MAX
 
 
 def test_a_second_request_for_a_member_replaces_the_first(start_link: Start) -> None:

@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.actors.snapshotter_pair import FOLLOWER, LEADER, Link, forged, snap_request
 from tests.support.storage.snapshot_bench import CONF, TERM
+from tests.support.storage.snapshot_files import snapshot_files
 from trouped.actors.snapshotter.peer_messages import (
     Accept,
     Ack,
@@ -62,7 +63,7 @@ def answers(link: Link) -> list[Message]:
 
 
 def partials(link: Link) -> list[str]:
-    return [n for n in FILES.list(link.follower.directory) if n.startswith("snapshot")]
+    return snapshot_files(link.follower.directory)
 
 
 def announce(index: int = 50, term: int = TERM, to: int = FOLLOWER, from_: int = LEADER) -> MsgSnap:

@@ -106,7 +106,7 @@ def test_the_environment_chooses_the_layers(
     monkeypatch.delenv(RECORD_VARIABLE, raising=False)
     monkeypatch.delenv(FAULT_VARIABLE, raising=False)
     assert type(default_files()) is OsFiles
-    assert default_vfs() is None
+    assert default_vfs() == "cksmvfs"
 
     monkeypatch.setenv(FAULT_VARIABLE, str(tmp_path / "control"))
     assert type(default_files()) is FaultyFiles

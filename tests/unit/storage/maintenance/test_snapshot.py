@@ -18,6 +18,7 @@ from tests.support.storage.snapshot_bench import (
     made,
     value,
 )
+from tests.support.storage.snapshot_files import snapshot_files
 from trouped.raft.state import ConfState
 from trouped.storage.db.database import (
     PAGE_BYTES,
@@ -154,7 +155,7 @@ def test_a_copy_that_is_given_up_leaves_nothing(tmp_path: Path) -> None:
 
     job.close()
 
-    assert not [name for name in FILES.list(tmp_path / "db") if name.startswith("snapshot")]
+    assert not snapshot_files(tmp_path / "db")
     database.close()
 
 
@@ -164,7 +165,7 @@ def test_snapshot_needs_no_sidecar_files(tmp_path: Path) -> None:
 
     facts = made(database)
 
-    names = [n for n in FILES.list(tmp_path / "db") if n.startswith("snapshot")]
+    names = snapshot_files(tmp_path / "db")
     assert names == [facts.path.name]
     assert facts.path.read_bytes()[18:20] == b"\x01\x01"  # not in WAL mode
     assert facts.size == facts.path.stat().st_size
@@ -340,7 +341,7 @@ def test_restart_keeps_only_the_newest_leftovers(tmp_path: Path) -> None:
     left = sort_leftovers(tmp_path / "db", FILES)
 
     assert (left.outgoing, left.incoming) == (new.path, half)
-    kept = [n for n in FILES.list(tmp_path / "db") if n.startswith("snapshot")]
+    kept = snapshot_files(tmp_path / "db")
     assert kept == sorted([new.path.name, half.partial_name])
     assert not old.path.exists()
     job.close()

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage.snapshot_bench import TERM, Database, announced, made
+from trouped.storage.db.checksum_markers import MARKERS
 from trouped.storage.db.database import open_installed, set_current, snapshot_name
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.maintenance.checkpoint import Checkpointer
@@ -86,7 +87,9 @@ def test_a_file_stays_as_long_as_another_process_has_it_open(tmp_path: Path) -> 
     reader.says("moved")
     assert purge(directory, 11, FILES, own=name) == ["db.0-0"]
 
-    assert FILES.list(directory) == sorted(["CURRENT", name, name + "-shm", name + "-wal"])
+    assert FILES.list(directory) == sorted(
+        ["CURRENT", *MARKERS, name, name + "-shm", name + "-wal"]
+    )
     reader.close()
 
 

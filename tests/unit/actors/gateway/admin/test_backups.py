@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from tests.support.storage.database_driver import filled
+from tests.support.storage.snapshot_files import snapshot_files
 from trouped.actors.gateway.admin.backups import (
     BLOB_BYTES,
     BLOBS_PER_BURST,
@@ -183,7 +184,7 @@ def test_a_disconnect_leaves_no_process_or_file_behind(
     until(loop, lambda: not children() - before)
     assert set(waiting) == {"backup-close"}  # not the loop's thread, which must not block
     until(loop, lambda: set(os.listdir("/proc/self/fd")) == files)
-    assert not [name for name in os.listdir(directory) if name.startswith("snapshot")]
+    assert not snapshot_files(directory)
 
 
 def test_backups_over_the_limit_are_queued_and_then_refused(

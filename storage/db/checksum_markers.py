@@ -1,0 +1,31 @@
+"""Tells whether a release without page checksums may have written to a database directory.
+
+Releases up to 0.4 change pages without updating their checksums. They cannot say so, but they do
+delete files that look like leftovers. Two empty files with such names therefore mark the checksums
+as current: an older member deletes the first when it starts, and an older `troupectl defrag` the
+second. The files have no content, so no flipped bit can pass for a downgrade.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from trouped.storage.fs.files import Files
+
+MARKERS: Final = ("snapshot.checksums", f"db.0-{'9' * 20}-journal")
+
+
+def are_checksums_current(directory: Path) -> bool:
+    """Return whether a wrong checksum in this directory means damage."""
+    return all((directory / name).exists() for name in MARKERS)
+
+
+def mark_checksums(directory: Path, files: Files, *, current: bool) -> None:
+    """Durably record whether the checksums are current. Raises OSError."""
+    for path in (directory / name for name in MARKERS):
+        if current and not path.exists():
+            files.close(files.create(path))
+        elif path.exists() and not current:
+            files.unlink(path)
+    files.sync_directory(directory)

@@ -1,0 +1,1 @@
+"""Finds damage to the files on disk before a request meets it."""

@@ -1,0 +1,69 @@
+"""Checks the pages of a database file without SQLite (https://www.sqlite.org/fileformat2.html)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from trouped.storage.db.database import DamagedDatabaseError
+from trouped.storage.fs.checksum_vfs import CHECKSUM_BYTES, can_checksum, checksum, wrong_checksums
+from trouped.storage.fs.files import Files
+
+PAGE_BYTES_MAX: Final = 32 << 10
+_PAGE_SIZES: Final = tuple(1 << bits for bits in range(9, 16))
+_MAGIC: Final = b"SQLite format 3\0"
+_PAGE_SIZE: Final = slice(16, 18)
+_RESERVED_AT: Final = 20
+_LOCK_BYTE: Final = 1 << 30  # SQLite never uses the page at this offset
+_MAP_ENTRY_BYTES: Final = 5
+_FREE_OR_OVERFLOW: Final = (b"\2", b"\3", b"\4")
+
+
+class Pages:
+    """The pages of one database file. Offsets are in bytes, at the start of a page."""
+
+    def __init__(self, read: Callable[[int, int], bytes]) -> None:
+        """Check the header, through `read(length, offset)`. Raises DamagedDatabaseError.
+
+        The checksum VFS cannot do that, because a damaged header turns it off.
+        """
+        self._read = read
+        head = bytearray(read(PAGE_BYTES_MAX, 0).ljust(PAGE_BYTES_MAX, b"\0"))
+        self.page_bytes = int.from_bytes(head[_PAGE_SIZE])
+        self._reserved = head[_RESERVED_AT]
+        self.has_checksums = self._reserved == CHECKSUM_BYTES and can_checksum()
+        is_valid = head.startswith(_MAGIC) and self.page_bytes in _PAGE_SIZES
+        if is_valid and self._reserved != CHECKSUM_BYTES:
+            head[_RESERVED_AT] = CHECKSUM_BYTES
+            page = bytes(head[: self.page_bytes])
+            had_checksums = page.endswith(checksum(page[:-CHECKSUM_BYTES]))
+            is_valid = not self._reserved and not had_checksums
+        if not is_valid:
+            raise DamagedDatabaseError("the database's header is damaged")
+
+    def damaged(self, data: bytes, offset: int) -> list[int]:
+        """Return the offsets of the damaged pages among `data`, which was read at `offset`."""
+        found = wrong_checksums(data, self.page_bytes) if self.has_checksums else []
+        zeros = bytes(self.page_bytes)
+        for start in range(0, len(data), self.page_bytes):
+            if data.startswith(zeros, start) and not self._may_be_zeros(offset + start):
+                found.append(start)
+        return [offset + start for start in found]
+
+    def update_checksums(self, data: bytes, offset: int, files: Files, descriptor: int) -> None:
+        """Correct in the file the checksums of `data`, which was read at `offset`."""
+        for start in wrong_checksums(data, self.page_bytes) if self.has_checksums else ():
+            end = start + self.page_bytes - CHECKSUM_BYTES
+            files.pwrite(descriptor, [checksum(data[start:end])], offset + end)
+
+    def _may_be_zeros(self, offset: int) -> bool:
+        """Look a page up in the pointer map, whose pages each describe those that follow them."""
+        if offset == _LOCK_BYTE:
+            return True
+        size = self.page_bytes
+        group_bytes = ((size - self._reserved) // _MAP_ENTRY_BYTES + 1) * size
+        map_at = (offset - size) // group_bytes * group_bytes + size
+        if map_at == _LOCK_BYTE:
+            map_at += size
+        entry = (offset - map_at) // size - 1
+        return entry >= 0 and self._read(1, map_at + entry * _MAP_ENTRY_BYTES) in _FREE_OR_OVERFLOW

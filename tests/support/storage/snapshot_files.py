@@ -1,0 +1,11 @@
+"""Lists the files that snapshots and backups leave in a database directory."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from trouped.storage.db.checksum_markers import MARKERS
+
+
+def snapshot_files(directory: Path) -> list[str]:
+    return sorted(path.name for path in directory.glob("snapshot*") if path.name not in MARKERS)
