@@ -346,9 +346,15 @@ class RaftNode(Actor):
             self._node.read_index(CONTEXT)
         disk.publish_metrics()
         disk.prepare()
+        if now - disk.synced_at_ns / 1e9 > self._tick_length:
+            disk.seal()
         self._snapshot_sends.tick(now)
         self._reject_log.flush(now)
         self._sender.tick(now)
+
+    def on_stop(self) -> None:
+        """Mark the end of the Raft log as synced."""
+        self._disk.seal()
 
     def _ask_stop(self) -> dict[str, Any]:
         self.actor_inbox.put(Envelope(Leave()))

@@ -39,6 +39,7 @@ from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import LogMismatchError, LostDataError, retry_while_disk_full
 from trouped.storage.fs.files import Files, scaled, sync_ancestors
 from trouped.storage.read.reader import Reader
+from trouped.storage.wal.errors import WalCorruptError
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
 from trouped.storage.wal.replay import Replay
 from trouped.transport.local.context import ActorContext
@@ -97,6 +98,8 @@ def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered
     applied_index, conf_state = retry_while_disk_full(reading, wait)
     if replay.snapshot.index > applied_index:
         _check_snapshot(database, replay, applied_index)
+    if replay.cut_bytes and wal.last_index < applied_index:  # only synced entries are applied
+        raise WalCorruptError(directory / wal.segments[-1], 0, "bad last record in the segment")
     stored = stored_state(replay, applied_index, conf_state)
     log.info(
         "starting local member" if is_new else "restarting local member",

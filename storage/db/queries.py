@@ -17,12 +17,13 @@ import apsw
 from trouped.kv.pages import PAGE_BYTES, ROW_BYTES, first_page
 from trouped.kv.store import KV, NO_ROW, SUB_BITS, Latest
 from trouped.storage.db.row_search import RowSearch, row_array
+from trouped.storage.db.zero_tails import VALUE
 
 SLICE_KEYS: Final = 256
 
 # A subquery does the same two lookups as a join, but takes 3 microseconds instead of 7.
 NEWEST: Final = (
-    "SELECT (SELECT value FROM history h WHERE h.id = k.id), "
+    f"SELECT (SELECT {VALUE} FROM history h WHERE h.id = k.id), "
     f"create_revision, id >> {SUB_BITS}, version, lease FROM key k WHERE key = ? AND version > 0"
 )
 _SCAN = (
@@ -48,7 +49,7 @@ def scan_statement(*, bounded: bool, values: bool) -> str:
     The statement's parameters are the first key, the range end if `bounded`, and the limit.
     """
     return _SCAN.format(
-        value="h.value" if values else "x''",
+        value=VALUE if values else "x''",
         join=_JOIN if values else "",
         bound="AND k.key < ?" if bounded else "",
     )
@@ -60,7 +61,7 @@ def rows_statement(*, values: bool) -> str:
 
     The statement's parameter is a `row_array`, whose order the result keeps.
     """
-    return _ROWS.format(value="h.value" if values else "x''")
+    return _ROWS.format(value=VALUE if values else "x''")
 
 
 def bindings(key: bytes, end: bytes | None, *more: int) -> tuple[Any, ...]:

@@ -22,6 +22,7 @@ from trouped.kv.v2.rows import CHILDREN_BYTES_MAX, EVENTS_KEPT, FIRST_INDEX
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.row_sum import NODES, RowSum, node_checksum
 from trouped.storage.db.schema import V2_EXISTS
+from trouped.storage.db.zero_tails import checked_value, zero_tail_index
 
 TABLES: Final = f"""
 -- Files and directories. `parent` is the path of the directory, empty for the root.
@@ -38,6 +39,7 @@ CREATE TABLE v2_node (
 );
 CREATE UNIQUE INDEX v2_node_path ON v2_node (parent, name);
 CREATE INDEX v2_node_expires ON v2_node (expires, parent, name) WHERE expires != 0;
+{zero_tail_index("v2_node")}
 -- The newest events. A transaction's events share a row, so pages are full and are freed without
 -- being rewritten. `heads` is msgpack: (path, kind, length) of each event, see kv.v2.rows.
 -- `events` is the encoded events, concatenated.
@@ -56,10 +58,11 @@ CREATE TABLE v2_state (
 INSERT INTO v2_state VALUES (1, {FIRST_INDEX}, x'90');
 """
 
-_COLUMNS: Final = "is_dir, value, created, modified, expires"
+_COLUMNS: Final = f"is_dir, {checked_value('v2_node')}, created, modified, expires"
 _NODE: Final = f"SELECT {_COLUMNS} FROM v2_node WHERE parent = ? AND name = ?"
 _LOOK_UP: Final = (
-    "SELECT wanted.value, id, is_dir, CASE WHEN length(node.value) <= ? THEN node.value END, "
+    "SELECT wanted.value, id, is_dir, "
+    f"CASE WHEN length(node.value) <= ? THEN {checked_value('v2_node', 'node')} END, "
     "created, modified, expires FROM carray(?) wanted "
     "CROSS JOIN v2_node node ON parent = ? AND name = wanted.value"
 )
