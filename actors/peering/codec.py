@@ -2,7 +2,8 @@
 
 A message is a MessagePack array [tag, to, from, term, field, ...], and entries are encoded as
 parallel arrays. Tags are never reused and fields are only appended, so an older member can ignore
-the fields that it does not know.
+the fields that it does not know. The last field may be a *stamp*: the sender's origin
+(policy/origin/) in hexadecimal digits. No other field is a string.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Any, Final
 
 import msgpack
 
+from trouped.policy.origin.identity import ORIGIN_BYTES, Origin, decode_origin
 from trouped.raft.conf_change_codec import decode
 from trouped.raft.messages import (
     PEER_MESSAGES,
@@ -73,14 +75,28 @@ class PeerMessageError(ValueError):
     """A payload from a peer is not a valid Raft message."""
 
 
-def encode_peer(message: PeerMessage) -> bytes:
-    """Serialise a Raft message."""
+def stamp_of(origin: Origin) -> str:
+    """Return the stamp for the messages of a member with this origin."""
+    return origin.encode().hex()
+
+
+def stamped_origin(data: bytes) -> Origin | None:
+    """Return the origin on a valid message, or None if it has no stamp. Raises ValueError."""
+    if not data[-2 * ORIGIN_BYTES :].isalnum():  # spares older releases' messages a second decoding
+        return None
+    last = msgpack.unpackb(data)[-1]
+    return decode_origin(bytes.fromhex(last)) if isinstance(last, str) else None
+
+
+def encode_peer(message: PeerMessage, *stamp: str) -> bytes:
+    """Serialise a Raft message, with a stamp if one is given."""
     if type(message) is MsgApp:
-        return _pack((_APP, *_app_numbers(message), *columns(message.entries)))
+        return _pack((_APP, *_app_numbers(message), *columns(message.entries), *stamp))
     if type(message) is MsgProp:
-        return _pack((_PROP, message.to, message.from_, message.term, *columns(message.entries)))
+        numbers = message.to, message.from_, message.term
+        return _pack((_PROP, *numbers, *columns(message.entries), *stamp))
     tag, fields_of = _ENCODERS[type(message)]
-    return _pack((tag, *fields_of(message)))
+    return _pack((tag, *fields_of(message), *stamp))
 
 
 def columns(entries: Sequence[Entry]) -> tuple[list[int], list[int], list[bytes]]:

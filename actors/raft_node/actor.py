@@ -1,7 +1,8 @@
 """The raft node: the actor that runs consensus and writes the Raft log.
 
-Owns      the Raft core, the Raft log on disk and its recent entries in memory (log.py), and direct
-          connections to the raft nodes of other members (peer_connections.py).
+Owns      the Raft core, the Raft log on disk and its recent entries in memory (log.py), the origin
+          of its history (origin_keeper.py), and direct connections to the raft nodes of other
+          members (peer_connections.py).
 Receives  Propose, ProposeChange, ReadIndex and TransferLeader from gateways; AppliedTo from the
           applier; Durable, SnapshotStatus and SnapshotReceived from the snapshotter; PeerReceived,
           PeerLinks and PeerPlaces from the transport; Propose from the lessor and the compactor;
@@ -54,6 +55,7 @@ from trouped.actors.raft_node.core import make_core
 from trouped.actors.raft_node.elections import Elections, Leave
 from trouped.actors.raft_node.leadership import Leadership
 from trouped.actors.raft_node.log import BACKLOG_BYTES_MAX, DurableLog
+from trouped.actors.raft_node.origin_keeper import OriginKeeper
 from trouped.actors.raft_node.peer_receiver import PeerReceiver
 from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.ready import ReadyProcessor
@@ -123,6 +125,7 @@ class RaftNode(Actor):
             lambda: self._transport.standing,
             asks=asks and not config.unsafe_rejoin,
         )
+        self._origins = OriginKeeper(self, self._node, recovered.origin)
         self._build_write_path(recovered)
         self._shared.is_first = int(recovered.is_first)
         self._shared.member_id = self._id
@@ -171,12 +174,14 @@ class RaftNode(Actor):
             self,
             node,
             admission=self._admission,
+            origins=self._origins,
             proposals=self._proposals,
             reads=self._reads,
             replicator=self._replicator,
             reject_log=self._reject_log,
         )
-        self._sender = PeerSender(self, node, (self._cluster_id, self._id), self._receiver)
+        identity = self._cluster_id, self._id
+        self._sender = PeerSender(self, node, identity, self._receiver, self._origins)
         self._applied = AppliedProgress(
             self._applier,
             node=node,
@@ -349,6 +354,7 @@ class RaftNode(Actor):
         if now - disk.synced_at_ns / 1e9 > self._tick_length:
             disk.seal()
         self._snapshot_sends.tick(now)
+        self._origins.tick()
         self._reject_log.flush(now)
         self._sender.tick(now)
 
@@ -377,6 +383,8 @@ class RaftNode(Actor):
         if raft.tracker.singleton and not self._sole_voter.active:
             self._lead_alone()
         while True:
+            if not self._origins.is_settled:
+                self._origins.advance()
             if self._proposals.has_work:
                 self._proposals.submit(now)
             if self._reads.has_work:

@@ -77,11 +77,16 @@ class StoppedMember:
             },
         )
 
-    def force_new_cluster(self) -> list[int]:
-        """Remove all other members from the cluster, and return their ids."""
+    def force_new_cluster(self, peer_urls: tuple[str, ...] = ()) -> list[int]:
+        """Remove all other members from the cluster, and return their ids.
+
+        `peer_urls` replace this member's, if it has moved.
+        """
         assert self._member_id in self._voters | self._learners, "no member would be left"
         wal, state = self._wal, self._wal.hard_state
         changes = changes_to(self._member_id, self._voters, self._learners)
+        if peer_urls:  # first, so that it is applied when the member leads
+            changes.insert(0, MemberChange("update", Member(self._member_id, "", peer_urls)))
         entries = [
             Entry(term=state.term, index=index, data=data, type=kind)
             for index, (kind, data) in enumerate(map(_encoded, changes), start=wal.last_index + 1)
@@ -145,5 +150,9 @@ def changes_to(own: int, voters: set[int], learners: set[int]) -> list[MemberCha
 
 
 def _encoded(change: MemberChange) -> tuple[EntryType, bytes]:
-    kind = ConfChangeType.REMOVE_NODE if change.kind == "remove" else ConfChangeType.ADD_NODE
+    kind = {
+        "promote": ConfChangeType.ADD_NODE,
+        "remove": ConfChangeType.REMOVE_NODE,
+        "update": ConfChangeType.UPDATE_NODE,
+    }[change.kind]
     return encode(ConfChange(kind, change.member.id, encode_member_change(change)))

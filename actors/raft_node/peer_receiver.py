@@ -11,6 +11,7 @@ from trouped.actors.peering.codec import read_peer
 from trouped.actors.raft_node.batching.proposals import Proposals
 from trouped.actors.raft_node.batching.reads import PendingReads
 from trouped.actors.raft_node.batching.replication import Replicator
+from trouped.actors.raft_node.origin_keeper import OriginKeeper
 from trouped.actors.raft_node.recovery import check_not_rolled_back
 from trouped.actors.raft_node.reject_log import RejectLog
 from trouped.actors.runtime.base import Actor
@@ -28,6 +29,7 @@ class PeerReceiver:
         node: RawNode,
         *,
         admission: Admission,
+        origins: OriginKeeper,
         proposals: Proposals,
         reads: PendingReads,
         replicator: Replicator,
@@ -37,6 +39,7 @@ class PeerReceiver:
         self._node = node
         self._own_id = node.raft.id
         self._admission = admission
+        self._origins = origins
         self._proposals = proposals
         self._reads = reads
         self._replicator = replicator
@@ -58,6 +61,8 @@ class PeerReceiver:
             message = read_peer(sender, self._own_id, payload)
             if message is None:
                 self._reject_log.note(sender, "not a Raft message, or wrong sender or receiver")
+            elif refusal := self._origins.refusal(sender, message, payload):
+                self._reject_log.note(sender, refusal)
             elif type(message) is MsgProp:
                 self._proposals.add_other(message)
             elif type(message) is MsgReadIndex:

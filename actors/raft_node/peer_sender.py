@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from trouped.actors.messages import PeerMessages, PeerPlaces, PeersChanged
 from trouped.actors.peering.codec import LANES, encode_peer
+from trouped.actors.raft_node.origin_keeper import OriginKeeper
 from trouped.actors.raft_node.peer_receiver import PeerReceiver
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor
@@ -33,12 +34,18 @@ class PeerSender:
     """
 
     def __init__(
-        self, actor: Actor, node: RawNode, identity: tuple[int, int], receiver: PeerReceiver
+        self,
+        actor: Actor,
+        node: RawNode,
+        identity: tuple[int, int],
+        receiver: PeerReceiver,
+        origins: OriginKeeper,
     ) -> None:
         """`identity` is (cluster id, own id). `receiver` gets what the connections receive."""
         self._actor = actor
         self._node = node
         self._identity = identity
+        self._origins = origins
         self._connections: PeerConnections | None = None
         """The direct connections. None until the transport has sent the peers' addresses."""
         self.faulty: FaultyConnections | None = None
@@ -53,9 +60,9 @@ class PeerSender:
         if self._faults_enabled:
             leads = not _LEADER_MESSAGES.isdisjoint(map(type, messages))
             failpoints.hit("raftBeforeLeaderSend" if leads else "raftBeforeFollowerSend")
-        connections, rest = self._connections, []
+        connections, stamp, rest = self._connections, self._origins.stamp, []
         for message in messages:
-            member, lane, payload = message.to, LANES[type(message)], encode_peer(message)
+            member, lane, payload = message.to, LANES[type(message)], encode_peer(message, stamp)
             if connections is not None and connections.send(member, lane, payload):
                 self._record(member, lane, payload)
             else:

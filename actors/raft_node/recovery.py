@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -24,12 +25,15 @@ import msgpack
 
 from trouped.actors.peering.admission import MemberRemovedError
 from trouped.actors.peering.joining import delete_join_info, log_directory, read_join_info
+from trouped.actors.peering.origin_file import read_origin
 from trouped.actors.peering.plaintext_fallback import is_marked, mark
+from trouped.actors.raft_node.first_origin import begin_origin, recover_origin
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.kv.identity import cluster_id as cluster_id_of
 from trouped.kv.identity import member_id as member_id_of
+from trouped.policy.origin.identity import UNKNOWN, Origin
 from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
 from trouped.raft.config import StoredState
 from trouped.raft.messages import Message, MsgHeartbeat
@@ -63,6 +67,7 @@ class Recovered:
     stored: StoredState
     is_first: bool = False
     """Whether this member has seen no election yet, so that this may be its first start."""
+    origin: Origin = UNKNOWN
 
 
 def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered:
@@ -85,6 +90,7 @@ def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered
         _create_first_log(context, directory, files)
     elif (directory / NEW).exists():
         _finish(directory, files)
+    _check_single_log(context, directory, files)
 
     def wait(error: Exception) -> None:
         log.error("no space left for the log", error=str(error))
@@ -101,14 +107,16 @@ def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered
     if replay.cut_bytes and wal.last_index < applied_index:  # only synced entries are applied
         raise WalCorruptError(directory / wal.segments[-1], 0, "bad last record in the segment")
     stored = stored_state(replay, applied_index, conf_state)
+    origin = retry_while_disk_full(partial(recover_origin, context, replay), wait)
     log.info(
         "starting local member" if is_new else "restarting local member",
         **{"local-member-id": f"{member_id:x}", "cluster-id": f"{cluster_id:x}"},
         commit_index=replay.hard_state.commit,
         applied_index=stored.applied,
+        origin=str(origin),
     )
     is_first = replay.hard_state.term <= 1 and not replay.hard_state.vote
-    return Recovered(member_id, cluster_id, wal, stored, is_first)
+    return Recovered(member_id, cluster_id, wal, stored, is_first, origin)
 
 
 def stored_state(replay: Replay, applied_index: int, conf_state: ConfState) -> StoredState:
@@ -161,6 +169,20 @@ def _check_unused(database: Path, directory: Path) -> None:
         )
 
 
+def _check_single_log(context: ActorContext, directory: Path, files: Files) -> None:
+    """Refuse the old Raft log in --wal-dir after a restore that was not given that flag."""
+    member = context.data_dir / "member"
+    usual = member / "wal"
+    if not (Wal.exists(usual, files) and exists(member / "db")) or usual.samefile(directory):
+        return
+    with closing(Reader(member / "db")) as reader, reader.view() as view:
+        if view.applied_term == 1 and read_origin(context.data_dir) == UNKNOWN:
+            raise LogMismatchError(
+                f"the restored database has its Raft log in {usual}, but --wal-dir has another: "
+                f"move the files in {directory} away, and those of {usual} there"
+            )
+
+
 def _check_snapshot(database: Path, replay: Replay, applied_index: int) -> None:
     """Require the file of a snapshot that was recorded, but not yet installed by the applier."""
     if not (database / snapshot_name(replay.snapshot.term, replay.snapshot.index)).exists():
@@ -172,11 +194,17 @@ def _check_snapshot(database: Path, replay: Replay, applied_index: int) -> None:
 
 def _create_first_log(context: ActorContext, directory: Path, files: Files) -> None:
     """Create the Raft log of a member that is joining or bootstrapping a cluster."""
+    member = context.data_dir / "member"
+    member.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if context.config.wal_dir:  # the Raft log must not outlast the data directory in a power loss
+        sync_ancestors(member, files)
     if context.config.initial_cluster_state == "existing":
         join_info = read_join_info(context.data_dir)
+        begin_origin(context)
         _create(directory, (join_info.member_id, join_info.cluster_id), [], files)
     else:
         delete_join_info(context.data_dir)
+        begin_origin(context)
         _bootstrap(directory, context.config, files)
 
 

@@ -43,6 +43,7 @@ from trouped.actors.metrics.layout import (
 )
 from trouped.actors.peering.admission import check_own_data
 from trouped.actors.peering.joining import has_join_info, read_join_info
+from trouped.actors.peering.origin_file import read_origin
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, is_marked, mark
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.free_memory import FreeMemory
@@ -53,6 +54,7 @@ from trouped.actors.shared.transport_state import PeerStatus, TransportStateWrit
 from trouped.actors.transport import link_faults
 from trouped.actors.transport.debug_service import DebugService
 from trouped.actors.transport.joins import Joins
+from trouped.actors.transport.refusals import Refusals
 from trouped.actors.transport.state_check import StateCheck
 from trouped.base.records import replaced
 from trouped.storage.db.database import exists
@@ -121,6 +123,8 @@ class Transport(Actor):
         self._joins: Joins | None = None
         self._state_check: StateCheck | None = None
         self._debug_relay: DebugRelay | None = None
+        self._refusals = Refusals(self.log)
+        self._members: list[PeerMember] = []
         self._tls: PeerTls | None = None
         self._markers = {one for one in (NO_FALLBACK, TLS_ONLY) if is_marked(context.data_dir, one)}
         self._http_state: tuple[int, str, list[PeerMember]] = (0, "", [])
@@ -277,6 +281,7 @@ class Transport(Actor):
         if self._state_check is not None:
             self._check_state(self._state_check, self._peers, now)
         self._peers.tick(now)
+        self._refusals.tick(self._peers, self._members, now)
         if self._joins is not None:
             self._joins.tick(now)
         unreachable = self._peers.take_unreachable()
@@ -323,7 +328,7 @@ class Transport(Actor):
         self._next_members = now + RETRY_SECONDS
         if self._reader is None and exists(self._database_path):
             self._reader = Reader(self._database_path)
-        if self._reader is not None:
+        if self._reader is not None and not self._lists_forced_out():
             self._reader.reopen()
             with self._reader.view() as view:
                 index, past = view.applied_index, view.past()
@@ -352,6 +357,7 @@ class Transport(Actor):
                 self._peers.set_members(
                     members, past.removed, index=index, unknown_peers=unknown_peers
                 )
+                self._members = members
                 self._http_state = self._peers.settings.cluster_id, version or "", members
                 if self._tls is not None:
                     self._tls.pages.update(*self._http_state)
@@ -360,6 +366,15 @@ class Transport(Actor):
                     self._next_members = now + MEMBERS_SECONDS
                     return
         self.actor_inbox.wake_at(self._next_members)
+
+    def _lists_forced_out(self) -> bool:
+        """Return whether the database may still list the members that this start has forced out.
+
+        They must not be dialled, or named to a joiner. This member leads once they are removed.
+        """
+        is_first = self.context.incarnation <= 1 and self._peers is None
+        is_forced = self.context.config.force_new_cluster
+        return is_forced and is_first and not self._raft.leader
 
     def _accepted_unknown_peers(
         self, members: list[PeerMember], removed: Iterable[int], now: float
@@ -428,6 +443,7 @@ class Transport(Actor):
             self._peers = Peers(settings, self.actor_inbox, self.log, faults)
             self._peers.heard_directly = self._raft.heard_seconds
             run_dir, data_dir = self.context.run_dir, self.context.data_dir
+            self._peers.origins.read = lambda: read_origin(data_dir)
             serve = DebugService(self.context, self.shm, self.log).serve
             self._debug_relay = DebugRelay(run_dir, self._peers, self.actor_inbox, serve)
             join_info = read_join_info(data_dir) if has_join_info(data_dir) else None

@@ -163,6 +163,7 @@ class Joins:
                 auth_enabled=bool((view.auth or 0) & 1),
                 authenticates_peers=self._authenticates_peers(),
                 token_digest=self._token_digest,
+                origin=self._peers.origins.own,
             )
         self._settle(state)
         return state

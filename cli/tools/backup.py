@@ -21,7 +21,7 @@ from trouped.cli.etcdctl.errors import CommandError, UsageError, failing_on
 from trouped.cli.etcdctl.key_ranges import NO_END, key_range
 from trouped.cli.etcdctl.printers import Printer
 from trouped.cli.output import warn
-from trouped.cli.tools.snapshot import FAILURES, bump_of, finish_restore, new_member
+from trouped.cli.tools.snapshot import FAILURES, bump_of, new_member, record_peer_tls
 from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.etcdpb.rpc_pb2 import RangeResponse, ResponseHeader
 from trouped.kv.store import KV, REVISION_MAX
@@ -34,7 +34,7 @@ from trouped.storage.archive.timeline import format_time
 from trouped.storage.archive.urls import open_bucket, parse_url
 from trouped.storage.archive.verify import problems_of
 from trouped.storage.bolt.dump import dump
-from trouped.storage.bolt.restore import restore
+from trouped.storage.bolt.restore import make_database, restoring
 from trouped.storage.db.database import open_current
 from trouped.storage.db.queries import Queries
 from trouped.storage.fs.files import OsFiles
@@ -195,11 +195,17 @@ def _restore(bucket: Bucket, arguments: Arguments) -> None:
         rebuild = _restore_file(bucket, arguments, path, bump)
     else:
         founding, path, wal_dir = new_member(arguments)
-        rebuild, earlier = _plan(bucket, arguments)
-        scratch = next(one for one in (path, *path.absolute().parents) if one.is_dir())
-        with rebuild.base(scratch, earlier) as file:
-            restore(file, path, founding, wal_dir=wal_dir, bump=bump, replay=rebuild.replay)
-        finish_restore(founding, path)
+        with restoring(path, founding, wal_dir) as member:
+            rebuild, earlier = _plan(bucket, arguments)
+            with rebuild.base(member, earlier) as file:
+                make_database(file, member, founding, bump, rebuild.replay)
+            record_peer_tls(founding, member)
+        if len(founding.members) > 1:
+            warn(
+                "members refuse each other unless they are restored to exactly the same state. If "
+                "the backup may still advance, restore it once with --output, and run `troupectl "
+                "snapshot restore` on each member"
+            )
     bumped = f", as revision {rebuild.revision + bump}" if bump else ""
     print(
         f"Restored revision {rebuild.revision} of {format_time(rebuild.time_ms)} to {path}{bumped}"

@@ -23,8 +23,9 @@ from trouped.storage.bolt.hashkv import hash_keys
 from trouped.storage.bolt.load import check
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
-from trouped.storage.bolt.restore import NewCluster, restore
+from trouped.storage.bolt.restore import NewCluster, make_database, restoring
 from trouped.storage.bolt.status import Status, status_of
+from trouped.storage.bolt.unfinished import unfinished_restore
 from trouped.storage.db.database import DatabaseError
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError
 from trouped.supervisor.config.errors import StartError
@@ -87,11 +88,13 @@ def restore_file(arguments: Arguments) -> None:
         try:
             check(file)
             _log("restoring snapshot", paths)
-            restore(file, data_dir, founding, wal_dir=wal_dir, bump=bump, confirm=hashing.result)
+            with restoring(data_dir, founding, wal_dir) as member:
+                make_database(file, member, founding, bump)
+                record_peer_tls(founding, member)
+                hashing.result()
         except BoltError:
             hashing.result()  # a wrong hash explains any other damage
             raise
-    finish_restore(founding, data_dir)
     _log_members(founding)
     _log("restored snapshot", paths)
 
@@ -114,12 +117,12 @@ def new_member(arguments: Arguments) -> tuple[NewCluster, Path, Path | None]:
     return founding, data_dir, wal_dir
 
 
-def finish_restore(founding: NewCluster, data_dir: Path) -> None:
-    """Record in a restored data directory whether its peers use TLS."""
+def record_peer_tls(founding: NewCluster, member: Path) -> None:
+    """Record in the directory of a member that is being restored whether its peers use TLS."""
     if any(url.startswith("https:") for url in founding.members[founding.name]):
-        from trouped.actors.peering.plaintext_fallback import mark
+        from trouped.actors.peering.plaintext_fallback import TLS_ONLY, mark
 
-        mark(data_dir)
+        mark(member, Path(TLS_ONLY.name))
 
 
 def _log(message: str, fields: Mapping[str, object]) -> None:
@@ -161,6 +164,8 @@ def _check_directories_unused(data_dir: Path, wal_dir: Path | None) -> None:
     check_path_length(data_dir, "data dir")
     if wal_dir is not None:
         check_path_length(wal_dir, "wal dir")
+    if problem := unfinished_restore(data_dir):
+        raise ValueError(problem)
     try:
         taken = any(data_dir.iterdir())
     except FileNotFoundError:

@@ -13,17 +13,22 @@ Rules:
    member at its URLs, and that member has never started. This is how members join without the flag.
 6. Only the joiner's own cluster counts in these rules (recognition.py). A member list that arrives
    unasked may not show whose it is. It delays the founding until one of its members has reported.
+7. A copy of a cluster has its ID and token, and may list its addresses. A joiner therefore joins
+   only a history (policy/origin/) that it has found at an address in its flags, and waits while
+   several answer. It takes no addresses from a member that may be about to force a new cluster.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import combinations
 from typing import Final, TypeAlias
 
 from trouped.base.records import frozen, replaced
 from trouped.kv.cluster import Member
 from trouped.policy.join.protocol import CONTACTS_MAX, JoinReport, JoinRequest, Obstacle, Step
 from trouped.policy.join.recognition import JoinFlags, is_unused, mismatch
+from trouped.policy.origin.identity import UNKNOWN, Origin, conflict
 
 LISTEN_ELECTIONS: Final = 2
 """The election timeouts for which a joiner listens for a running cluster (rule 2)."""
@@ -55,6 +60,7 @@ class Joined:
     cluster_id: int
     members: tuple[Member, ...]
     promotes_itself: bool = True
+    origin: Origin = UNKNOWN
 
 
 Decision: TypeAlias = Found | Joined | Step | Obstacle
@@ -89,6 +95,7 @@ class Joiner:
         self._reports: dict[tuple[int, int, str], JoinReport] = {}  # the newest of each sender
         self._mismatches: dict[int, str] = {}  # by cluster ID; "" for the joiner's own cluster
         self._unproven: dict[int, tuple[Member, ...]] = {}  # the lists of rule 6, by cluster ID
+        self._seed_origins: dict[str, Origin] = {}  # by URL, for rule 7
         self._cluster_id = 0  # of the cluster whose reports led to the last decision
         self._consent: Step | None = None
         self._leader_urls: tuple[str, ...] = ()
@@ -152,11 +159,19 @@ class Joiner:
         cluster_id = report.cluster_id
         reason = self._mismatch(cluster_id, report.members, report.removed, report.token_digest)
         if not reason:
-            self._hear_of_own(cluster_id, report.members)
+            if any(report.asked_url in seed.peer_urls for seed in self._flags.seeds):
+                self._seed_origins[report.asked_url] = report.origin
+            has_contacts = report.log_end is None and self._is_of_seeds(report)
+            self._hear_of_own(cluster_id, report.members, has_contacts=has_contacts)
             self._has_heard_of_data |= not report.may_found
         elif report.members and len(self._mismatches) < CONTACTS_MAX:
             self._mismatches[cluster_id] = reason
             self._unproven.pop(cluster_id, None)
+
+    def _is_of_seeds(self, report: JoinReport) -> bool:
+        """Return whether a report may be from a history that the joiner's flags lead to."""
+        origins = self._seed_origins.values()
+        return not origins or not all(conflict(report.origin, origin) for origin in origins)
 
     def hear_of(self, cluster_id: int, members: Iterable[Member], sender: int = 0) -> None:
         """Record a member list that is not part of a report, such as one that came unasked."""
@@ -178,10 +193,13 @@ class Joiner:
             return ""
         return mismatch(self._flags, cluster_id, members, removed, digest)
 
-    def _hear_of_own(self, cluster_id: int, members: tuple[Member, ...]) -> None:
+    def _hear_of_own(
+        self, cluster_id: int, members: tuple[Member, ...], *, has_contacts: bool = True
+    ) -> None:
         founding = self._founding
         self._mismatches[cluster_id] = ""
-        self._learn(self._contacts, (*members, *self._unproven.pop(cluster_id, ())))
+        self._learn(self._contacts, members if has_contacts else ())
+        self._learn(self._contacts, self._unproven.pop(cluster_id, ()))
         self._knows_later_cluster |= (
             founding is None
             or cluster_id != founding.cluster_id
@@ -208,7 +226,7 @@ class Joiner:
         if self._founding is not None and not (self._has_heard_of_data or self._unproven):
             decision: Decision = self._found(self._founding, now)
         else:
-            decision = self._join(own, now)
+            decision = self._join([one for one in own if self._is_of_seeds(one)], now)
         if isinstance(decision, Obstacle) and not own and now >= self._listens_until:
             decision = self._other_cluster(of_members) or decision
         clusters = {one.cluster_id for one in own}
@@ -265,19 +283,25 @@ class Joiner:
             return Obstacle(f"no member with data answers at {asked}")
         if len({report.cluster_id for report in reports}) > 1:
             return Obstacle("members of several clusters answer: check --initial-cluster")
+        for one, other in combinations(reports, 2):
+            if reason := conflict(one.origin, other.origin):
+                return Obstacle(
+                    f"{one.name} and {other.name} have different histories, because {reason}. Stop "
+                    "the wrong one, or take it out of --initial-cluster"
+                )
         if any(report.is_id_removed for report in reports):
             self.member_id, self._reports = self._new_id(), {}
             return Obstacle("another process with this name has removed this one")
         newest = max(reports, key=lambda report: report.index)
         if own := self._own_entry(newest):
-            return Joined(own.id, newest.cluster_id, newest.members)
+            return Joined(own.id, newest.cluster_id, newest.members, origin=newest.origin)
         leaders = [report for report in reports if report.is_leader]
         leader = max(leaders, key=lambda report: (report.sent_at, report.index), default=None)
         answered = {report.member_id for report in reports}
         if added := self._added_by_operator(newest):
             others = {member.id for member in newest.members} - {added.id}
             if leader is not None or others <= answered:
-                return Joined(added.id, newest.cluster_id, newest.members, promotes_itself=False)
+                return Joined(added.id, newest.cluster_id, newest.members, False, newest.origin)
         if leader is None and now < self._listens_until:  # it may not have been asked yet
             return Obstacle("looking for the leader")
         if leader is None:

@@ -12,6 +12,7 @@ from typing import Final
 
 from trouped.base.records import frozen
 from trouped.kv.cluster import Kind, Member, Past
+from trouped.policy.origin.identity import UNKNOWN, Origin
 
 CONTACTS_MAX: Final = 64
 """The limit on the peer URLs that a process asks, and on the reports that it keeps."""
@@ -86,6 +87,10 @@ class JoinReport:
     """The digest of the sender's cluster token, or "" if the sender does not know the token."""
     log_end: tuple[int, int] | None = None
     """The term and index of the sender's last Raft entry, if the sender is itself in a survey."""
+    origin: Origin = UNKNOWN
+    """The origin of the sender's history."""
+    asked_url: str = ""
+    """The URL to which the request had gone. The receiver of the report fills it in."""
 
 
 def removed_members(past: Past) -> tuple[Member, ...]:

@@ -23,6 +23,7 @@ from typing import Final
 from trouped.base.records import frozen, replaced
 from trouped.kv.cluster import Member, MemberChange, Past, voters
 from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle, Step, removed_members
+from trouped.policy.origin.identity import UNKNOWN, Origin
 from trouped.policy.reconfiguration import quorum
 
 JOIN_RELEASE: Final = 3
@@ -62,6 +63,7 @@ class LocalState:
     auth_enabled: bool = False
     authenticates_peers: bool = False
     token_digest: str = ""
+    origin: Origin = UNKNOWN
 
 
 def older_release(name: str) -> Obstacle:
@@ -144,6 +146,7 @@ class JoinSteps:
             is_id_removed=request.member_id in state.past.removed,
             removed=removed_members(state.past),
             token_digest=state.token_digest,
+            origin=state.origin,
         )
         if request.has_data:
             return report, None

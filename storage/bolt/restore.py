@@ -4,14 +4,15 @@ The restored member belongs to a new cluster that starts with the backup's data.
 directly into the database, so a member that joins later could not obtain it by replaying the Raft
 log. The new Raft log is therefore created as if it had already been compacted: it starts with a
 snapshot record in place of the entries that would have added the initial members. The leader must
-then send a full snapshot of the database to any member that lacks the data.
+then send a full snapshot of the database to any member that joins. An initial member that was not
+restored, or not from the same data, has another origin and is refused (policy/origin/).
 """
 
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +26,7 @@ from trouped.raft.state import ConfState, HardState, SnapshotMetadata
 from trouped.storage.bolt.load import Replay, load, sample_lengths
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
+from trouped.storage.bolt.unfinished import UNFINISHED
 from trouped.storage.db.database import PAGE_BYTES, create, generation, open_writer
 from trouped.storage.db.page_size import choose_page_bytes
 from trouped.storage.db.store import SqliteStore
@@ -32,7 +34,6 @@ from trouped.storage.fs.files import Files, OsFiles, sync_ancestors
 from trouped.storage.fs.write_behind import WriteBehind, descriptor_of
 from trouped.storage.wal.log import Wal
 
-UNFINISHED: Final = "member.restoring"
 FIRST_TERM: Final = 1
 
 
@@ -56,14 +57,22 @@ def restore(
     *,
     wal_dir: Path | None,
     bump: int = 0,
-    confirm: Callable[[], object] = lambda: None,
     replay: Replay | None = None,
 ) -> None:
     """Fill an empty or missing data directory from a file that passed `load.check`.
 
     On return the result is complete and durable. If BoltError, OSError or apsw.Error is raised,
-    nothing is left behind. `confirm()` is called before the result becomes a data directory, and
-    can prevent that by raising an exception. `bump` and `replay` are passed to `load`.
+    nothing is left behind. `bump` and `replay` are passed to `load`.
+    """
+    with restoring(data_dir, founding, wal_dir) as member:
+        make_database(file, member, founding, bump, replay)
+
+
+@contextmanager
+def restoring(data_dir: Path, founding: NewCluster, wal_dir: Path | None) -> Iterator[Path]:
+    """Yield the directory for `make_database`, and then make it a member's, with a Raft log.
+
+    Until then it has the name UNFINISHED, which keeps a member from starting after a crash.
     """
     files = OsFiles()
     created = [folder for folder in (data_dir, *data_dir.parents) if not folder.exists()]
@@ -72,16 +81,17 @@ def restore(
     log = wal_dir or unfinished / "wal"
     try:
         files.make_directory(unfinished)
-        _make_database(file, unfinished / "db", founding, files, bump, replay)
-        confirm()
+        sync_ancestors(unfinished, files)
+        yield unfinished
         log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         _make_raft_log(log, founding, files)
+        sync_ancestors(log, files)
+        files.sync_directory(unfinished)
         files.rename(unfinished, data_dir / "member")
         files.sync_directory(data_dir)
-        sync_ancestors(data_dir, files)
     except BaseException as error:
-        shutil.rmtree(unfinished, ignore_errors=True)
         shutil.rmtree(log, ignore_errors=True)
+        shutil.rmtree(unfinished, ignore_errors=True)
         if created:
             shutil.rmtree(data_dir, ignore_errors=True)
         for parent in created[1:]:
@@ -92,14 +102,11 @@ def restore(
         raise
 
 
-def _make_database(
-    file: BoltFile,
-    directory: Path,
-    founding: NewCluster,
-    files: Files,
-    bump: int,
-    replay: Replay | None,
+def make_database(
+    file: BoltFile, member: Path, founding: NewCluster, bump: int = 0, replay: Replay | None = None
 ) -> None:
+    """Create the database in the directory that `restoring` has yielded."""
+    directory, files = member / "db", OsFiles()
     create(directory, files, choose_page_bytes(sample_lengths(file), file.size, PAGE_BYTES))
     path = directory / generation(directory)
     connection = open_writer(directory)

@@ -25,6 +25,7 @@ from trouped.actors.compactor.hash_messages import (
     decode,
 )
 from trouped.actors.compactor.hasher import Hasher
+from trouped.actors.peering.origin_file import read_origin
 from trouped.actors.raft_node.identity import identity
 from trouped.base.records import replaced
 from trouped.net.go_syntax import SECOND, format_duration
@@ -62,6 +63,7 @@ def check_with_peers(config: Config, listeners: Sequence[BoundSocket], sink: Log
     with peer_settings(config, listeners, log, member, cluster) as settings:
         kept_open = tuple(map(os.dup, settings.descriptors))
         with closing(Peers(replaced(settings, descriptors=kept_open), loop, log)) as peers:
+            peers.origins.read = lambda: read_origin(Path(config.data_dir))
             _set_members(peers, database)
             urls = {link.member.id: link.member.urls for link in peers.links.values()}
             answers = _request_hashes(peers, loop, own, timeout_seconds)
@@ -128,7 +130,7 @@ def _request_hashes(
                 _handle_hash_message(exchange, send, sender, payload)
         for peer in exchange.outstanding:
             link = peers.links[peer]
-            refuses = link.active_since is None and link.failures
+            refuses = link.active_since is None and (link.failures or link.is_refused)
             if refuses or (link.version and not link.release):  # a peer without `release` runs 0.1
                 exchange.skip(peer)
     return exchange.answers

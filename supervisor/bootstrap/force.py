@@ -11,9 +11,12 @@ from contextlib import closing
 from pathlib import Path
 
 from trouped.actors.peering.cluster_token import recorded_digest
+from trouped.actors.peering.origin_file import random_part, read_origin, write_origin
 from trouped.actors.peering.plaintext_fallback import is_marked
-from trouped.actors.raft_node.force_new_cluster import stopped_member
+from trouped.actors.raft_node.force_new_cluster import StoppedMember, stopped_member
 from trouped.policy.join.survey import Survey, Survivor, Verdict
+from trouped.policy.origin.identity import forked
+from trouped.storage.fs.failures import LostDataError
 from trouped.supervisor.bootstrap.join import SupervisorLogger, peer_settings
 from trouped.supervisor.bootstrap.managed import ROUND_SECONDS
 from trouped.supervisor.config.config import Config
@@ -39,7 +42,7 @@ def force_if_needed(config: Config, listeners: Sequence[BoundSocket], sink: LogS
                 "its data describes"
             )
         verdict = _survey(config, listeners, sink, survivor, is_left_on=is_left_on)
-        removed = member.force_new_cluster() if verdict.forces else []
+        removed = _force(config, member, survivor) if verdict.forces else []
     if verdict.forces:
         text, names = "forcing a new cluster of this member alone", [f"{one:x}" for one in removed]
         sink.log("warn", text, removed=names, reason=verdict.reason)
@@ -51,6 +54,27 @@ def force_if_needed(config: Config, listeners: Sequence[BoundSocket], sink: LogS
     )
     sink.log("warn", "--force-new-cluster has no effect", reason=verdict.reason, advice=advice)
     return False
+
+
+def _force(config: Config, member: StoppedMember, survivor: Survivor) -> list[int]:
+    """Begin a new history, and return the IDs of the members that were removed.
+
+    The origin changes first. If the work is interrupted, the peers refuse the member until a start
+    with the flag finishes it. A copy gives up its original's address, where joiners would seek it.
+    """
+    data_dir = Path(config.data_dir)
+    try:
+        write_origin(data_dir, forked(read_origin(data_dir), random_part()))
+    except (OSError, LostDataError) as error:
+        raise StartError(f"--force-new-cluster: cannot record a new origin: {error}") from None
+    advertised = tuple(sorted(map(str, config.initial_advertise_peer_urls)))
+    is_given = "initial-advertise-peer-urls" in config.explicit
+    return member.force_new_cluster(advertised if is_given and _has_moved(config, survivor) else ())
+
+
+def _has_moved(config: Config, survivor: Survivor) -> bool:
+    advertised = set(map(str, config.initial_advertise_peer_urls))
+    return advertised.isdisjoint(survivor.members[survivor.member_id].peer_urls)
 
 
 def _survey(
@@ -67,8 +91,7 @@ def _survey(
         return verdict
     sink.log("info", "--force-new-cluster is set: asking the peers whether the quorum is lost")
     # The peers answer to the address in their member list, which a copy of the data does not have.
-    advertised = set(map(str, config.initial_advertise_peer_urls))
-    expects_answers = not advertised.isdisjoint(survivor.members[survivor.member_id].peer_urls)
+    expects_answers = not _has_moved(config, survivor)
     log = SupervisorLogger(sink)
     with (
         peer_settings(config, listeners, log) as settings,

@@ -79,7 +79,8 @@ def bootstrap(
     own = identify(config, outcome.heard, resolve or retrying_resolver(sink.log))
     if not config.unsafe_rejoin:
         _reject_if_data_lost(own, sink)
-    write_join_info(Path(config.data_dir), JoinInfo(own.id, cluster_id, members))
+    origin = outcome.heard.announcement.origin
+    write_join_info(Path(config.data_dir), JoinInfo(own.id, cluster_id, members, origin=origin))
     sink.log(
         "info",
         "joining the cluster",

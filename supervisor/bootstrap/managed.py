@@ -55,7 +55,9 @@ def found_or_join(config: Config, listeners: Sequence[BoundSocket], sink: LogSin
         sink.log("info", "founding a new cluster: no initial member has data")
         return config
     members = to_peer_members(decision.members)
-    join_info = JoinInfo(decision.member_id, decision.cluster_id, members, decision.promotes_itself)
+    join_info = JoinInfo(
+        decision.member_id, decision.cluster_id, members, decision.promotes_itself, decision.origin
+    )
     write_join_info(Path(config.data_dir), join_info)
     sink.log(
         "info",

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from trouped.storage.bolt.unfinished import unfinished_restore
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.maintenance.failed_sync import rewrite_sqlite_wal
@@ -67,8 +68,8 @@ def check_path_length(directory: Path, what: str) -> None:
 def check_data_dir(data_dir: str | Path) -> None:
     """Check a data directory, which need not exist, before anything is created in it.
 
-    Raises StartError if its path is too long, if it cannot be listed, or if it holds etcd's data (a
-    bbolt file) and none of trouped's.
+    Raises StartError if its path is too long, if it cannot be listed, if its restore has not
+    finished, or if it holds etcd's data (a bbolt file) and none of trouped's.
     """
     directory = Path(data_dir)
     check_path_length(directory, "data dir")
@@ -82,6 +83,8 @@ def check_data_dir(data_dir: str | Path) -> None:
         what = "readdirent" if os.path.isfile(directory) else "open"
         text, advice = f"{what} {_reason(error)}", _remedy(directory, error)
         raise StartError(text, "failed to list data directory", advice=advice) from None
+    if problem := unfinished_restore(directory):
+        raise StartError(problem)
     if is_etcds:
         raise StartError(
             f'data dir "{directory}" is etcd\'s: trouped uses its own storage format. To migrate, '

@@ -18,6 +18,7 @@ from trouped.actors.gateway.kv.proposals import SessionClosedError
 from trouped.actors.raft_node.recovery import Recovered, stored_state
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.cluster import MemberChange, encode_member_change
+from trouped.policy.origin.identity import EMPTY, UNKNOWN, Origin
 from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
 from trouped.raft.state import Entry, HardState
 from trouped.storage.db.database import snapshot_name
@@ -55,6 +56,8 @@ class Member:
         self.database = Database(self.world)
         self.database.on_rows = cluster.invariants.rows
         self.database.on_commit = self._around_commit
+        self.origin = UNKNOWN
+        """Stands in for the file of that name."""
         self.edges = Edges(self)
         self.handshakes: SimHandshakes | None = None
         """The raft node's, once it has connections of its own."""
@@ -96,6 +99,7 @@ class Member:
 
     def create(self, founders: Sequence[int]) -> None:
         """Make the data directory: with the initial configuration, or empty for one that joins."""
+        self.origin = EMPTY if founders else UNKNOWN
         with self.processes["raft-node"].running():
             wal = Wal.create(LOG, b"", self.files, segment_bytes=self._segment_bytes)
             entries = []
@@ -133,7 +137,13 @@ class Member:
             self.world.point("log ahead of the database at start")
         stored = stored_state(replay, applied_index, self.database.store.load().conf_state)
         self.cluster.invariants.recovered(self, stored)
-        return Recovered(self.id, 1, wal, stored)
+        return Recovered(self.id, 1, wal, stored, origin=self.origin)
+
+    def write_origin(self, origin: Origin) -> None:
+        """Replace the origin durably. The raft node may die before or after."""
+        MACHINE.process.moment()
+        self.origin = origin
+        MACHINE.process.moment()
 
     def died(self, process: Process, actor: Any) -> None:
         """A process has ended; its supervisor starts it again if the member lives."""

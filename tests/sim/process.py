@@ -31,7 +31,7 @@ from tests.sim.world import InvariantBrokenError
 from tests.support.actors.config import actor_config
 from trouped.actors.applier import actor as applier
 from trouped.actors.applier import disk_space, maintenance
-from trouped.actors.peering import admission
+from trouped.actors.peering import admission, origin_file
 from trouped.actors.raft_node import actor as raft_node
 from trouped.actors.raft_node import (
     applied,
@@ -39,6 +39,7 @@ from trouped.actors.raft_node import (
     core,
     elections,
     leadership,
+    origin_keeper,
     peer_connections,
     peer_receiver,
     recovery,
@@ -563,6 +564,8 @@ def installed() -> Iterator[None]:
         (Actor, "on_receive", _receive),
         (raft_node, "recover", lambda context, log, at: MACHINE.process.member.recover(at)),
         (recovery, "mark", lambda data_dir, marker: None),
+        (origin_keeper, "write_origin", lambda _, one: MACHINE.process.member.write_origin(one)),
+        (origin_file, "random", chance),
         (admission, "LEAVE_SECONDS", inf),  # a removed member stays and disrupts
         (PeerStatus, "longest_active", lambda _, members: min(members, default=0)),
         (PeerStatus, "index_of", _reported_index),

@@ -27,6 +27,8 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from trouped.policy.origin.identity import ORIGIN_BYTES, UNKNOWN, Origin, decode_origin
+
 GREETING: Final = b"tpd\x01"
 """The first bytes of a direct connection between raft nodes; the peer port routes by them."""
 ZMTP_FIRST_BYTE: Final = b"\xff"
@@ -45,7 +47,7 @@ ASK is absent because it does not belong to a link: every sender gets the same r
 """
 _LENGTH_BYTES: Final = 4
 NO_STATE_REPORT: Final = bytes(192)
-_PROBE: Final = struct.Struct(f"<QIIIQIIIII{len(NO_STATE_REPORT)}s")
+_PROBE: Final = struct.Struct(f"<QIIIQIIIII{len(NO_STATE_REPORT)}sI{ORIGIN_BYTES}s")
 _PROBE_BYTES_MIN: Final = 16  # the fields before `membership_status`
 
 
@@ -64,6 +66,7 @@ class Reason(IntEnum):
     STALE = 6
     HANDSHAKE = 7
     KEY_UNKNOWN = 8
+    ORIGIN = 9
 
 
 class MembershipStatus(IntEnum):
@@ -103,7 +106,8 @@ class Probe(NamedTuple):
     `pack_version`. `release` is the number of its trouped release (kv.version). `takes_direct` is 1
     if its raft node accepts direct connections (tcp/connection.py). `tls_only` is 1 if it listens
     only with TLS. `takes_debug` is 1 if it accepts the DEBUG lane. `state_report` has samples of
-    its state hash (actors/transport/state_check.py), padded with zeros.
+    its state hash (actors/transport/state_check.py), padded with zeros. `has_run` is 1 if its own
+    database lists it as BOOTSTRAPPED. `encoded_origin` identifies its history (policy/origin/).
 
     In a notice of removal, `has_successor` is 1 if another member now has the receiver's peer URL.
     """
@@ -119,6 +123,13 @@ class Probe(NamedTuple):
     takes_debug: int = 0
     has_successor: int = 0
     state_report: bytes = NO_STATE_REPORT
+    has_run: int = 0
+    encoded_origin: bytes = UNKNOWN.encode()
+
+    @property
+    def origin(self) -> Origin:
+        """The origin of the sender's history. Raises ValueError."""
+        return decode_origin(self.encoded_origin)
 
     def encode(self) -> bytes:
         """Serialise the probe."""
@@ -126,13 +137,18 @@ class Probe(NamedTuple):
 
 
 def decode_probe(body: bytes) -> Probe | None:
-    """Decode a probe, or return None if it is too short.
+    """Decode a probe, or return None if it is too short or malformed.
 
     Fields added by newer peers are ignored.
     """
     if len(body) < _PROBE_BYTES_MIN:
         return None
-    return Probe(*_PROBE.unpack_from(body.ljust(_PROBE.size, b"\0")))
+    probe = Probe(*_PROBE.unpack_from(body.ljust(_PROBE.size, b"\0")))
+    try:
+        decode_origin(probe.encoded_origin)
+    except ValueError:
+        return None
+    return probe
 
 
 def encode_frame(

@@ -27,6 +27,7 @@ Rules:
    (membership/one_shot.py).
 6. The member list is sent to any process that asks for it. The list is also sent to any peer that
    does not answer pings, because that peer may not know this member yet.
+7. No payload or probe is accepted from a process with another history (origin_check.py).
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ from trouped.base.log_limit import LogLimit
 from trouped.base.records import slotted
 from trouped.kv.migration.state import MIGRATION_RELEASE
 from trouped.kv.version import RELEASE, VERSION
+from trouped.policy.origin.gate import heeds_announcement, heeds_removal
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.address import Resolver, split_urls
 from trouped.transport.peers.faults import Fault, Faults
@@ -72,6 +74,7 @@ from trouped.transport.peers.membership.announce import (
     UnknownPeers,
 )
 from trouped.transport.peers.membership.one_shot import OneShotMessage, OneShotSender
+from trouped.transport.peers.origin_check import OriginCheck
 from trouped.transport.peers.peer import Link, PeerMember
 from trouped.transport.peers.plaintext_policy import (
     lists_plaintext_peer,
@@ -113,6 +116,7 @@ class Peers:
         self.settings = settings
         self.faults = faults or Faults()
         self.links: dict[int, Link] = {}
+        self.origins = OriginCheck(settings.timing.election_seconds)
         self.received = Received([], [], [])
         self.lost: list[int] = []
         self.dropped = self.lost_frames = 0
@@ -199,7 +203,10 @@ class Peers:
         self._announcement = b""
         if self.settings.member_id in wanted:
             listed = tuple(wanted.values())
-            self._announcement = MemberAnnouncement(index, listed, self.cluster_version).encode()
+            self.origins.has_run = wanted[self.settings.member_id].bootstrapped
+            self._announcement = MemberAnnouncement(
+                index, listed, self.cluster_version, origin=self.origins.own
+            ).encode()
         wanted |= {member.id: member for member in unknown_peers}
         self._names = [member.name for member in wanted.values() if member.name]
         wanted.pop(self.settings.member_id, None)
@@ -339,6 +346,7 @@ class Peers:
                 or too_long
                 or (lane == Lane.HASH and not link.release)
                 or self.is_excluded(link)
+                or link.is_refused
             ):
                 self._note_dropped(link, [lane])
                 continue
@@ -485,14 +493,16 @@ class Peers:
             self._reject(Reason.STALE, f"member {header.sender:x}")
             return
         self.lost_frames += incoming.lost - lost
-        link.heard = now
         link.received_bytes += len(frame)
         self.received_bytes += len(frame)
-        if header.lane == INTRODUCE:
-            return  # the sender is already a known peer
         if header.lane >= PING:
-            self._handle_probes(link, header.lane, payloads, now)
-            return
+            self._handle_probes(link, header, payloads, now)
+        elif header.lane != INTRODUCE and self.origins.passes(header, payloads):
+            self._deliver(header, payloads)
+        if not link.is_refused:
+            link.heard = now
+
+    def _deliver(self, header: Header, payloads: list[bytes]) -> None:
         received = self.received
         received.payloads += payloads
         received.senders += [header.sender] * header.payload_count
@@ -532,6 +542,7 @@ class Peers:
                     member
                     and announcement.find(header.receiver)
                     and self._has_valid_key(key, member)
+                    and heeds_announcement(self.origins.own, announcement.origin)
                 ):
                     self._unknown_peers.record(member, now)
         return header.sender in self._unknown_peers
@@ -575,6 +586,8 @@ class Peers:
             int(self.settings.tls is not None and not self.settings.descriptors),
             takes_debug=1,
             state_report=self.state_report,
+            has_run=self.origins.has_run,
+            encoded_origin=self.origins.own.encode(),
         ).encode()
         self._send_control(link, lane, body, now)
 
@@ -587,7 +600,9 @@ class Peers:
         if connection is not None:
             connection.flush(now)
 
-    def _handle_probes(self, link: Link, lane: int, bodies: Sequence[bytes], now: float) -> None:
+    def _handle_probes(
+        self, link: Link, header: Header, bodies: Sequence[bytes], now: float
+    ) -> None:
         for body in bodies:
             probe = decode_probe(body)
             if probe is None:
@@ -596,18 +611,25 @@ class Peers:
             if probe.membership_status == MembershipStatus.REMOVED:
                 self._note_removal(probe)
                 continue
+            if not self.origins.judge(link, header.session, probe, now):
+                self._reject(Reason.ORIGIN, f"member {link.member.id:x}")
+                continue
+            for held in self.origins.release():
+                self._deliver(*held)
             link.version, link.cluster_version = probe.version, probe.cluster_version
             link.applied_index, link.release = probe.applied_index, probe.release
             link.takes_direct, link.tls_only = bool(probe.takes_direct), bool(probe.tls_only)
             link.takes_debug, link.state_report = bool(probe.takes_debug), probe.state_report
-            if lane == PING:
+            if header.lane == PING:
                 self._probe(link, PONG, probe.sent_ns, now)
             else:
                 link.answer(now, max(0.0, (time.monotonic_ns() - probe.sent_ns) / 1e9))
                 link.membership_status = probe.membership_status
 
     def _note_removal(self, notice: Probe) -> None:
-        if notice.has_successor:
+        if not heeds_removal(self.origins.own, notice.origin):
+            self._reject(Reason.ORIGIN, "a notice of removal")
+        elif notice.has_successor:
             self.is_replaced = True
         elif not self.is_replaced:
             self.membership_status = MembershipStatus.REMOVED
@@ -687,7 +709,8 @@ class Peers:
         """
         urls = self._removed[member_id]
         is_taken = any(set(urls).intersection(link.member.urls) for link in self.links.values())
-        body = Probe(0, self._version, 0, MembershipStatus.REMOVED, has_successor=is_taken).encode()
+        notice = Probe(0, self._version, 0, MembershipStatus.REMOVED, has_successor=is_taken)
+        body = notice._replace(encoded_origin=self.origins.own.encode()).encode()
         message = OneShotMessage(self._route(member_id), PONG, lambda: body)
         self._one_shots.begin(member_id, urls, key, message)
 

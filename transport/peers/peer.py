@@ -10,6 +10,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from trouped.base.records import frozen
+from trouped.policy.origin.gate import Refusal
 from trouped.transport.peers.address import Resolver
 from trouped.transport.peers.frame import MembershipStatus, unpack_version
 from trouped.transport.peers.lanes import CHANNELS
@@ -127,6 +128,8 @@ class Link:
 
         The key is needed while the peer has not published its name, by which keys are looked up.
         """
+        self.refusal: Refusal | None = None
+        """Why the latest probe in this peer's name was refused, if it was."""
         self.applied_index = 0
         self.state_report = b""
         self.received_bytes = 0
@@ -134,6 +137,11 @@ class Link:
         self.failures = 0
         self.disconnected = 0
         """How many times the peer has stopped answering pings."""
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the peer has another history. It then gets only pings, which tell it so."""
+        return self.refusal is not None and self.active_since is None
 
     @property
     def sent_bytes(self) -> int:
@@ -172,6 +180,8 @@ class Link:
     @property
     def last_error(self) -> str:
         """The likely reason why the peer does not answer, for the log. Any thread may read it."""
+        if refusal := self.refusal:
+            return f"the two members have different histories, because {refusal.reason}"
         connection = self.connections[0]
         if connection.target is None:
             return f"no address to dial for {', '.join(self.member.urls)}"

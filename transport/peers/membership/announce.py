@@ -22,6 +22,7 @@ from typing import Final
 import msgpack
 
 from trouped.base.records import frozen, slotted
+from trouped.policy.origin.identity import UNKNOWN, Origin, decode_origin
 from trouped.transport.peers.peer import PeerMember
 
 IDS: Final = range(1, 1 << 64)
@@ -42,6 +43,7 @@ class MemberAnnouncement:
     members: tuple[PeerMember, ...]
     cluster_version: int = 0
     join: bytes = b""
+    origin: Origin = UNKNOWN
 
     def encode(self) -> bytes:
         """Serialise this member list as the payload of a peer frame of type INTRODUCE."""
@@ -49,7 +51,8 @@ class MemberAnnouncement:
             (one.id, one.name, one.urls, one.bootstrapped, one.client_urls, one.is_learner)
             for one in self.members
         ]
-        data: bytes = msgpack.packb((self.index, rows, self.cluster_version, self.join))
+        fields = self.index, rows, self.cluster_version, self.join, self.origin.encode()
+        data: bytes = msgpack.packb(fields)
         return data
 
     @classmethod
@@ -61,7 +64,9 @@ class MemberAnnouncement:
         try:
             index, rows, *more = msgpack.unpackb(data)
             members = tuple(_member(*row) for row in rows)
-            return cls(int(index), members, int(more[0]) if more else 0, _join_field(more[1:]))
+            version = int(more[0]) if more else 0
+            origin = decode_origin(more[2]) if more[2:] else UNKNOWN
+            return cls(int(index), members, version, _join_field(more[1:]), origin)
         except (TypeError, OverflowError, msgpack.UnpackException) as error:
             raise ValueError("malformed membership announcement") from error
 
@@ -143,10 +148,11 @@ class JoinInfo:
     cluster_id: int
     members: tuple[PeerMember, ...] = ()
     promotes_itself: bool = False
+    origin: Origin = UNKNOWN
 
     def encode(self) -> bytes:
         """Serialise the record for the data directory."""
-        members = MemberAnnouncement(0, self.members).encode()
+        members = MemberAnnouncement(0, self.members, origin=self.origin).encode()
         data: bytes = msgpack.packb(
             (self.member_id, self.cluster_id, members, self.promotes_itself)
         )
@@ -156,8 +162,8 @@ class JoinInfo:
     def decode(cls, data: bytes) -> JoinInfo:
         """Decode a record written by `encode`."""
         member_id, cluster_id, *more = msgpack.unpackb(data)
-        members = MemberAnnouncement.decode(more[0]).members if more else ()
-        return cls(member_id, cluster_id, members, any(more[1:2]))
+        listed = MemberAnnouncement.decode(more[0]) if more else MemberAnnouncement(0, ())
+        return cls(member_id, cluster_id, listed.members, any(more[1:2]), listed.origin)
 
 
 @slotted

@@ -143,7 +143,8 @@ class JoinChannel:
     def _on_member_list(self, header: Header, announcement: MemberAnnouncement) -> None:
         self._answered.update({header.session}.intersection(self._sessions.values()))
         if announcement.join:
-            self._joiner.receive(decode_report(announcement))
+            asked = (url for (url, _), one in self._sessions.items() if one == header.session)
+            self._joiner.receive(replaced(decode_report(announcement), asked_url=next(asked, "")))
         elif announcement.members:
             self._joiner.hear_of(header.cluster_id, to_members(announcement.members), header.sender)
             if not header.receiver and header.session in self._sessions.values():

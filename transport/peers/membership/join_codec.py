@@ -92,7 +92,9 @@ def encode_report(report: JoinReport) -> bytes:
         report.log_end,
     )
     members = to_peer_members(report.members)
-    return MemberAnnouncement(report.index, members, 0, msgpack.packb(fields)).encode()
+    return MemberAnnouncement(
+        report.index, members, 0, msgpack.packb(fields), report.origin
+    ).encode()
 
 
 def decode_report(announcement: MemberAnnouncement) -> JoinReport:
@@ -123,6 +125,7 @@ def decode_report(announcement: MemberAnnouncement) -> JoinReport:
             removed=tuple(_removed(*one) for one in removed),
             token_digest=_typed(digest, str),
             log_end=None if log_end is None else _log_end(*log_end),
+            origin=announcement.origin,
         )
     except _MALFORMED as error:
         raise ValueError("malformed join report") from error

@@ -1,0 +1,23 @@
+"""Recognises a data directory whose restore has not finished."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+UNFINISHED: Final = "member.restoring"
+"""The name that the directory `member` has while a restore fills it."""
+
+
+def unfinished_restore(data_dir: Path) -> str:
+    """Describe the unfinished restore in a data directory, or return "" if there is none.
+
+    Releases before 0.5 started beside such remains. The member that they created is left alone.
+    """
+    if not os.path.exists(data_dir / UNFINISHED) or os.path.exists(data_dir / "member" / "db"):
+        return ""
+    return (
+        f'a restore into "{data_dir}" is still running, or was interrupted. If it was, delete '
+        f'"{data_dir / UNFINISHED}" and any --wal-dir that it has created, and restore again'
+    )
