@@ -17,7 +17,7 @@ import multiprocessing
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import count
 from math import inf
@@ -68,13 +68,13 @@ LONG_RUN: Final = 1000
 """A run with at least this many seeds must reach every coverage point."""
 COVERAGE: Final = {
     Cluster: (POINTS, LONG_RUN),
-    mistakes.Mistakes: (mistakes.POINTS, 200),
+    mistakes.any_mistakes: (mistakes.POINTS, 200),
     wrong_data.WrongData: (wrong_data.POINTS, 100),
 }
 """The coverage points of each kind of cluster, and the number of seeds that must reach them."""
 MODES: Final = {
     Replacing: ("--manage-members", "also lose disks"),
-    mistakes.Mistakes: ("--mistakes", "also make operators' mistakes"),
+    mistakes.any_mistakes: ("--mistakes", "also make operators' mistakes"),
     wrong_data.WrongData: ("--wrong-data", "damage one member, or let it compute a wrong result"),
 }
 
@@ -128,7 +128,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return _many(options.seeds, options.minutes, options.jobs, make)
 
 
-def _many(seeds: range | count[int], minutes: float, jobs: int, make: type[Cluster]) -> int:
+def _many(
+    seeds: range | count[int], minutes: float, jobs: int, make: Callable[..., Cluster]
+) -> int:
     started = time.monotonic()
     todo = _InTime(seeds, 60 * minutes, jobs)
     reports = []
@@ -158,7 +160,7 @@ def _many(seeds: range | count[int], minutes: float, jobs: int, make: type[Clust
     return int(bool(summary["failed"] or unfinished or unmet))
 
 
-def _reports(seeds: Iterable[int], jobs: int, make: type[Cluster]) -> Iterator[Report]:
+def _reports(seeds: Iterable[int], jobs: int, make: Callable[..., Cluster]) -> Iterator[Report]:
     run = partial(run_seed, make=make)
     gc.freeze()  # the collector would otherwise walk all modules, again and again
     gc.set_threshold(100_000)

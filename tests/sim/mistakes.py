@@ -15,7 +15,8 @@ from __future__ import annotations
 import copy
 from typing import Final
 
-from tests.sim.cluster import Report
+from tests.sim import histories
+from tests.sim.cluster import Cluster, Report
 from tests.sim.invariants import Invariants, require
 from tests.sim.member import Member
 from tests.sim.replacement import Host, Replacing
@@ -29,6 +30,7 @@ POINTS: Final = (
     "cluster founded",
     "request from another cluster",
     "rolled-back member stopped",
+    *histories.POINTS,
 )
 """The coverage points that a long run must reach."""
 RESTART_SECONDS: Final = 12.0
@@ -337,6 +339,11 @@ class Mistakes(Operated):
     def _remove_force_flag(self) -> None:
         if self.survivor is None and self.world.often(0.3):
             self.has_force_flag = False
+
+
+def any_mistakes(seed: int, *, tracing: bool = False) -> Cluster:
+    """Return the cluster of `--mistakes`. Every third seed mixes up histories (histories.py)."""
+    return (histories.Restoring if seed % 3 == 2 else Mistakes)(seed, tracing=tracing)
 
 
 class MistypesAddresses(Mistakes):

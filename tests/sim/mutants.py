@@ -25,6 +25,7 @@ import trouped.storage.wal.log
 from tests.sim.member import Member
 from tests.sim.process import MACHINE
 from trouped.actors.gateway.kv.reads import Reads
+from trouped.actors.raft_node import origin_keeper
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.sole_voter import SoleVoter
@@ -36,6 +37,7 @@ from trouped.policy.join.joiner import Founding, Joiner
 from trouped.policy.join.protocol import JoinReport
 from trouped.policy.join.steps import JoinSteps
 from trouped.policy.join.survey import Survey, Verdict
+from trouped.policy.origin import gate
 from trouped.raft.messages import MsgAppResp, MsgVoteResp
 
 Change = tuple[Any, str, Any]
@@ -335,6 +337,16 @@ def a_forgotten_flag_counts_as_new() -> list[Change]:
     return [(Survey, "__init__", forgetful)]
 
 
+def origins_are_ignored() -> list[Change]:
+    """Members with the same cluster ID take each other for peers, whatever their histories."""
+    return [(gate, "mismatch", lambda *_: ""), (origin_keeper, "conflict", lambda *_: "")]
+
+
+def origins_have_no_random_part() -> list[Change]:
+    """Two restores of one backup, or two foundings, have the same origin."""
+    return [(origin_keeper, "random_part", lambda: 2)]
+
+
 MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
     commit_without_quorum,
     joiners_keep_the_old_id,
@@ -343,6 +355,8 @@ MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
     the_token_is_ignored,
     every_start_forces_a_new_cluster,
     a_forgotten_flag_counts_as_new,
+    origins_are_ignored,
+    origins_have_no_random_part,
     votes_before_fsync,
     acknowledgements_before_fsync,
     reads_without_a_round,

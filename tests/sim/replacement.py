@@ -266,7 +266,7 @@ class Replacing(Cluster):
     def ask(self, host: Host, asker: Joiner | Survey) -> None:
         """Send the requests of one round."""
         for url, request in asker.requests(host.now):
-            self._send(host, url, Replacing._on_request, (host, request))
+            self._send(host, url, Replacing._on_request, (host, url, request))
 
     def _send(self, source: Host, url: str, handle: Callable[..., None], message: Any) -> None:
         """Send a request or a report to whatever runs at the host that `url` leads to."""
@@ -280,8 +280,8 @@ class Replacing(Cluster):
         if host.asker is not None:
             host.asker.receive(report)
 
-    def _on_request(self, host: Host, message: tuple[Host, JoinRequest]) -> None:
-        source, request = message
+    def _on_request(self, host: Host, message: tuple[Host, str, JoinRequest]) -> None:
+        source, url, request = message
         if source.cluster is not self:
             self.world.point("request from another cluster")
         if host.asker is not None:
@@ -294,7 +294,9 @@ class Replacing(Cluster):
             self._propose(host.member, transport, change)
         else:
             return
-        self._send(host, request.peer_urls[0], Replacing._on_report, report)
+        self._send(
+            host, request.peer_urls[0], Replacing._on_report, replaced(report, asked_url=url)
+        )
 
     # --- members ----------------------------------------------------------------------------------
 
@@ -371,6 +373,7 @@ class Replacing(Cluster):
             is_pristine=node is not None and node.core.raft.term == 1,
             release=RELEASE,
             token_digest=token_digest(self.token),
+            origin=member.origin,
         )
 
     def _propose(self, member: Member, transport: Transport, change: MemberChange | None) -> None:

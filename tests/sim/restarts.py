@@ -24,6 +24,7 @@ from trouped.actors.raft_node.force_new_cluster import AppliedMembership, Stoppe
 from trouped.base.records import replaced
 from trouped.policy.join.recognition import token_digest
 from trouped.policy.join.survey import Survey
+from trouped.policy.origin.identity import Origin, forked
 from trouped.storage.fs.failures import LostDataError
 from trouped.storage.wal.log import Wal
 
@@ -38,9 +39,29 @@ class Volume:
     files: SimFiles
     databases: dict[str, _Data]
     current: str
+    origin: Origin
 
 
-class Supervised(Member):
+class Copyable(Member):
+    """A member whose data directory can be copied."""
+
+    def copy_volume(self) -> Volume:
+        """Return a copy of the data directory."""
+        database = self.database
+        databases = database.files | {database.current: database.store.committed}
+        return Volume(_copied(self.files, self), databases, database.current, self.origin)
+
+    def mount(self, volume: Volume) -> None:
+        """Replace the data directory of this member, which is down, with a copy of `volume`."""
+        self.files = _copied(volume.files, self)
+        self.origin = volume.origin
+        before, self.database = self.database, Database(self.world)
+        self.database.on_rows, self.database.on_commit = before.on_rows, before.on_commit
+        self.database.files = dict(volume.databases)
+        self.database.set_current(volume.current)
+
+
+class Supervised(Copyable):
     """A member with the supervisor's startup."""
 
     cluster: Operated
@@ -111,28 +132,13 @@ class Supervised(Member):
             return
         self.world.trace(f"{self} has surveyed its peers: {verdict}")
         if verdict.forces:
+            self.origin = forked(self.origin, self.world.chance.getrandbits(64))
             with self.stopped() as stopped:
                 self.cluster.forced(self, stopped.force_new_cluster())
         else:
             self.world.point("--force-new-cluster had no effect")
         host.survey = None
         self._start_actors()
-
-    # --- copies -----------------------------------------------------------------------------------
-
-    def copy_volume(self) -> Volume:
-        """Return a copy of the data directory."""
-        database = self.database
-        databases = database.files | {database.current: database.store.committed}
-        return Volume(_copied(self.files, self), databases, database.current)
-
-    def mount(self, volume: Volume) -> None:
-        """Replace the data directory of this member, which is down, with a copy of `volume`."""
-        self.files = _copied(volume.files, self)
-        before, self.database = self.database, Database(self.world)
-        self.database.on_rows, self.database.on_commit = before.on_rows, before.on_commit
-        self.database.files = dict(volume.databases)
-        self.database.set_current(volume.current)
 
 
 def _copied(files: SimFiles, owner: Member) -> SimFiles:

@@ -9,6 +9,7 @@ from typing import Final
 import pytest
 
 from tests.sim.cluster import Cluster, run_seed
+from tests.sim.histories import Restoring
 from tests.sim.mistakes import LeavesTheFlagOn, Mistakes, MistypesAddresses
 from tests.sim.mutants import MUTANTS, Change, planted
 from tests.sim.replacement import LosesItsMajority, Replacing, StartsEmpty
@@ -38,6 +39,7 @@ QUICK: Final = {
     "the_token_is_ignored": 2,
     "every_start_forces_a_new_cluster": 2,
     "a_forgotten_flag_counts_as_new": 2,
+    "origins_are_ignored": 0,
     "copies_are_not_looked_up": 0,
     "reads_before_the_first_commit": 10,
     "changes_of_members_are_not_looked_up": 38,
@@ -94,6 +96,8 @@ RARE: Final = {
     "the_token_is_ignored": MistypesAddresses,
     "every_start_forces_a_new_cluster": LeavesTheFlagOn,
     "a_forgotten_flag_counts_as_new": LeavesTheFlagOn,
+    "origins_are_ignored": Restoring,
+    "origins_have_no_random_part": Restoring,
 }
 """Mutants that rarely or never show in the plain cluster, with clusters in which they do."""
 
@@ -184,6 +188,7 @@ def test_the_real_code_passes_the_scenarios_of_rare_mutants(make: type[Cluster])
     [
         (MistypesAddresses, "request from another cluster"),
         (LeavesTheFlagOn, "--force-new-cluster had no effect"),
+        (Restoring, "stranger stopped"),
         pytest.param(Mistakes, "rolled-back member stopped", marks=pytest.mark.long),
     ],
 )

@@ -16,11 +16,13 @@ from tests.support.policy.joining import (
     state,
     steps,
 )
+from trouped.base.records import replaced
 from trouped.kv.cluster import Member, Past
 from trouped.policy.join.joiner import Found, Founding, Joined, Joiner
 from trouped.policy.join.protocol import CONTACTS_MAX, JoinRequest, Obstacle, Step
 from trouped.policy.join.recognition import JoinFlags, token_digest
 from trouped.policy.join.steps import LocalState
+from trouped.policy.origin.identity import Origin, Stage, forked
 
 FOUNDING = Founding(CLUSTER_ID, {"m1": 1, "m2": 2, "m3": 3})
 UNPUBLISHED = [member(number, client_urls=()) for number in (1, 2, 3)]
@@ -183,3 +185,17 @@ def test_the_contacts_are_bounded() -> None:
     joiner.hear_of(CLUSTER_ID, map(member, range(1, 1000)))
 
     assert len(joiner.contacts) == CONTACTS_MAX
+
+
+@pytest.mark.parametrize(
+    ("original_url", "reason"), [("learned", "(m2) have no leader"), ("u1", "different histories")]
+)
+def test_the_joiner_of_a_copy_does_not_join_the_original(original_url: str, reason: str) -> None:
+    joiner, origin = start(), Origin(7, 99, 2, Stage.SETTLED)
+    copy, original = state(2, leader=0, origin=forked(origin, 8)), state(1, origin=origin)
+
+    for url, one in (("u2", copy), (original_url, original)):
+        report, _ = steps(f"m{one.member_id}").answer(request_of(joiner), one, NOW)
+        joiner.receive(replaced(report, asked_url=url))
+
+    assert reason in joiner.decide(NOW).reason

@@ -1,0 +1,101 @@
+"""Which peers are refused, and which member stops."""
+
+from __future__ import annotations
+
+import pytest
+
+from trouped.policy.origin.gate import (
+    NEVER_RAN,
+    RAN_BEFORE,
+    Claim,
+    Gate,
+    heeds_announcement,
+    heeds_removal,
+    mismatch,
+)
+from trouped.policy.origin.identity import (
+    EMPTY,
+    EMPTY_SEED,
+    FORKED,
+    OTHER_NONCE,
+    OTHER_SEED,
+    UNKNOWN,
+    Origin,
+    Stage,
+    forked,
+)
+
+BLANK = Origin(7, stage=Stage.BLANK)
+SETTLED = Origin(7, 99, 5, Stage.SETTLED)
+RUNNING = Claim(SETTLED, has_run=True, has_seen_peer_run=True)
+VOTERS = (1, 2, 3)
+
+
+def new(origin: Origin) -> Claim:
+    return Claim(origin, has_run=False, has_seen_peer_run=False)
+
+
+@pytest.mark.parametrize(
+    ("origin", "has_run", "was_seen", "reason"),
+    [
+        pytest.param(BLANK, False, False, "", id="starts late"),
+        pytest.param(UNKNOWN, False, False, "", id="joins"),
+        pytest.param(UNKNOWN, True, True, "", id="upgraded"),
+        pytest.param(Origin(7, 11, 4), False, False, "", id="followed a failed leader"),
+        pytest.param(SETTLED._replace(term=6), False, True, "", id="settled by the next leader"),
+        pytest.param(EMPTY, False, False, OTHER_SEED, id="missed the restore"),
+        pytest.param(BLANK, False, True, RAN_BEFORE, id="restored again"),
+        pytest.param(Origin(7, 11, 4), False, True, RAN_BEFORE, id="restored again and electing"),
+        pytest.param(Origin(7, 11, 5), False, False, OTHER_NONCE, id="another leader of the term"),
+        pytest.param(Origin(7, 11, 2, Stage.SETTLED), True, True, OTHER_NONCE, id="second history"),
+        pytest.param(forked(SETTLED, 8), True, True, FORKED, id="forced"),
+        pytest.param(UNKNOWN, True, False, NEVER_RAN, id="old data of an old release"),
+    ],
+)
+def test_both_sides_judge_alike(origin: Origin, has_run: bool, was_seen: bool, reason: str) -> None:
+    member, peer = Claim(origin, has_run, has_run), Claim(SETTLED, True, was_seen)
+
+    assert mismatch(member, peer) == mismatch(peer, member) == reason
+
+
+def yields(own: Claim, peers: dict[int, Claim], seconds: int) -> bool:
+    gate = Gate(election_seconds=1.0)
+    for now in range(seconds + 1):
+        for member, claim in peers.items():
+            gate.judge(member, 0, own, claim, now)
+    return bool(gate.must_yield_to(own.origin, VOTERS, seconds))
+
+
+def test_a_member_stops_only_if_a_quorum_keeps_refusing_it() -> None:
+    assert yields(new(BLANK), {2: RUNNING, 3: RUNNING}, 2)
+    assert not yields(new(BLANK), {2: RUNNING, 3: RUNNING}, 1)
+    assert not yields(new(BLANK), {2: RUNNING, 4: RUNNING}, 9)
+
+
+def test_an_empty_majority_yields_to_the_only_member_with_data() -> None:
+    assert yields(new(EMPTY), {2: new(EMPTY), 3: new(BLANK)}, 0)
+    assert not yields(new(BLANK), {2: new(EMPTY), 3: new(EMPTY)}, 9)
+
+
+def test_a_copy_does_not_discredit_its_original() -> None:
+    gate = Gate(1.0)
+    gate.judge(2, 10, RUNNING, RUNNING, 0)
+    gate.judge(2, 20, RUNNING, new(forked(SETTLED, 8)), 0)
+
+    assert [gate.admits(2, session) for session in (10, 20, 30)] == [True, False, None]
+
+
+def test_an_older_release_stays_refused_once_the_restored_member_has_run() -> None:
+    gate, older = Gate(1.0), Claim(UNKNOWN, False, True)
+
+    assert not gate.judge(2, 10, new(BLANK), older, 0)
+    assert not gate.judge(2, 10, RUNNING, older, 1)
+
+
+def test_another_history_can_neither_remove_nor_add_members() -> None:
+    founded = Origin(EMPTY_SEED, 11, 2, Stage.SETTLED)
+
+    assert not heeds_removal(SETTLED, founded)
+    assert heeds_removal(SETTLED, forked(SETTLED, 8))
+    assert not heeds_announcement(SETTLED, founded)
+    assert not heeds_announcement(founded, forked(founded, 8))

@@ -1,0 +1,31 @@
+"""The links carry nothing between members of different histories."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.transport.peers_world import World
+from trouped.policy.origin.identity import OTHER_NONCE, Origin, Stage
+from trouped.transport.peers.frame import Reason
+from trouped.transport.peers.lanes import Lane
+
+pytestmark = pytest.mark.thorough
+
+
+def test_payloads_before_the_first_ping_arrive_only_from_the_same_origin(tmp_path: Path) -> None:
+    lanes = [Lane.CONTROL, Lane.APPEND, Lane.SNAPSHOT, Lane.LEASE]
+    with World(tmp_path, 3, election_seconds=30.0) as world:
+        world[1].origins.read = world[2].origins.read = lambda: Origin(1, 11, 2, Stage.SETTLED)
+        world[3].origins.read = lambda: Origin(1, 22, 2, Stage.SETTLED)
+
+        for sender in (3, 2):
+            world[sender].send([1] * 4, lanes, [b"early"] * 4)
+        world.run(lambda: world[1].rejected[Reason.ORIGIN] > 2 and world[1].active())
+
+        assert world.take(1, 4).senders == [2] * 4
+        assert [link.member.id for link in world[1].active()] == [2]
+        assert not world[1].links[3].release
+        assert OTHER_NONCE in world[1].links[3].last_error
+        assert not world[3].active()
