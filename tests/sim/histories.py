@@ -93,6 +93,10 @@ class GatedNetwork(Network):
         members = self._cluster.members
         return bool(members[receiver].gate.admits(sender, members[sender].session))
 
+    def is_cut(self, sender: int, receiver: int) -> bool:
+        """See Network."""
+        return not self._admits(sender, receiver) or super().is_cut(sender, receiver)
+
     def passes(self, sender: int, receiver: int) -> bool:
         """See Network."""
         return self._admits(sender, receiver) and super().passes(sender, receiver)
