@@ -25,7 +25,7 @@ from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.restore import NewCluster, make_database, restoring
 from trouped.storage.bolt.status import Status, status_of
-from trouped.storage.bolt.unfinished import unfinished_restore
+from trouped.storage.bolt.unfinished import CANCELLED, unfinished_restore
 from trouped.storage.db.database import DatabaseError
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError
 from trouped.supervisor.config.errors import StartError
@@ -164,16 +164,16 @@ def _check_directories_unused(data_dir: Path, wal_dir: Path | None) -> None:
     check_path_length(data_dir, "data dir")
     if wal_dir is not None:
         check_path_length(wal_dir, "wal dir")
-    if problem := unfinished_restore(data_dir):
-        raise ValueError(problem)
     try:
-        taken = any(data_dir.iterdir())
+        taken = any(entry.name != CANCELLED for entry in data_dir.iterdir())
     except FileNotFoundError:
         taken = False
     except OSError:
         taken = True
     if taken:
-        raise ValueError(f'data-dir "{data_dir}" not empty or could not be read')
+        raise ValueError(
+            unfinished_restore(data_dir) or f'data-dir "{data_dir}" not empty or could not be read'
+        )
     if wal_dir is not None and wal_dir.exists():
         raise ValueError(f'wal-dir "{wal_dir}" exists')
     if wal_dir is not None and data_dir.resolve().is_relative_to(wal_dir.resolve()):

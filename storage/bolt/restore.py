@@ -26,7 +26,7 @@ from trouped.raft.state import ConfState, HardState, SnapshotMetadata
 from trouped.storage.bolt.load import Replay, load, sample_lengths
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
-from trouped.storage.bolt.unfinished import UNFINISHED
+from trouped.storage.bolt.unfinished import CANCELLED, UNFINISHED
 from trouped.storage.db.database import PAGE_BYTES, create, generation, open_writer
 from trouped.storage.db.page_size import choose_page_bytes
 from trouped.storage.db.store import SqliteStore
@@ -72,7 +72,8 @@ def restore(
 def restoring(data_dir: Path, founding: NewCluster, wal_dir: Path | None) -> Iterator[Path]:
     """Yield the directory for `make_database`, and then make it a member's, with a Raft log.
 
-    Until then it has the name UNFINISHED, which keeps a member from starting after a crash.
+    Until then it has the name UNFINISHED, which keeps a member from starting after a crash. A
+    signal leaves only the file CANCELLED, which does the same.
     """
     files = OsFiles()
     created = [folder for folder in (data_dir, *data_dir.parents) if not folder.exists()]
@@ -82,6 +83,7 @@ def restoring(data_dir: Path, founding: NewCluster, wal_dir: Path | None) -> Ite
     try:
         files.make_directory(unfinished)
         sync_ancestors(unfinished, files)
+        (data_dir / CANCELLED).unlink(missing_ok=True)
         yield unfinished
         log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         _make_raft_log(log, founding, files)
@@ -90,6 +92,9 @@ def restoring(data_dir: Path, founding: NewCluster, wal_dir: Path | None) -> Ite
         files.rename(unfinished, data_dir / "member")
         files.sync_directory(data_dir)
     except BaseException as error:
+        if isinstance(error, KeyboardInterrupt):
+            (data_dir / CANCELLED).touch()
+            created = []
         shutil.rmtree(log, ignore_errors=True)
         shutil.rmtree(unfinished, ignore_errors=True)
         if created:

@@ -8,6 +8,8 @@ from typing import Final
 
 UNFINISHED: Final = "member.restoring"
 """The name that the directory `member` has while a restore fills it."""
+CANCELLED: Final = "restore-cancelled"
+"""The file that remains if a signal ends a restore. The next restore deletes it."""
 
 
 def unfinished_restore(data_dir: Path) -> str:
@@ -15,9 +17,10 @@ def unfinished_restore(data_dir: Path) -> str:
 
     Releases before 0.5 started beside such remains. The member that they created is left alone.
     """
-    if not os.path.exists(data_dir / UNFINISHED) or os.path.exists(data_dir / "member" / "db"):
+    remains = [name for name in (UNFINISHED, CANCELLED) if os.path.exists(data_dir / name)]
+    if not remains or os.path.exists(data_dir / "member" / "db"):
         return ""
     return (
         f'a restore into "{data_dir}" is still running, or was interrupted. If it was, delete '
-        f'"{data_dir / UNFINISHED}" and any --wal-dir that it has created, and restore again'
+        f'"{data_dir / remains[0]}" and any --wal-dir that it has created, and restore again'
     )

@@ -488,6 +488,11 @@ def context_of(process: Process, config: dict[str, Any]) -> SimpleNamespace:
     )
 
 
+def _origin_source() -> random.Random:
+    """Return randomness that leaves the world's alone, so that saved seeds keep their faults."""
+    return random.Random(f"{MACHINE.process.member} {MACHINE.process.world.now}")
+
+
 def _database() -> Any:
     return MACHINE.process.member.database
 
@@ -565,7 +570,7 @@ def installed() -> Iterator[None]:
         (raft_node, "recover", lambda context, log, at: MACHINE.process.member.recover(at)),
         (recovery, "mark", lambda data_dir, marker: None),
         (origin_keeper, "write_origin", lambda _, one: MACHINE.process.member.write_origin(one)),
-        (origin_file, "random", chance),
+        (origin_file, "random", SimpleNamespace(SystemRandom=_origin_source)),
         (admission, "LEAVE_SECONDS", inf),  # a removed member stays and disrupts
         (PeerStatus, "longest_active", lambda _, members: min(members, default=0)),
         (PeerStatus, "index_of", _reported_index),

@@ -132,7 +132,7 @@ class Supervised(Copyable):
             return
         self.world.trace(f"{self} has surveyed its peers: {verdict}")
         if verdict.forces:
-            self.origin = forked(self.origin, self.world.chance.getrandbits(64))
+            self.origin = forked(self.origin, self.world.events)
             with self.stopped() as stopped:
                 self.cluster.forced(self, stopped.force_new_cluster())
         else:
