@@ -144,7 +144,10 @@ def check_not_rolled_back(context: ActorContext, received: Message, last_index: 
     """
     is_behind = isinstance(received, MsgHeartbeat) and received.commit > last_index
     if is_behind and not context.config.unsafe_rejoin:
-        mark(context.data_dir, ROLLED_BACK)
+        try:
+            mark(context.data_dir, ROLLED_BACK)
+        except OSError as error:  # the member must stop even if its disk is full
+            raise _rolled_back(context) from error
         raise _rolled_back(context)
 
 

@@ -29,6 +29,7 @@ from typing import Final
 import apsw
 
 from trouped.storage.db.checksum_markers import are_checksums_current, mark_checksums
+from trouped.storage.db.file_creation import creates_files
 from trouped.storage.db.schema import APPLICATION_ID, FORMAT, TABLES
 from trouped.storage.db.zero_tails import add_zero_tail_check, zero_tail_index
 from trouped.storage.fs.checksum_vfs import CHECKSUM_BYTES, can_checksum
@@ -117,6 +118,7 @@ def exists(directory: Path) -> bool:
     return (directory / CURRENT).exists()
 
 
+@creates_files
 def create(directory: Path, files: Files | None = None, page_bytes: int | None = None) -> None:
     """Create an empty database in a directory.
 
@@ -150,11 +152,13 @@ def set_current(directory: Path, name: str, files: Files | None = None) -> None:
     write_durably(directory / CURRENT, name.encode() + b"\n", files or default_files())
 
 
+@creates_files
 def open_writer(directory: Path) -> apsw.Connection:
     """Open the one connection that writes. Raises DatabaseError."""
     return _open_writer(directory / generation(directory))
 
 
+@creates_files
 def open_installed(directory: Path, term: int, index: int) -> apsw.Connection:
     """Open the writer's connection to a snapshot that was received but is not yet in use.
 
@@ -246,6 +250,7 @@ def open_exclusive(path: Path) -> apsw.Connection:
     return connection
 
 
+@creates_files
 def open_copy(path: Path, source: apsw.Connection) -> apsw.Connection:
     """Create the destination of a copy of `source`. It has no journal and is not synced."""
     check_sqlite(apsw.sqlite_lib_version())

@@ -53,7 +53,7 @@ Position = TypeVar("Position", bytes, int)
 FREE_BYTES_MIN: Final = 16 << 20
 FREE_PART_MIN: Final = 32
 """Free space below FREE_BYTES_MIN, or below one part in this many, is vacuumed in place."""
-FAILURES: Final = (*DISK_ERRORS, apsw.CorruptError, DatabaseError, OSError)
+FAILURES: Final = (*DISK_ERRORS, apsw.CantOpenError, apsw.CorruptError, DatabaseError, OSError)
 SLICE_SECONDS: Final = 0.005
 CHUNK_ROWS: Final = 256
 CHUNK_BYTES: Final = 512 << 10

@@ -37,6 +37,7 @@ from trouped.supervisor.startup.data_directory import (
     repair_after_failed_sync,
     wait_for_lock,
 )
+from trouped.supervisor.startup.inodes import check_inodes
 from trouped.supervisor.startup.listen import BoundSocket, bind_urls
 from trouped.supervisor.startup.member import serve
 from trouped.supervisor.startup.quarantine import (
@@ -170,6 +171,7 @@ def _prepare(
     config: Config, sink: LogSink, bound: dict[str, list[BoundSocket]], *, has_joined: bool
 ) -> tuple[Config, bool]:
     """Prepare the locked data directory; return the final `config`, and whether it has data."""
+    check_inodes(config.member_dir / "db", config.wal_directory)
     if repair_after_failed_sync(config.member_dir / "db"):
         sink.log("warn", "a sync had failed: the SQLite WAL has been rewritten")
     check_database(config, sink)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -14,6 +15,8 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import NO_SPACE
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
+from trouped.storage.db import database
+from trouped.storage.fs.failures import retry_while_disk_full
 
 pytestmark = pytest.mark.e2e
 PUT = pb.PutRequest(key=b"large", value=bytes(500_000))
@@ -62,8 +65,34 @@ def test_puts_are_refused_and_all_else_continues(tmp_path, volume, flag):
     assert "actor crashed" not in member.log
 
 
-@pytest.mark.parametrize("flag", ["run-dir"])
+@pytest.mark.parametrize("flag", ["data-dir", "wal-dir", "run-dir"])
 def test_first_start_names_the_inodes(tmp_path, volume, flag):
     leave_inodes(volume, 8)
 
     assert "out of inodes" in refusal(Member(tmp_path, flags=[f"--{flag}={volume}/files"]))
+
+
+def with_ever_more_inodes(volume, operation):
+    """Retry as the applier does on a full disk, with one more free inode each time."""
+    failures = []
+
+    def free_more(error):
+        failures.append(str(error))
+        leave_inodes(volume, len(failures))
+
+    leave_inodes(volume, 0)
+    retry_while_disk_full(operation, free_more).close()
+    assert failures
+
+
+def test_every_file_that_sqlite_cannot_create_counts_as_a_full_disk(volume):
+    directory = volume / "db"
+
+    with_ever_more_inodes(volume, lambda: database.open_or_create(directory))
+    with_ever_more_inodes(volume, lambda: database.open_writer(directory))
+    received = database.open_writer(directory)
+    received.pragma("journal_mode", "DELETE")  # as in a snapshot
+    received.close()
+    with_ever_more_inodes(volume, lambda: database.open_installed(directory, 0, 0))
+    with closing(database.open_writer(directory)) as source:
+        with_ever_more_inodes(volume, lambda: database.open_copy(directory / "copy", source))
