@@ -161,6 +161,9 @@ def test_a_raft_log_that_lacks_applied_entries_is_refused(tmp_path: Path) -> Non
 
         refused(member)
 
+        assert "bad last record" in member.log
+        (member.data_dir / "member" / "damaged").unlink()
+        refused(member)
         assert "LogMismatchError" in member.log
         shutil.rmtree(segment.parent)
         refused(member)
