@@ -48,18 +48,21 @@ class Readiness:
     def _any_gateway_is_ready(self) -> bool:
         return any(gateway.ready for gateway in self._gateways)
 
-    def gated(self, read: Callable[..., None]) -> Callable[..., None]:
+    def gated(
+        self, read: Callable[..., None], is_joining: Callable[[], bool]
+    ) -> Callable[..., None]:
         """Wrap the database read of /readyz and /health so that it waits for a ready member.
 
         A linearizable read is repeated until the member is ready or the timeout passes. A
-        serializable read does not wait.
+        serializable read does not wait. A member `is_joining` while it is a learner that is about
+        to promote itself, and refuses most requests until then.
         """
 
         def probe(call: W, serve: Serve[W], *, serializable: bool) -> None:
             deadline = time.monotonic() + self._timeout
 
             def serve_when_ready(view: View, call: W) -> None:
-                if serializable or self.is_ready():
+                if serializable or (self.is_ready() and not is_joining()):
                     serve(view, call)
                 elif time.monotonic() >= deadline:
                     call.fail(TIMEOUT)

@@ -29,6 +29,7 @@ from trouped.actors.metrics.grpc_counts import CallCounts
 from trouped.actors.metrics.health_counts import CheckCounts
 from trouped.actors.metrics.memory import ActorMemory
 from trouped.actors.metrics.request import EXTENSIVE, RequestTimes
+from trouped.actors.peering.joining import promotes_itself
 from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
 from trouped.api.auth.admin_only import require_root
@@ -288,8 +289,11 @@ def _http_endpoints(
 
         return DebugRoutes(actor.context.run_dir, actor.loop)
 
+    def is_joining() -> bool:
+        return resources.status.is_learner and promotes_itself(actor.context)
+
     return MemberEndpoints(
-        resources.readiness.gated(backend.probe),
+        resources.readiness.gated(backend.probe, is_joining),
         backend.reader,
         resources.status,
         collector,

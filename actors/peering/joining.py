@@ -41,6 +41,12 @@ def read_join_info(data_dir: Path) -> JoinInfo:
         raise LostDataError("the Raft log is missing and the member's id is unknown") from None
 
 
+def promotes_itself(context: ActorContext) -> bool:
+    """Return whether this member, while it is a learner, proposes its own promotion."""
+    has_joined = context.config.manage_members and has_join_info(context.data_dir)
+    return has_joined and read_join_info(context.data_dir).promotes_itself
+
+
 def delete_join_info(data_dir: Path) -> None:
     """Delete the join information of an abandoned join, before bootstrapping a new cluster."""
     (data_dir / "member" / FILE).unlink(missing_ok=True)

@@ -13,6 +13,7 @@ from typing import Final
 
 from trouped.actors.metrics.layout import TransportMetric
 from trouped.actors.peering.cluster_token import recorded_digest
+from trouped.actors.peering.joining import promotes_itself
 from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.raft_state import RaftState
@@ -55,9 +56,7 @@ class Joins:
         self._raft = RaftState(actor.shm)
         self._token_digest = recorded_digest(actor.context.data_dir)
         self._is_founder = join_info is None
-        self._awaits_promotion = config.manage_members and bool(
-            join_info and join_info.promotes_itself
-        )
+        self._awaits_promotion = promotes_itself(actor.context)
         self._steps = JoinSteps(
             actor.context.member_name,
             lambda: random.SystemRandom().getrandbits(63) | 1,

@@ -110,7 +110,7 @@ def test_the_joiner_of_a_forced_copy_joins_the_copy(tmp_path: Path) -> None:
         cluster.members = [copy, joiner]
 
         with original:
-            cluster.spawn()
+            assert serve(cluster, copy, joiner) == {None}  # healthy only once it is promoted
             assert sorted(ids(cluster)) == ["copy", "joiner"]
             assert original.serves()
 
