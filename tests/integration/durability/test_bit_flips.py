@@ -18,7 +18,7 @@ from trouped.storage.integrity.scrub import POSITION_FILE, STAGES
 
 pytestmark = pytest.mark.e2e
 
-TARGETS = ("database", "Raft log", "end of the Raft log", "database", "SQLite WAL")
+TARGETS = ("database", "Raft log", "end of the Raft log", "open database", "SQLite WAL")
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
 
 
@@ -27,6 +27,8 @@ def flip_at_random(member_dir: Path, target: str, random: Random) -> None:
     database = member_dir / "db"
     if target == "database":
         path = checkpointed(database)  # or else the SQLite WAL would repair nearly every page
+    elif target == "open database":
+        path = database / generation(database)
     elif target == "SQLite WAL":
         path = database / f"{generation(database)}-wal"
     else:
@@ -49,17 +51,21 @@ class Flips:
         member = random.choice(cluster.members)
         member_dir = member.data_dir / "member"
         self._write(member)
+        if target == "open database":
+            flip_at_random(member_dir, target, random)
+            self._answers(member)
         # Just after a kill, the last record cannot be told from one that was never synced.
         if "Raft log" in target or random.random() < 0.5:
             member.terminate()
         else:
             member.kill()
-        flip_at_random(member_dir, target, random)
+        if target != "open database":
+            flip_at_random(member_dir, target, random)
         (member_dir / POSITION_FILE).unlink(missing_ok=True)
         member.spawn()
 
         def has_recovered() -> bool:
-            is_settled = target != "database" or _is_replaced_or_scrubbed(member_dir)
+            is_settled = "database" not in target or _is_replaced_or_scrubbed(member_dir)
             return self._answers(member) and is_settled
 
         cluster.wait_for(has_recovered, f"{member.name} recovers", WAIT_SECONDS)
