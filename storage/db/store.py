@@ -21,6 +21,7 @@ from trouped.kv.auth.state import FRESH
 from trouped.kv.cluster import Member, Past
 from trouped.kv.store import HistoryRow, Latest, Progress, State, row_id
 from trouped.raft.state import ConfState
+from trouped.storage.db.bulk_delete import delete_rows
 from trouped.storage.db.bulk_insert import BulkInsert
 from trouped.storage.db.database import BUSY_MILLISECONDS, sqlite_wal_bytes
 from trouped.storage.db.queries import Queries, fetch_page
@@ -299,7 +300,8 @@ class SqliteStore(SessionTable):
     def clear_keys(self) -> None:
         """Implement `Store.clear_keys`."""
         # Without a condition, SQLite empties a table in one instruction and reports no progress.
-        self.execute("DELETE FROM key WHERE true; DELETE FROM history WHERE true")
+        self.execute("DELETE FROM key WHERE true")
+        delete_rows(self.execute, "history", "true")
 
     def add_blanks(self, revisions: Sequence[int]) -> None:
         """Implement `Store.add_blanks`."""

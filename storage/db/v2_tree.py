@@ -19,6 +19,7 @@ import msgpack
 
 from trouped.kv.v2.node import NEVER, Node
 from trouped.kv.v2.rows import CHILDREN_BYTES_MAX, EVENTS_KEPT, FIRST_INDEX
+from trouped.storage.db.bulk_delete import delete_rows
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.row_sum import NODES, RowSum, node_checksum
 from trouped.storage.db.schema import V2_EXISTS
@@ -344,15 +345,16 @@ class TreeRows(TreeReads):
         """Implement `Rows.remove`."""
         self._forget()
         parent, _, name = node.path.rpartition(b"/")
-        self._delete("parent = ? AND name = ?", parent, name)
+        self._sum.subtract(NODES, "parent = ? AND name = ?", parent, name)
+        self._execute("DELETE FROM v2_node WHERE parent = ? AND name = ?", (parent, name))
         if node.is_dir:
-            self._delete("parent = ?", node.path)
+            self._delete_all("parent = ?", node.path)
             bounds = node.path + b"/", node.path + b"0"  # "0" follows "/" in ASCII
-            self._delete("parent >= ? AND parent < ?", *bounds)
+            self._delete_all("parent >= ? AND parent < ?", *bounds)
 
-    def _delete(self, condition: str, *bindings: bytes) -> None:
+    def _delete_all(self, condition: str, *bindings: bytes) -> None:
         self._sum.subtract(NODES, condition, *bindings)
-        self._execute(f"DELETE FROM v2_node WHERE {condition}", bindings)
+        delete_rows(self._execute, "v2_node", condition, *bindings)
 
     def next_expiry(self) -> tuple[int, bytes] | None:
         """Implement `Rows.next_expiry`."""

@@ -163,6 +163,16 @@ def test_removal_of_a_large_v2_directory_reports_progress(driver: SqliteDriver) 
     assert len(reports) > 10
 
 
+def test_discarding_a_partial_copy(driver: SqliteDriver) -> None:
+    driver.propose(*(pb.PutRequest(key=b"%0400d" % number) for number in range(10_000)))
+    driver.store.begin()
+
+    with little_memory():
+        driver.store.clear_keys()
+
+    assert not driver.store.execute("SELECT 1 FROM key; SELECT 1 FROM history").fetchall()
+
+
 def with_auth_rows(driver: SqliteDriver, rows: dict[str, bytes]) -> None:
     """Enable authentication at auth revision 1."""
     driver.store.begin()
