@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
-from io import BytesIO
 from typing import Any, Final, TypeAlias
 
 import msgpack
@@ -133,7 +132,7 @@ def decode_lazily(data: bytes) -> tuple[Revisions, Iterator[Row]]:
     One revision can have millions of rows, which take twenty times their encoded size to replay.
     """
     try:
-        unpacker = msgpack.Unpacker(BytesIO(data), max_buffer_size=0)
+        unpacker = msgpack.Unpacker(_Chunks(data, 0), max_buffer_size=0)
         unpacker.read_array_header()
         unpacker.skip()
         start = unpacker.tell()
@@ -144,10 +143,19 @@ def decode_lazily(data: bytes) -> tuple[Revisions, Iterator[Row]]:
     return decode_revisions(data[:start] + msgpack.packb(()) + data[end:]), _rows(data, start)
 
 
+class _Chunks:
+    """Hands bytes to an Unpacker on demand. Its `feed` would copy all of them."""
+
+    def __init__(self, data: bytes, start: int) -> None:
+        self._rest = memoryview(data)[start:]
+
+    def read(self, size: int) -> bytes:
+        chunk, self._rest = self._rest[:size], self._rest[size:]
+        return bytes(chunk)
+
+
 def _rows(data: bytes, start: int) -> Iterator[Row]:
-    stream = BytesIO(data)
-    stream.seek(start)
-    unpacker = msgpack.Unpacker(stream, use_list=False, max_buffer_size=0)
+    unpacker = msgpack.Unpacker(_Chunks(data, start), use_list=False, max_buffer_size=0)
     try:
         for _ in range(unpacker.read_array_header()):
             row = unpacker.unpack()

@@ -19,7 +19,6 @@ from trouped.api.backend import Answer
 from trouped.kv.batch import Op
 from trouped.kv.errors import ANSWERED_ALREADY, RESPONSE_TOO_LARGE, Code, EtcdError
 from trouped.kv.store import Deferred
-from trouped.kv.v2.deferred import restore
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.call import Call
 from trouped.storage.read.reader import Reader
@@ -104,6 +103,8 @@ class DeferredResponses:
             guarded(answer, self._answer_v2, answer, *result)()
 
     def _answer_v2(self, answer: Answer, revision: int, reference: int) -> None:
+        from trouped.kv.v2.deferred import restore
+
         with self._reader.view() as view:
             body = restore(view.v2(), reference)
         if body is None:

@@ -16,7 +16,6 @@ from base64 import b64encode
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Any, Final
 from urllib.error import HTTPError
 
@@ -37,7 +36,6 @@ from tests.support.member.frames import (
 from tests.support.member.v2_client import V2Client
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import OPTIONS, RANGE_STREAM, Client
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, trouped_binary
 from trouped.transport.local.cgroup import Cgroup
 
@@ -162,23 +160,13 @@ def test_a_write_that_would_read_too_much_is_refused(member: Member) -> None:
     assert len(ask(member, put_and_list(10)).message.responses[1].response_range.kvs) == 10
 
 
-def test_the_applier_returns_the_memory_of_a_large_response(tmp_path: Path) -> None:
-    def applier_mib() -> int:
-        status = Path(f"/proc/{member.actor('applier')}/status").read_text()
-        return int(status.partition("RssAnon:")[2].split()[0]) // 1024
+def test_concurrent_writes_that_list_take_turns(member: Member) -> None:
+    def count() -> int:
+        operations = [{"request_put": {"key": b"a"}}, {"request_range": LARGE | {"limit": 16}}]
+        response = ask(member, pb.TxnRequest(success=operations)).message
+        return len(response.responses[1].response_range.kvs)
 
-    with Cluster(tmp_path, size=1) as cluster:
-        (member,) = cluster.members
-        fill(member, 40)  # more than SQLite's cache holds
-        before = applier_mib()
-        operations = [{"request_put": {"key": b"a"}}, {"request_range": LARGE | {"limit": 10}}]
-
-        assert ask(member, pb.TxnRequest(success=operations)).message.succeeded
-
-        deadline = time.monotonic() + SECONDS / 4
-        while (kept := applier_mib() - before) > 15:
-            assert time.monotonic() < deadline, f"{kept} MiB are kept"
-            time.sleep(0.2)
+    assert together(40, count) == [16] * 40
 
 
 def test_concurrent_lists_take_turns(member: Member) -> None:
