@@ -15,13 +15,17 @@ import zmq
 
 from tests.support.readable import readable
 from trouped.actors.snapshotter.peer_messages import Chunk, TransferError, decode, encode
+from trouped.kv.version import RELEASE, VERSION
 from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.transport.peers.frame import (
     CONNECTION_OF_LANE,
     HEADER,
+    PING,
     Header,
+    Probe,
     decode_payloads,
     encode_frame,
+    pack_version,
 )
 from trouped.transport.peers.lanes import Lane
 
@@ -41,13 +45,15 @@ class Forger:
         self._socket = self._context.socket(zmq.PUSH)
         self._socket.setsockopt(zmq.LINGER, 0)
         self._socket.connect(f"tcp://{member.host}:{member.peer_port}")
+        ping = Probe(0, pack_version(VERSION), 0, release=RELEASE)
+        self.send_payload(PING, ping.encode())  # only a process that has pinged is heard
 
     def close(self) -> None:
         """Close the connection."""
         self._socket.close()
         self._context.term()
 
-    def send_payload(self, lane: Lane, payload: bytes) -> None:
+    def send_payload(self, lane: int, payload: bytes) -> None:
         """Send one payload."""
         self._counter += 1
         self._socket.send(encode_frame(lane, self._route, self._counter, [payload]))
