@@ -23,6 +23,8 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 SAMPLE_INTERVAL: Final = 32
+SAMPLE_STEP: Final = 4
+"""A commit is sampled if this divides its index. For low write rates, so is each applier tick."""
 LEVELS: Final = 16
 INDEXES_KEPT: Final = 1024
 """Enough for a member that lags by half a minute, which is too much to serve linearizable reads."""

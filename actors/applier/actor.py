@@ -37,7 +37,7 @@ from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine, Outcome
 from trouped.kv.operations import operations_of
 from trouped.kv.state_hash import state_hash
-from trouped.policy.state_comparison import SAMPLE_INTERVAL
+from trouped.policy.state_comparison import SAMPLE_INTERVAL, SAMPLE_STEP
 from trouped.raft.conf_change import decode, next_conf_state
 from trouped.raft.state import EntryType
 from trouped.storage.archive.journal import JournaledStore
@@ -85,6 +85,7 @@ class Applier(Actor):
         self._defers = False  # whether the open transaction has a deferred result for a gateway
         self._memory = FreeMemory()
         self._checks_state = context.config.state_hash_check
+        self._sampled_index = 0
         self._slow_ns = int(context.config.warning_apply_duration_seconds * 1e9)
         self._operations_slot = self._block + Cell.OPERATIONS
 
@@ -187,7 +188,7 @@ class Applier(Actor):
         self._maintenance.report_wal_size(message.now)
         self._memory.tick(message.now)
         self._times.count()
-        if not self._store.row_sum.is_kept:  # the database was opened, and no entry has followed
+        if self._sampled_index != self._applied_index:
             self._sample_state()
         for slot, count in enumerate(self._machine.v2_counts, ApplierMetric.V2_COUNTS):
             self.metric(slot, count)
@@ -215,7 +216,8 @@ class Applier(Actor):
         del self._waiting[: progress.applied_index - self._applied_index]
         self._applied_index = progress.applied_index
         self._publisher.committed(machine, ops, answers, rows)
-        self._sample_state()
+        if self._applied_index % SAMPLE_STEP == 0:
+            self._sample_state()
         if self._defers:
             self._prune_hold.deferred_at, self._defers = monotonic(), False
         self._times.transactions.append((ops, self._counts.refused, executed_ns, took_ns))
@@ -256,7 +258,8 @@ class Applier(Actor):
 
     def _sample_state(self) -> None:
         """Publish the hash of the committed state, which the transport compares with the peers'."""
-        if self._checks_state and self._applied_index:
+        self._sampled_index = self._applied_index
+        if self._checks_state:
             row_sum = self._store.row_sum.value(self.note_progress)
             self._shared.add_sample(self._applied_index, state_hash(self._machine, row_sum))
 

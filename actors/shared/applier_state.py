@@ -142,6 +142,10 @@ class ApplierState(SharedState):
     The applier sets the value to 0 once the reset has succeeded.
     """
 
+    def samples_fingerprint(self) -> bytes:
+        """Return a value that changes whenever `samples` does, and is cheaper to get."""
+        return self.cells[SAMPLE_ROWS.start : SAMPLE_ROWS.stop].tobytes()
+
     def samples(self) -> list[Sample]:
         """Return the newest sample of the state hash at each level, for the transport's pings.
 

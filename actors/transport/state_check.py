@@ -49,6 +49,7 @@ class StateCheck:
         self._grace_seconds = GRACE_PINGS * PING_HEARTBEATS * timing.unit_ms / 1000
         self._comparison = StateComparison(own_id, self._grace_seconds)
         self._reports: dict[int, bytes] = {}
+        self._fingerprint = b""
         self._named: set[int] = set()
         self._has_alarm = False
         self._next_alarm = 0.0
@@ -60,7 +61,10 @@ class StateCheck:
 
     def exchange(self, reports: Mapping[int, bytes], now: float) -> bytes:
         """Take each peer's latest report, and return this member's."""
-        own = b"".join(_SAMPLE.pack(*sample) for sample in self._applier.samples())
+        own = self._reports.get(self._own_id, b"")
+        if (fingerprint := self._applier.samples_fingerprint()) != self._fingerprint:
+            self._fingerprint = fingerprint
+            own = b"".join(_SAMPLE.pack(*sample) for sample in self._applier.samples())
         reports = {**reports, self._own_id: own}
         for member, report in reports.items():
             if report != self._reports.get(member):

@@ -34,7 +34,7 @@ class SimStore(MemoryStore):
         self.on_commit: Callable[[str], None] = lambda operation: None
         self._written: list[HistoryRow] = []
         # Simulated clients have no leases, users or v2 keys.
-        self.row_sum = SimpleNamespace(is_kept=False, value=lambda note_progress: 0)
+        self.row_sum = SimpleNamespace(value=lambda note_progress: 0)
 
     @property
     def committed(self) -> _Data:

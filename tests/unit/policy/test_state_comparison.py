@@ -8,6 +8,7 @@ import pytest
 
 from trouped.policy.state_comparison import (
     SAMPLE_INTERVAL,
+    SAMPLE_STEP,
     Sample,
     StateComparison,
     Verdict,
@@ -99,7 +100,7 @@ def test_a_repaired_member_is_not_blamed_for_older_samples() -> None:
     assert not comparison.differences
 
 
-@pytest.mark.parametrize("entries_per_second", [1, 7, 40, 300, 2000, 20_000])
+@pytest.mark.parametrize("entries_per_second", [1, 7, 15, 40, 300, 2000, 20_000])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_difference_is_found_soon_at_any_write_rate(entries_per_second: int, seed: int) -> None:
     """Each member commits about every 30 ms, and reports twice a second. Member 0 is wrong."""
@@ -111,9 +112,11 @@ def test_a_difference_is_found_soon_at_any_write_rate(entries_per_second: int, s
         for member in range(3):
             if chance.random() < 0.3:
                 for index in range(applied[member] + 1, committed + 1):
-                    if index % SAMPLE_INTERVAL == 0 or index == committed:
+                    if index % (SAMPLE_STEP if index == committed else SAMPLE_INTERVAL) == 0:
                         samples[member][level(index)] = Sample(index, index + (member == 0))
                 applied[member] = committed
+            if step % 20 == phases[member] % 20 and (index := applied[member]) > first:
+                samples[member][level(index)] = Sample(index, index + (member == 0))
             if step % 50 == phases[member]:
                 comparison.record(member, samples[member].values(), now)
 
