@@ -111,14 +111,20 @@ def _decode(kind: type, data: bytes) -> Any:
 
 def _edit(choices: Choices, message: Any) -> Any:
     """Return what the receiver decodes after an edit, or None if it refuses the message."""
-    *outer, inner = msgpack.unpackb(_encode(message))
+    outer = msgpack.unpackb(_encode(message))
+    origin = [] if type(message) is JoinRequest else [outer.pop()]
+    inner = outer.pop()
     if choices.one_in(3):
         outer = edited(choices, outer)
+    elif origin and choices.one_in(8):
+        origin = edited(choices, origin)
     else:
         fields = edited(choices, msgpack.unpackb(inner))
         inner = msgpack.packb(fields[: choices.pick((None, None, 4, 5))])  # as of release 0.3
     try:
-        message = _decode(type(message), choices.damaged(msgpack.packb([*outer, inner]), 16))
+        message = _decode(
+            type(message), choices.damaged(msgpack.packb([*outer, inner, *origin]), 16)
+        )
     except ValueError:
         return None
     if len(data := _encode(message)) < codec.REQUEST_BYTES_MAX:  # escaping lengthens a URL

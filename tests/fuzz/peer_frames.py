@@ -30,7 +30,8 @@ from trouped.actors.snapshotter import peer_messages
 from trouped.actors.snapshotter.receiver import SnapshotReceiver
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
-from trouped.storage.db.database import generation
+from trouped.storage.db.database import PAGE_BYTES, generation
+from trouped.storage.fs.checksum_vfs import CHECKSUM_BYTES
 from trouped.storage.fs.files import OsFiles
 from trouped.transport.peers import address
 from trouped.transport.peers import frame as wire
@@ -223,7 +224,13 @@ def _snapshot(choices: Choices, folder: Path) -> None:
             while receiver.tick(0.0) == 0.0:
                 pass
     if delivered:
-        assert content in [path.read_bytes() for path in directory.iterdir()]
+        assert _page_data(content) in [_page_data(one.read_bytes()) for one in directory.iterdir()]
+
+
+def _page_data(content: bytes) -> list[bytes]:
+    """Return a database's pages without their checksums, which the receiver updates."""
+    starts = range(0, len(content), PAGE_BYTES)
+    return [content[start : start + PAGE_BYTES - CHECKSUM_BYTES] for start in starts]
 
 
 def run(choices: Choices, folder: Path) -> None:

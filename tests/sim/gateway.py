@@ -5,11 +5,12 @@ The glue between them is a minimal copy of that in actors/gateway/actor.py.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 import msgpack
 
-from tests.sim.database import SimReader, View
+from tests.sim.database import SimReader, SimStore, View
 from tests.sim.translate import range_request, to_message
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.reads import Reads
@@ -17,8 +18,13 @@ from trouped.actors.gateway.session import OPENING_SECONDS
 from trouped.actors.messages import Applied, LeaderIs, Propose, ReadIndex, ReadStates
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
+from trouped.kv.apply import apply_delete_range, apply_put
 from trouped.kv.batch import Op
 from trouped.kv.range import range_response
+from trouped.kv.response_size import SizeBudget
+from trouped.kv.store import Deferred
+from trouped.kv.txn import apply_txn
+from trouped.kv.writer import HistoryWriter
 from trouped.scenario.checker.model import Delete, Put, Range, Txn
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.local.streams import Welcome
@@ -28,6 +34,11 @@ if TYPE_CHECKING:
     from tests.sim.process import Process
 
 OPS = {Put: Op.PUT, Delete: Op.DELETE_RANGE, Txn: Op.TXN}
+APPLY = {
+    Op.PUT: apply_put,
+    Op.DELETE_RANGE: apply_delete_range,
+    Op.TXN: partial(apply_txn, compact=-1),
+}
 SLOT = 0
 
 
@@ -45,6 +56,7 @@ class SimGateway:
         self._reader = SimReader(self._member.database)
         timeout = 5.0 + 2 * self._member.config["election_timeout_ms"] / 1000
         self._proposals = Proposals(self._session, self._send, _deliver, timeout=timeout)
+        self._proposals.deliver_deferred = self._deliver_deferred
         self._reads = Reads(cast("Any", self._reader), self._ask, timeout, started=self._world.now)
         self._next_opening = 0.0
         self._asked = 0
@@ -98,6 +110,19 @@ class SimGateway:
             view.store, range_request(call.request), view.revision, view.compact_revision
         )
         call.reply((view.revision, response.SerializeToString()))
+
+    def _deliver_deferred(self, op: int, data: bytes, call: Call, result: Deferred) -> None:
+        """Stand in for WriteScan, which needs SQLite: repeat the write on the state before it."""
+        self._world.point("response deferred")
+        after, before = result
+        store = SimStore(self._member.database.store.committed)
+        store.begin()
+        store.discard_after(before)
+        writer = HistoryWriter(store, 0)
+        writer.start(before)
+        revision, body = APPLY[op](writer, to_message(call.request), budget=SizeBudget(1 << 30))
+        assert revision == after
+        call.answered(revision, body)
 
     # --- messages ---------------------------------------------------------------------------------
 
