@@ -330,9 +330,6 @@ class Settings(Generic[U]):
     )
 
     flag = section("Maintenance")
-    state_hash_check: bool = flag(
-        "true", "Compare state hashes with the peers all the time, and stop if this member differs."
-    )
     corrupt_check_time_seconds: Duration = flag(
         "0s", "Interval between corruption checks (0: disabled)."
     )
@@ -379,6 +376,9 @@ class Settings(Generic[U]):
         "only failed processes.",
     )
     stuck_detection: bool = flag("true", "Restart actors that have stopped making progress.")
+    state_hash_check: bool = flag(
+        "true", "Compare state hashes with the peers all the time, and stop if this member differs."
+    )
     manage_space: bool = flag(
         "false",
         "Compact history as the database nears its quota, return free pages to the disk, and "
