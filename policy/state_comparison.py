@@ -8,6 +8,8 @@ Members that have applied the same entries must have the same state. Each member
 3. A member that differs from a voter is *disputed* unless a majority confirms it within a grace
    period. Either side may be wrong then.
 4. A higher index overrules a lower one, because a snapshot may have repaired the member.
+5. A snapshot copies its sender's faults. Its receiver therefore counts towards a majority only
+   after a majority without it, or all voters together, have confirmed its hash.
 
 Members commit in batches of their own, and report at different moments. To have indexes in common,
 all end a transaction at every multiple of SAMPLE_INTERVAL, and keep one sample per `level`. A
@@ -73,12 +75,21 @@ class StateComparison:
         """The peers that differed from this member at that index."""
         self._hashes: dict[int, dict[int, int]] = {}  # by index and member; the latest report last
         self._judged: dict[int, int] = {}  # each member's highest index that had a majority
+        self._is_copy: dict[int, bool] = {}
 
-    def record(self, member: int, samples: Iterable[Sample], now: float) -> None:
-        """Take samples of a peer, or of this member."""
+    @property
+    def confirmed_index(self) -> int:
+        """The highest index at which this member was found to be right; 0 if it is outvoted."""
+        return 0 if self._own_id in self.outvoted else self._judged.get(self._own_id, 0)
+
+    def record(
+        self, member: int, samples: Iterable[Sample], now: float, *, is_copy: bool = False
+    ) -> None:
+        """Take samples of a peer, or of this member. `is_copy` marks an unconfirmed snapshot."""
+        was_copy, self._is_copy[member] = self._is_copy.get(member), is_copy
         for index, value in samples:
             hashes = self._hashes[index] = self._hashes.pop(index, {})
-            if hashes.get(member) != value:
+            if hashes.get(member) != value or was_copy:
                 hashes[member] = value
                 self._judge(index, hashes)
                 self._compare(index, hashes, now)
@@ -105,9 +116,15 @@ class StateComparison:
             if peer in self.voters and peer not in self.outvoted and difference.first_index > judged
         ]
 
+    def _right_hash(self, hashes: dict[int, int]) -> int | None:
+        if len(distinct := {hashes.get(voter) for voter in self.voters}) == 1:
+            return distinct.pop()
+        witnesses = [one for one in hashes if one in self.voters and not self._is_copy[one]]
+        votes = Counter(hashes[witness] for witness in witnesses)
+        return next((one for one, count in votes.items() if 2 * count > len(self.voters)), None)
+
     def _judge(self, index: int, hashes: dict[int, int]) -> None:
-        votes = Counter(value for member, value in hashes.items() if member in self.voters)
-        right = next((one for one, count in votes.items() if 2 * count > len(self.voters)), None)
+        right = self._right_hash(hashes)
         if right is None:
             return
         for member, value in hashes.items():

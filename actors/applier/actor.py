@@ -31,6 +31,7 @@ from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.free_memory import KEPT_AT_REST_BYTES, FreeMemory
+from trouped.actors.shared import copy_marker
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.kv.cluster import decode_member_change
@@ -364,6 +365,8 @@ class Applier(Actor):
         """Open a received snapshot and make it the current database. Waits on a full disk."""
 
         def switch() -> SqliteStore:
+            if self._checks_state:
+                copy_marker.mark_copied(self.context.data_dir, index)
             connection = open_installed(self._directory, term, index)
             set_current(self._directory, snapshot_name(term, index))
             return self._store_class(connection)

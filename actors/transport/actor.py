@@ -454,7 +454,9 @@ class Transport(Actor):
             self._peers.answer_join = self._joins.answer
             if config.state_hash_check:
                 propose = partial(self.send, "raft-node")
-                self._state_check = StateCheck(member_id, self.shm, self._timing, propose, self.log)
+                self._state_check = StateCheck(
+                    member_id, data_dir, self.shm, self._timing, propose, self.log
+                )
 
     def _settings(
         self, member_id: int, cluster_id: int, descriptors: tuple[int, ...]

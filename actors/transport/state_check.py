@@ -2,17 +2,18 @@
 
 The applier publishes samples of its state hash in shared memory, and policy/state_comparison.py
 judges them. An outvoted member stops for good. A disputed one raises the CORRUPT alarm, which stops
-writes, and has its gateways refuse reads. A member in doubt delays reads. It sends no snapshots,
-because a copy of its data would count as a second witness.
+writes, and has its gateways refuse reads. A member in doubt delays reads, and sends no snapshots.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
 from struct import Struct
 from typing import Any, Final
 
 from trouped.actors.messages import Propose
+from trouped.actors.shared import copy_marker
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.transport_state import TransportStateWriter
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType
@@ -28,6 +29,8 @@ GRACE_PINGS: Final = 4
 UNKNOWN_MEMBER: Final = 0
 """As in etcd, the member of a CORRUPT alarm that can blame no member in particular."""
 _SAMPLE: Final = Struct("<QI")
+_COPY: Final = 1 << 63
+"""Set in the indexes of a report if the member's state comes from an unconfirmed snapshot."""
 
 
 class StateCheck:
@@ -36,12 +39,16 @@ class StateCheck:
     def __init__(
         self,
         own_id: int,
+        data_dir: Path,
         shm: SharedTable,
         timing: Timing,
         propose: Callable[[Propose], object],
         log: Logger,
     ) -> None:
         self._own_id = own_id
+        self._data_dir = data_dir
+        self._generation: int | None = None
+        self._copied_at = 0
         self._applier = ApplierState(shm)
         self._shared = TransportStateWriter(shm)
         self._propose = propose
@@ -62,15 +69,27 @@ class StateCheck:
     def exchange(self, reports: Mapping[int, bytes], now: float) -> bytes:
         """Take each peer's latest report, and return this member's."""
         own = self._reports.get(self._own_id, b"")
+        if 0 < self._copied_at <= self._comparison.confirmed_index:
+            copy_marker.confirm(self._data_dir, self._copied_at)
+            self._copied_at, self._fingerprint = 0, b""
         if (fingerprint := self._applier.samples_fingerprint()) != self._fingerprint:
             self._fingerprint = fingerprint
-            own = b"".join(_SAMPLE.pack(*sample) for sample in self._applier.samples())
+            own = self._own_report()
         reports = {**reports, self._own_id: own}
         for member, report in reports.items():
             if report != self._reports.get(member):
-                self._comparison.record(member, _decode(report), now)
+                samples, is_copy = _decode(report)
+                self._comparison.record(member, samples, now, is_copy=is_copy)
         self._reports = reports
         return own
+
+    def _own_report(self) -> bytes:
+        samples = self._applier.samples()  # first, so that none is newer than the generation
+        if (generation := self._applier.generation) != self._generation:
+            self._generation = generation
+            self._copied_at = copy_marker.copied_at(self._data_dir)
+        flag = _COPY if self._copied_at else 0
+        return b"".join(_SAMPLE.pack(index | flag, value) for index, value in samples)
 
     @property
     def is_outvoted(self) -> bool:
@@ -128,5 +147,8 @@ class StateCheck:
         }
 
 
-def _decode(report: bytes) -> list[Sample]:
-    return [Sample(index, value) for index, value in _SAMPLE.iter_unpack(report) if index]
+def _decode(report: bytes) -> tuple[list[Sample], bool]:
+    """Return a report's samples, and whether its sender is a copy or has no samples yet."""
+    pairs = [(index, value) for index, value in _SAMPLE.iter_unpack(report) if index]
+    samples = [Sample(index & ~_COPY, value) for index, value in pairs]
+    return samples, all(index & _COPY for index, _ in pairs)

@@ -48,6 +48,7 @@ from trouped.actors.raft_node import log as raft_log
 from trouped.actors.raft_node.batching import reads
 from trouped.actors.runtime import boottime
 from trouped.actors.runtime.base import Actor
+from trouped.actors.shared import copy_marker
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.kv import machine
@@ -488,6 +489,11 @@ def context_of(process: Process, config: dict[str, Any]) -> SimpleNamespace:
     )
 
 
+def _confirm_copy(data_dir: Path, index: int) -> None:
+    member = MACHINE.process.member
+    member.copy_markers = {marked for marked in member.copy_markers if marked > index}
+
+
 def _origin_source() -> random.Random:
     """Return randomness that leaves the world's alone, so that saved seeds keep their faults."""
     return random.Random(f"{MACHINE.process.member} {MACHINE.process.world.now}")
@@ -570,6 +576,9 @@ def installed() -> Iterator[None]:
         (raft_node, "recover", lambda context, log, at: MACHINE.process.member.recover(at)),
         (recovery, "mark", lambda data_dir, marker: None),
         (origin_keeper, "write_origin", lambda _, one: MACHINE.process.member.write_origin(one)),
+        (copy_marker, "mark_copied", lambda _, at: MACHINE.process.member.copy_markers.add(at)),
+        (copy_marker, "copied_at", lambda _: max(MACHINE.process.member.copy_markers, default=0)),
+        (copy_marker, "confirm", _confirm_copy),
         (origin_file, "random", SimpleNamespace(SystemRandom=_origin_source)),
         (admission, "LEAVE_SECONDS", inf),  # a removed member stays and disrupts
         (PeerStatus, "longest_active", lambda _, members: min(members, default=0)),

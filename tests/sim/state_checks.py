@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from tests.sim.process import NullLog
@@ -48,7 +49,7 @@ class StateChecks:
         key = member, member.processes["transport"].incarnation
         if key not in self._transports:
             propose = member.processes["raft-node"].deliver
-            check = StateCheck(member.id, member.shm, Timing(), propose, NullLog())
+            check = StateCheck(member.id, Path("/sim"), member.shm, Timing(), propose, NullLog())
             self._transports[key] = _Transport(check)
         return self._transports[key]
 

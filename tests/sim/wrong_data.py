@@ -48,6 +48,10 @@ def _is_disputed(member: Member) -> bool:
     return bool(member.shm.word("transport", TransportState.disputed))
 
 
+class NeedsRecoveryError(Exception):
+    """Snapshots have spread the wrong data so far that only a forced recovery can help."""
+
+
 class MiscalculatingApplier(Applier):
     """Writes WRONG_KEY with the next change, if its member is to miscalculate."""
 
@@ -127,10 +131,13 @@ class WrongData(Replacing):
         fault = chance.choice((self._miscalculate, self._miscalculate, self._damage))
         self.world.after(chance.uniform(1.0, 5.0), fault)
         Prober(self, 0).start()
-        return super().run()
+        try:
+            return super().run()
+        except NeedsRecoveryError:
+            return self.report()
 
     def doubted(self, member: Member) -> None:
-        require(self.victim.miscalculates, f"false alarm: {member} doubts its state")
+        require(bool(self.world.faults["wrong result"]), f"false alarm: {member} doubts its state")
 
     def agreed(self) -> bool:
         """Also require that the wrong data is gone. An operator then disarms the alarm."""
@@ -150,12 +157,20 @@ class WrongData(Replacing):
             leader.processes["raft-node"].deliver(Propose(0, 0, 1, batch))
         return not alarms
 
+    def _last_calls(self) -> None:
+        self.victim.miscalculates = False  # no time would be left to notice
+        super()._last_calls()
+
     def _judge(self) -> None:
         self.members = {id_: one for id_, one in self.members.items() if not one.is_wiped}
         super()._judge()
 
     def _settle_dispute(self, wrong: list[Host]) -> None:
         """Do as the manual says when the deciding member would first need a snapshot."""
+        if 2 * len(wrong) >= len(self.hosts):
+            require(all(_is_disputed(host.member) for host in wrong), "a wrong copy serves")
+            self.world.point("wrong copies disputed")
+            raise NeedsRecoveryError
         self.world.point("dispute settled by the operator")
         for host in wrong:
             self.wipe(host)

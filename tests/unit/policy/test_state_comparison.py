@@ -19,7 +19,10 @@ GRACE = 2.0
 
 
 def compared(hashes: str, voters: range | None = None) -> StateComparison:
-    """Return member 0's comparison at index 8. Each letter is a member's hash, and `-` silence."""
+    """Return member 0's comparison at index 8. Each letter is a member's hash, and `-` silence.
+
+    A capital letter is the same hash, from an unconfirmed snapshot.
+    """
     comparison = StateComparison(0, GRACE)
     comparison.voters = frozenset(voters or range(len(hashes)))
     report(comparison, 8, hashes)
@@ -29,7 +32,9 @@ def compared(hashes: str, voters: range | None = None) -> StateComparison:
 def report(comparison: StateComparison, index: int, hashes: str, now: float = 0.0) -> None:
     for member, letter in enumerate(hashes):
         if letter != "-":
-            comparison.record(member, [Sample(index, ord(letter))], now)
+            comparison.record(
+                member, [Sample(index, ord(letter.lower()))], now, is_copy=letter.isupper()
+            )
 
 
 @pytest.mark.parametrize(
@@ -46,6 +51,9 @@ def report(comparison: StateComparison, index: int, hashes: str, now: float = 0.
         ("abc", Verdict.DISPUTED, []),
         ("aabb", Verdict.DISPUTED, []),
         ("abb--", Verdict.DISPUTED, []),
+        ("abB", Verdict.DISPUTED, []),
+        ("aAb", Verdict.DISPUTED, []),
+        ("Abb", Verdict.OUTVOTED, [0]),
         ("aabbb", Verdict.OUTVOTED, [0, 1]),
     ],
 )
@@ -53,6 +61,20 @@ def test_only_a_majority_of_all_voters_decides(hashes, verdict, outvoted) -> Non
     comparison = compared(hashes)
 
     assert (comparison.verdict(GRACE), sorted(comparison.outvoted)) == (verdict, outvoted)
+
+
+@pytest.mark.parametrize(
+    ("hashes", "index"), [("Aa-", 0), ("Abb", 0), ("Aaa", 8), ("AAa", 8), ("Aaaa-", 8)]
+)
+def test_a_copy_is_confirmed_by_a_majority_without_it_or_by_all(hashes, index) -> None:
+    assert compared(hashes).confirmed_index == index
+
+
+def test_a_copy_counts_once_it_is_confirmed() -> None:
+    comparison = compared("abB")
+    report(comparison, 8, "--b")
+
+    assert comparison.verdict(0) is Verdict.OUTVOTED
 
 
 def test_learners_are_judged_but_have_no_vote() -> None:
