@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from trouped.raft.varint import varint
+from trouped.base.varint import varint
 
 _BYTES: Final = [bytes((value,)) for value in range(0x100)]
 

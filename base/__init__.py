@@ -1,1 +1,1 @@
-"""Code that every other layer may import: record classes, actor settings and secret redaction."""
+"""Code that every other layer may import: record classes, settings, varints and safe text."""

@@ -15,9 +15,10 @@ from difflib import get_close_matches
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 
+from trouped.base.start_error import StartError
 from trouped.cli.pflag import Option, OptionError, describe, read_options
 from trouped.cli.proxy_flags import GATEWAY, GRPC_PROXY, NOT_BUILT
-from trouped.supervisor.config.errors import HelpRequested, StartError
+from trouped.supervisor.config.errors import HelpRequested
 
 
 class Command(NamedTuple):

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from trouped.base.varint import varint
 from trouped.kv.store import KV
-from trouped.raft.varint import varint
 
 NUMBERS_KEPT: Final = 8192
 """The most encoded numbers that are kept for one field."""

@@ -17,9 +17,9 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import Final, Protocol
 
+from trouped.base.varint import varint
 from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.kv.store import SUB_BITS, HistoryRow
-from trouped.raft.varint import varint
 
 PREV_KV: Final = 1
 NO_PUT: Final = 2

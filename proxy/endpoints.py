@@ -6,11 +6,11 @@ import socket
 from contextlib import closing
 from typing import Final
 
+from trouped.base.start_error import StartError
+from trouped.daemon.log_sink import LogSink
 from trouped.net.dial_errors import dial_error
+from trouped.net.srv_records import Lookup, SrvRecord, client_records, lookup_srv
 from trouped.net.urls import split_host_port
-from trouped.supervisor.bootstrap.srv_records import Lookup, SrvRecord, client_records, lookup_srv
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.sink import LogSink
 
 DIAL_SECONDS: Final = 5.0
 

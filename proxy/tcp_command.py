@@ -12,16 +12,16 @@ from typing import Any, Final
 
 import uvloop
 
+from trouped.daemon.limits import raise_descriptor_limit
+from trouped.daemon.log_sink import LogSink
+from trouped.daemon.sd_notify import READY, notify_init_daemon
 from trouped.net.go_syntax import MINUTE, SECOND, quote
+from trouped.net.listen import bind_urls
+from trouped.net.srv_records import SrvRecord
 from trouped.net.urls import Url, split_host_port
 from trouped.proxy.endpoints import addresses_of, discover
 from trouped.proxy.errors import contain_exceptions
 from trouped.proxy.tcp_proxy import TcpProxy
-from trouped.supervisor.bootstrap.srv_records import SrvRecord
-from trouped.supervisor.logs.sink import LogSink
-from trouped.supervisor.spawn.child import raise_descriptor_limit
-from trouped.supervisor.startup.listen import bind_urls
-from trouped.supervisor.startup.sd_notify import READY, notify_init_daemon
 
 RETRY_WITHOUT_DELAY: Final = 5 * MINUTE
 """The retry delay that is used if --retry-delay is 0."""

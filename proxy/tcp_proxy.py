@@ -19,8 +19,8 @@ from typing import Final, cast
 
 from trouped.net.dial_errors import dial_error
 from trouped.net.go_syntax import SECOND, format_duration
+from trouped.net.srv_records import SrvRecord
 from trouped.net.tcp_keepalive import keep_alive
-from trouped.supervisor.bootstrap.srv_records import SrvRecord
 
 ACCEPT_PAUSE: Final = 0.1  # after accept() failed for lack of file descriptors
 DIAL_TIMEOUT: Final = 10.0  # includes the DNS lookup; the kernel would try for two minutes

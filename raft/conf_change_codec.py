@@ -12,8 +12,8 @@ from enum import IntEnum
 from typing import TypeAlias
 
 from trouped.base.records import message
+from trouped.base.varint import varint
 from trouped.raft.state import EntryType
-from trouped.raft.varint import varint
 
 
 class ConfChangeDecodeError(ValueError):

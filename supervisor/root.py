@@ -34,13 +34,14 @@ from trouped.actors.peering.admission import REMOVED_EXIT_CODE
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
+from trouped.daemon.log_sink import LogSink
+from trouped.net.listen import stop_listening
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE
 from trouped.supervisor.faults.injection import SupervisorFaults
 from trouped.supervisor.load_history import LoadHistory
 from trouped.supervisor.logs.crash_record import ExitRecord, describe_decision
 from trouped.supervisor.logs.crash_report import CrashReporter
-from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.logs.tracebacks import TRACE_SIGNAL
 from trouped.supervisor.oom_kills import OomKill, OomKills
 from trouped.supervisor.root_inbox import (
@@ -54,7 +55,6 @@ from trouped.supervisor.runnable_time import RunnableClock
 from trouped.supervisor.spawn import quick_imports
 from trouped.supervisor.spawn.zygote_client import ZygoteClient
 from trouped.supervisor.spec import ChildSpec
-from trouped.supervisor.startup.listen import stop_listening
 from trouped.supervisor.startup.sd_notify import InitDaemon
 from trouped.supervisor.strategy import Escalate, History, Restart, child_ended, next_backoff
 from trouped.supervisor.tree import MESSAGE_NAMES

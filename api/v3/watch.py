@@ -27,6 +27,7 @@ from google.protobuf.message import DecodeError
 
 from trouped.api.backend import Backend, View
 from trouped.base.records import slotted
+from trouped.base.varint import varint
 from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from trouped.kv.auth.state import NOBODY
 from trouped.kv.errors import (
@@ -53,7 +54,6 @@ from trouped.net.containment import guarded
 from trouped.net.grpc.call import PREFIX
 from trouped.net.grpc.connection import Call
 from trouped.net.grpc.frames import MALFORMED_MESSAGE
-from trouped.raft.varint import varint
 
 INVALID_ID: Final = -1
 HELD_BYTES_MAX: Final = 8 << 20

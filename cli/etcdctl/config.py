@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from trouped.base.start_error import StartError
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.errors import CommandError, UsageError
 from trouped.cli.output import warn
@@ -21,7 +22,6 @@ from trouped.net.client.config import (
 )
 from trouped.net.go_syntax import SECOND, quote
 from trouped.net.tls.certificates import CertificateError, make_client_context
-from trouped.supervisor.config.errors import StartError
 
 DEFAULT_PORT: Final = 2379
 REQUEST_BYTES_MAX: Final = 2 * 1024 * 1024
@@ -85,7 +85,7 @@ def parse_endpoint(text: str, *, prefers_tls: bool) -> Endpoint:
 
 
 def _discovered(flags: dict[str, Any]) -> list[str]:
-    from trouped.supervisor.bootstrap.srv_records import client_records
+    from trouped.net.srv_records import client_records
 
     try:
         records = client_records(flags["discovery-srv"], flags["discovery-srv-name"])

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from trouped.base.start_error import StartError
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.privileges import become_data_owner
+from trouped.daemon.log_sink import LogSink
 from trouped.net.go_syntax import SECOND
 from trouped.storage.db.database import DatabaseError, exists
 from trouped.storage.fs.factory import default_files
 from trouped.storage.integrity.opening import prepare_database
 from trouped.storage.maintenance.vacuum import FAILURES
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup.data_directory import (
     check_data_dir,
     lock_data_dir,

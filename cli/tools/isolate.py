@@ -17,9 +17,10 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 from trouped.base.redaction import printable_lines
+from trouped.base.start_error import StartError
 from trouped.cli.command import Arguments
 from trouped.cli.privileges import become_data_owner
-from trouped.supervisor.config.errors import ConfigError, StartError
+from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.isolate.isolated_actor import (
     ExpectationError,
     IsolatedActor,

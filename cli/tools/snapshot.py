@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
+from trouped.base.start_error import StartError
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.errors import UsageError, failing_on
 from trouped.kv.identity import cluster_id
@@ -28,7 +29,6 @@ from trouped.storage.bolt.status import Status, status_of
 from trouped.storage.bolt.unfinished import CANCELLED, unfinished_restore
 from trouped.storage.db.database import DatabaseError
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError
-from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.resolver import resolve_host
 from trouped.supervisor.config.url_compare import difference
 from trouped.supervisor.startup.byte_sizes import format_bytes

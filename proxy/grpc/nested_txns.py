@@ -15,8 +15,8 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
 
+from trouped.base.varint import varint
 from trouped.etcdpb.rpc_pb2 import ResponseOp, TxnResponse
-from trouped.raft.varint import varint
 
 OUTER_TXNS_MAX: Final = 3
 """The most outer txns that are split into raw fields when a response is too deep to parse.

@@ -19,6 +19,10 @@ from typing import Any, Final
 
 import uvloop
 
+from trouped.base.start_error import StartError
+from trouped.daemon.limits import raise_descriptor_limit
+from trouped.daemon.log_sink import LogSink
+from trouped.daemon.sd_notify import READY, notify_init_daemon
 from trouped.etcdpb.rpc_pb2 import Member, MemberListResponse
 from trouped.net.client.config import ClientConfig, Endpoint
 from trouped.net.client.upstream import Upstream
@@ -27,6 +31,7 @@ from trouped.net.grpc.connection import Call, Method
 from trouped.net.grpc.router import Handler, method_of
 from trouped.net.grpc.rpcs import RPCS
 from trouped.net.http.http2 import NEVER, Limits
+from trouped.net.listen import bind_urls
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.net.tls.certificates import (
     VERSIONS,
@@ -46,11 +51,6 @@ from trouped.proxy.grpc.http import HttpEndpoints
 from trouped.proxy.grpc.keepalive import Renewals
 from trouped.proxy.grpc.namespace import Namespace
 from trouped.proxy.grpc.watches import Watches
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.sink import LogSink
-from trouped.supervisor.spawn.child import raise_descriptor_limit
-from trouped.supervisor.startup.listen import bind_urls
-from trouped.supervisor.startup.sd_notify import READY, notify_init_daemon
 
 REQUEST_BYTES_MAX: Final = 4 * 1024 * 1024
 """The largest request accepted from a client; grpc-go's default."""

@@ -24,6 +24,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
+from trouped.base.varint import varint
 from trouped.etcdpb.rpc_pb2 import (
     ResponseHeader,
     WatchCancelRequest,
@@ -37,7 +38,6 @@ from trouped.net.client.upstream import Upstream
 from trouped.net.grpc.call import Call
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
 from trouped.net.grpc.rpcs import RPCS
-from trouped.raft.varint import varint
 
 WHOLE_STREAM: Final = -1
 RETRY_SECONDS: Final = 0.1

@@ -28,11 +28,11 @@ from zlib import crc32
 
 import apsw
 
+from trouped.base.varint import varint
 from trouped.etcdpb.rpc_pb2 import RangeRequest
 from trouped.kv.errors import AUTH_OLD_REVISION, COMPACTED, EtcdError
 from trouped.kv.range import check_revision
 from trouped.kv.store import KV
-from trouped.raft.varint import varint
 from trouped.storage.db.database import DatabaseError, no_descriptor_left, open_reader
 from trouped.storage.db.queries import Queries
 from trouped.storage.read.piece_cache import PieceCache

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Iterator
 from functools import partial
 
+from trouped.base.varint import varint
 from trouped.etcdpb.rpc_pb2 import Compare, RangeResponse, ResponseHeader, TxnRequest, TxnResponse
 from trouped.kv.range import range_bounds
 from trouped.kv.txn import chosen_ranges, holds, holds_for_none
-from trouped.raft.varint import varint
 from trouped.storage.read.range_pieces import RangePieces
 from trouped.storage.read.scan import ScanPool, SlicedRead
 from trouped.storage.read.windows import RangeCursor, Source, list_kvs

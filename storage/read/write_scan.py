@@ -15,6 +15,7 @@ from itertools import chain
 from typing import Final, TypeAlias
 from weakref import proxy
 
+from trouped.base.varint import varint
 from trouped.etcdpb.rpc_pb2 import (
     DeleteRangeRequest,
     DeleteRangeResponse,
@@ -32,7 +33,6 @@ from trouped.kv.encoding import encode_kvs
 from trouped.kv.errors import ANSWERED_ALREADY, EtcdError
 from trouped.kv.range import add_kvs, range_bounds
 from trouped.kv.store import KV, Deferred
-from trouped.raft.varint import varint
 from trouped.storage.db.store import meta
 from trouped.storage.read.piece_cache import PieceCache
 from trouped.storage.read.range_counts import RangeCounts

@@ -28,14 +28,14 @@ from trouped.actors.compactor.hasher import Hasher
 from trouped.actors.peering.origin_file import read_origin
 from trouped.actors.raft_node.identity import identity
 from trouped.base.records import replaced
+from trouped.daemon.log_sink import LogSink
 from trouped.net.go_syntax import SECOND, format_duration
+from trouped.net.listen import BoundSocket
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
 from trouped.supervisor.bootstrap.join import SupervisorLogger, peer_settings
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
-from trouped.supervisor.logs.sink import LogSink
-from trouped.supervisor.startup.listen import BoundSocket
 from trouped.transport.peers.frame import pack_version
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.manager import PeerMember, Peers

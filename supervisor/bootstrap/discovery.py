@@ -17,6 +17,7 @@ from google.protobuf.message import Message
 
 from trouped.base.records import replaced
 from trouped.base.redaction import HIDDEN
+from trouped.daemon.log_sink import LogSink
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.identity import member_id
 from trouped.net.client.calls import M
@@ -27,7 +28,6 @@ from trouped.net.tls.certificates import CertificateError, make_client_context
 from trouped.net.urls import format_initial_cluster, parse_initial_cluster
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
-from trouped.supervisor.logs.sink import LogSink
 
 if TYPE_CHECKING:
     import ssl

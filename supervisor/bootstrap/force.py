@@ -14,15 +14,15 @@ from trouped.actors.peering.cluster_token import recorded_digest
 from trouped.actors.peering.origin_file import random_part, read_origin, write_origin
 from trouped.actors.peering.plaintext_fallback import is_marked
 from trouped.actors.raft_node.force_new_cluster import StoppedMember, stopped_member
+from trouped.base.start_error import StartError
+from trouped.daemon.log_sink import LogSink
+from trouped.net.listen import BoundSocket
 from trouped.policy.join.survey import Survey, Survivor, Verdict
 from trouped.policy.origin.identity import forked
 from trouped.storage.fs.failures import LostDataError
 from trouped.supervisor.bootstrap.join import SupervisorLogger, peer_settings
 from trouped.supervisor.bootstrap.managed import ROUND_SECONDS
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.sink import LogSink
-from trouped.supervisor.startup.listen import BoundSocket
 from trouped.supervisor.startup.remembered_flags import FORCE_WAS_SET
 from trouped.transport.peers.membership.join_channel import JoinChannel
 

@@ -27,13 +27,13 @@ from typing import Any, Final
 
 from trouped.actors.peering.joining import write_join_info
 from trouped.base.records import replaced
+from trouped.daemon.log_sink import LogSink
 from trouped.kv.identity import member_id
+from trouped.net.listen import BoundSocket
 from trouped.supervisor.bootstrap.existing_cluster import NO_PEER_ANSWERED, identify
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.resolver import retrying_resolver
-from trouped.supervisor.logs.sink import LogSink
-from trouped.supervisor.startup.listen import BoundSocket
 from trouped.supervisor.startup.run_directory import temporary_socket_directory
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.membership.announce import JoinInfo

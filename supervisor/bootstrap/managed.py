@@ -16,7 +16,10 @@ from typing import Final
 
 from trouped.actors.peering.joining import has_join_info, read_join_info, write_join_info
 from trouped.base.records import replaced
+from trouped.base.start_error import StartError
+from trouped.daemon.log_sink import LogSink
 from trouped.kv.identity import cluster_id
+from trouped.net.listen import BoundSocket
 from trouped.policy.join.joiner import Found, Founding, Joined, Joiner
 from trouped.policy.join.protocol import Obstacle, Step
 from trouped.policy.join.recognition import JoinFlags
@@ -25,9 +28,6 @@ from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
 from trouped.supervisor.bootstrap.join import SupervisorLogger, peer_settings
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.sink import LogSink
-from trouped.supervisor.startup.listen import BoundSocket
 from trouped.transport.peers.membership.announce import IDS, REPLY_URLS_MAX, JoinInfo
 from trouped.transport.peers.membership.join_channel import JoinChannel
 from trouped.transport.peers.membership.join_codec import fits_request, to_members, to_peer_members

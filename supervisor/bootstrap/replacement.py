@@ -14,6 +14,8 @@ from contextlib import closing
 from typing import Final
 
 from trouped.base.records import replaced
+from trouped.daemon.log_sink import LogSink
+from trouped.net.listen import BoundSocket
 from trouped.policy.join.joiner import Joiner
 from trouped.policy.join.protocol import Obstacle
 from trouped.policy.join.recognition import JoinFlags
@@ -24,8 +26,6 @@ from trouped.supervisor.bootstrap.join import SupervisorLogger, peer_settings
 from trouped.supervisor.bootstrap.managed import ROUND_SECONDS, found_or_join
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
-from trouped.supervisor.logs.sink import LogSink
-from trouped.supervisor.startup.listen import BoundSocket
 from trouped.supervisor.startup.set_aside import SetAside
 from trouped.transport.peers.membership.announce import IDS
 from trouped.transport.peers.membership.join_channel import JoinChannel

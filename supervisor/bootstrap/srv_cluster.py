@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from trouped.base.records import replaced
-from trouped.net.urls import parse_initial_cluster
-from trouped.supervisor.bootstrap.srv_records import (
+from trouped.net.srv_records import (
     Lookup,
     LookupFailedError,
     SrvRecord,
     lookup_srv,
     service_name,
 )
+from trouped.net.urls import parse_initial_cluster
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.url_compare import difference

@@ -1,4 +1,4 @@
-"""The exceptions that stop a member from starting."""
+"""The exceptions raised while the configuration is read."""
 
 from __future__ import annotations
 
@@ -49,25 +49,3 @@ class HelpRequested(Exception):  # noqa: N818 - a request, not an error
 
 class VersionRequested(Exception):  # noqa: N818 - a request, not an error
     """Raised for `--version`. The caller prints the text to stdout and exits with 0."""
-
-
-class StartError(Exception):
-    """The member cannot start because a resource (a port, directory or lock) is unavailable.
-
-    `msg` is the log message. For failures that etcd also has, it is the message that etcd uses.
-    `advice` tells the operator what to do.
-    """
-
-    def __init__(self, text: str, msg: str = "cannot start", *, advice: str = "") -> None:
-        super().__init__(text)
-        self.msg = msg
-        self.advice = advice
-
-    @classmethod
-    def as_etcd(cls, text: str) -> StartError:
-        """Create a startup error that is logged with the message "discovery failed".
-
-        etcd uses that message even for startup errors that have nothing to do with discovery, and
-        trouped matches it.
-        """
-        return cls(text, "discovery failed")

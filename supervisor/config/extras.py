@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from trouped.base.start_error import StartError
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.errors import StartError
 
 TRACING: Final = ("opentelemetry.sdk.trace", "opentelemetry.exporter.otlp.proto.grpc")
 """Modules that the extra `tracing` provides."""

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from trouped.base.start_error import StartError
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.errors import StartError
 from trouped.transport.peers.zeromq.curve import Keys, PeerKeyError
 
 

@@ -42,11 +42,11 @@ from trouped.actors.runtime.failpoints import (
     parse_terms,
 )
 from trouped.actors.runtime.faults import REFUSED, seconds_of
+from trouped.base.start_error import StartError
+from trouped.daemon.log_sink import LogSink
 from trouped.faults import audit
 from trouped.net.go_syntax import SECOND, parse_duration
 from trouped.net.urls import split_host_port
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.sink import LogSink
 from trouped.transport.local.fault_ledger import REPLACED, Entry, Ledger, LedgerError
 
 SECONDS_VARIABLE: Final = "TROUPED_FAILPOINT_SECONDS"

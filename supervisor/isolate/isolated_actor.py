@@ -26,18 +26,18 @@ from trouped.actors.json_form import to_json
 from trouped.actors.runtime.stub_actors import Heard, Neighbours
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.actors.wire import RETIRED
+from trouped.base.start_error import StartError
 from trouped.faults.injector import DISK, inject
+from trouped.net.listen import BoundSocket, bind_urls
 from trouped.observe.member_view import SHM_FILE, MemberView, exit_words
 from trouped.storage.fs.files import FAULT_VARIABLE
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.faults.injection import DISK_FILE, SupervisorFaults
 from trouped.supervisor.isolate.running import Running
 from trouped.supervisor.logs.tracebacks import take_trace
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.data_directory import lock_data_dir
-from trouped.supervisor.startup.listen import BoundSocket, bind_urls
 from trouped.supervisor.startup.member import actor_config, served_urls, write_info
 from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
 from trouped.supervisor.tree import children_of

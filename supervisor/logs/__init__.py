@@ -1,1 +1,1 @@
-"""The member's log output, its rotation, and crash reports."""
+"""The member's audit log output and crash reports."""

@@ -20,10 +20,10 @@ from pathlib import Path
 from typing import Final, cast
 
 from trouped.actors.metrics.layout import GatewayMetric
+from trouped.base.start_error import StartError
+from trouped.daemon.log_outlet import BUFFER_BYTES_MAX, Outlet
+from trouped.daemon.log_rotation import RotatingOutlet, Rotation
 from trouped.faults.audit import OPERATION
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.outlet import BUFFER_BYTES_MAX, Outlet
-from trouped.supervisor.logs.rotation import RotatingOutlet, Rotation
 from trouped.transport.local.log import Logger
 from trouped.transport.shm.table import Cell, SharedTable
 

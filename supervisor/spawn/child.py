@@ -15,13 +15,11 @@ import ctypes
 import gc
 import importlib
 import os
-import resource
 import signal
 import sys
 import time
 import traceback
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,9 +28,7 @@ import setproctitle
 from trouped.actors.runtime.faults import InjectedFaultError
 from trouped.base.actor_config import ActorConfig
 from trouped.base.redaction import redact_bytes
-from trouped.net.http.http2 import RESERVED_DESCRIPTORS
 from trouped.storage.fs.files import ACTOR_VARIABLE
-from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.logs.tracebacks import TraceFile
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
@@ -49,22 +45,6 @@ def become_subreaper() -> None:
     """Make this process adopt every descendant whose parent exits."""
     if _libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
-
-
-def raise_descriptor_limit() -> None:
-    """Raise the soft limit on file descriptors to the hard limit, as Go's runtime does.
-
-    Raises StartError with etcd's text if the limit is still too low.
-    """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(ValueError):  # fs.nr_open is below `hard`: keep the current limit
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-        soft = hard
-    if soft != resource.RLIM_INFINITY and soft <= RESERVED_DESCRIPTORS:
-        raise StartError(
-            f"file descriptor limit of etcd process is too low; please set higher: {soft} "
-            f"(recommended: more than {RESERVED_DESCRIPTORS})"
-        )
 
 
 def die_with(parent: int, between: int = 0) -> None:

@@ -28,9 +28,9 @@ from trouped.net.urls import is_ip, split_host_port
 from trouped.supervisor.config.errors import ConfigError
 
 if TYPE_CHECKING:
+    from trouped.daemon.log_sink import LogSink
     from trouped.net.urls import Url
     from trouped.supervisor.config.config import Config
-    from trouped.supervisor.logs.sink import LogSink
 
 HTTP2_CIPHERS: Final = {
     "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from trouped.base.start_error import StartError
+from trouped.daemon.log_sink import LogSink
 from trouped.policy.memory import needed_bytes
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.sink import LogSink
 
 IN_CONTAINER: Final = "TROUPED_IN_CONTAINER"
 """The environment variable that trouped's image sets."""

@@ -6,11 +6,11 @@ import time
 from pathlib import Path
 from typing import Any
 
+from trouped.base.start_error import StartError
+from trouped.daemon.log_sink import LogSink
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.storage.db.database import DatabaseError, exists
 from trouped.storage.maintenance.vacuum import FAILURES, sizes, vacuum_all
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup.byte_sizes import format_bytes
 
 

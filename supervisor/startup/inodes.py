@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from trouped.base.start_error import StartError
 from trouped.storage.fs.inodes import START_INODES, lacks_inodes
-from trouped.supervisor.config.errors import StartError
 
 
 def check_inodes(database: Path, raft_log: Path) -> None:

@@ -29,19 +29,19 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.page_address import page_url
 from trouped.base.redaction import HIDDEN, redact_arguments
+from trouped.daemon.log_sink import LogSink
 from trouped.kv.version import VERSION
 from trouped.net.go_syntax import SECOND, format_duration
+from trouped.net.listen import BoundSocket
 from trouped.net.urls import Url
 from trouped.storage.fs.files import FAULT_VARIABLE
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.usage import operating_system
 from trouped.supervisor.faults.injection import DISK_FILE
-from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.root import RootActor, SupervisorEnvironment
 from trouped.supervisor.spawn.child import become_subreaper
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.container import published_page_port
-from trouped.supervisor.startup.listen import BoundSocket
 from trouped.supervisor.tree import MESSAGE_NAMES, children_of
 from trouped.transport.local.log import Logger
 from trouped.transport.local.run_directory import AUDIT_SOCKET, INFO_FILE, KEY_FILE, SHM_FILE

@@ -5,12 +5,12 @@ from __future__ import annotations
 from contextlib import closing
 
 from trouped.actors.source.connection import credentials_problem
+from trouped.base.start_error import StartError
 from trouped.kv.errors import MIGRATION_HAS_DATA
 from trouped.kv.migration.state import NO_MIGRATION
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.errors import StartError
 
 
 def check_migration(config: Config) -> None:

@@ -23,8 +23,8 @@ from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.startup.client_tls import own_certificate, warn_about_certificates
 
 if TYPE_CHECKING:
+    from trouped.daemon.log_sink import LogSink
     from trouped.supervisor.config.config import Config
-    from trouped.supervisor.logs.sink import LogSink
 
 
 def with_peer_certificates(config: Config, sink: LogSink, *, initialized: bool) -> Config:

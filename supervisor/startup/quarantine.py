@@ -6,14 +6,14 @@ import os
 import sys
 from collections.abc import Mapping
 
+from trouped.base.start_error import StartError
+from trouped.daemon.log_sink import LogSink
 from trouped.storage.fs.checksum_vfs import can_checksum
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import DISK_ERRORS, UNUSABLE, is_damage
 from trouped.storage.fs.quarantine import Cause, Quarantine, recorded_quarantine
 from trouped.storage.integrity.opening import prepare_database
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup.set_aside import REPLACING
 
 

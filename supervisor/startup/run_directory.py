@@ -16,9 +16,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from trouped.base.start_error import StartError
 from trouped.storage.fs.inodes import START_INODES, lacks_inodes
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.errors import StartError
 from trouped.transport.local.address import PATH_BYTES_MAX
 from trouped.transport.local.run_directory import (
     POINTER,

@@ -1,19 +1,11 @@
-"""Notifies the init daemon through NOTIFY_SOCKET when the member is ready or stopping.
-
-See sd_notify(3). Each message is one datagram, and sending never blocks.
-"""
+"""Notifies the init daemon through NOTIFY_SOCKET when the member is ready or stopping."""
 
 from __future__ import annotations
 
-import socket
-from typing import Final
-
 from trouped.actors.shared.gateway_state import gateway_states
-from trouped.supervisor.logs.sink import LogSink
+from trouped.daemon.log_sink import LogSink
+from trouped.daemon.sd_notify import READY, STOPPING, notify_init_daemon
 from trouped.transport.shm.table import SharedTable
-
-READY: Final = "READY=1"
-STOPPING: Final = "STOPPING=1"
 
 
 class InitDaemon:
@@ -40,21 +32,3 @@ class InitDaemon:
         self._waits_for_ready = False
         if self._address:
             notify_init_daemon(self._address, STOPPING, self._sink)
-
-
-def notify_init_daemon(address: str, state: str, sink: LogSink) -> bool:
-    """Send a state such as READY=1 to the init daemon's socket at `address`.
-
-    Returns False if the socket's buffer is full, in which case the caller should retry.
-    """
-    path = "\0" + address[1:] if address.startswith("@") else address
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sender:
-        try:
-            sender.sendto(state.encode(), path)
-        except BlockingIOError:
-            return False
-        except OSError as error:
-            sink.log("error", "failed to notify init daemon", error=str(error))
-            return True
-    sink.log("info", "successfully notified init daemon", state=state)
-    return True

@@ -9,18 +9,20 @@ from typing import TYPE_CHECKING
 
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
 from trouped.base.records import replaced
+from trouped.base.start_error import StartError
+from trouped.daemon.limits import raise_descriptor_limit
+from trouped.daemon.log_sink import LogSink, fatal
 from trouped.net.go_syntax import SECOND, format_duration
+from trouped.net.listen import BoundSocket, bind_urls
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.storage.fs.quarantine import quarantine_for
 from trouped.supervisor.config.command_line import FlagValues
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.errors import ConfigError, StartError
+from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.extras import check_extras
 from trouped.supervisor.config.load import configured
 from trouped.supervisor.config.resolver import retrying_resolver
 from trouped.supervisor.config.validation import check_bootstrap
-from trouped.supervisor.logs.sink import LogSink, fatal
-from trouped.supervisor.spawn.child import raise_descriptor_limit
 from trouped.supervisor.startup.container import (
     published_page_port,
     refuse_root_password,
@@ -38,7 +40,6 @@ from trouped.supervisor.startup.data_directory import (
     wait_for_lock,
 )
 from trouped.supervisor.startup.inodes import check_inodes
-from trouped.supervisor.startup.listen import BoundSocket, bind_urls
 from trouped.supervisor.startup.member import serve
 from trouped.supervisor.startup.quarantine import (
     check_database,

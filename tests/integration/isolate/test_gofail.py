@@ -11,12 +11,12 @@ import pytest
 
 from tests.support.supervisor.toys import eventually
 from trouped.actors.runtime.failpoints import POINTS
+from trouped.base.start_error import StartError
+from trouped.daemon.log_sink import LogSink
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, MemberError, free_port
-from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.faults.gofail import Gofail
-from trouped.supervisor.logs.sink import LogSink
 
 pytestmark = pytest.mark.e2e
 

@@ -24,10 +24,10 @@ from trouped.actors.messages import (
     ReadStates,
 )
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.base.start_error import StartError
 from trouped.cli.troupectl import run
 from trouped.kv.batch import decode_batch
 from trouped.observe.member_view import ObserveError
-from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.isolate.isolated_actor import (
     ExpectationError,
     IsolatedActor,

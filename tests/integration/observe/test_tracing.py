@@ -16,11 +16,11 @@ import pytest
 from tests.support.actors.config import actor_config
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.tracing import MILLION, WAITING_MAX, Sampler, TraceExporter
+from trouped.base.start_error import StartError
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.config import extras
-from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.load import parse
 from trouped.transport.local.log import Logger
 

@@ -18,10 +18,10 @@ from tests.support.proxy.names import Names, unavailable
 from tests.support.proxy.process import ETCDCTL
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.srv_records import LookupFailedError, SrvRecord
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary, trouped_binary
 from trouped.supervisor.bootstrap.srv_cluster import cluster_from_dns
-from trouped.supervisor.bootstrap.srv_records import LookupFailedError, SrvRecord
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.load import parse

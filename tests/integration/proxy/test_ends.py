@@ -23,12 +23,12 @@ from trouped.etcdpb.rpc_pb2 import LeaseKeepAliveRequest
 from trouped.kv.errors import Code
 from trouped.net.client.config import Endpoint
 from trouped.net.grpc import client as grpc_client
+from trouped.net.srv_records import SrvRecord
 from trouped.proxy.grpc import keepalive
 from trouped.proxy.grpc.http import HttpEndpoints
 from trouped.proxy.grpc.keepalive import SharedStream
 from trouped.proxy.grpc.watch_upstream import Source
 from trouped.proxy.tcp_proxy import TcpProxy
-from trouped.supervisor.bootstrap.srv_records import SrvRecord
 
 
 class Client:

@@ -17,11 +17,11 @@ from tests.support.proxy.process import Proxy
 from tests.support.supervisor.toys import eventually
 from tests.support.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.srv_records import SrvRecord
 from trouped.proxy import tcp_proxy
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, free_port
-from trouped.supervisor.bootstrap.srv_records import SrvRecord
 
 
 @pytest.mark.e2e

@@ -14,10 +14,10 @@ import pytest
 from tests.support.member.etcdctl import Etcdctl
 from tests.support.proxy.process import ETCDCTL, Proxy
 from tests.support.supervisor.toys import eventually
+from trouped.net.srv_records import SrvRecord
 from trouped.proxy.tcp_proxy import Choice, Remote
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, free_port, trouped_binary
-from trouped.supervisor.bootstrap.srv_records import SrvRecord
 
 
 @pytest.fixture(scope="module")

@@ -11,8 +11,8 @@ import pytest
 
 from tests.support.proxy.names import Names, unavailable
 from tests.support.supervisor.toys import ROOT_OF_SOURCES
-from trouped.supervisor.bootstrap.srv_records import LookupFailedError, SrvRecord, client_records
-from trouped.supervisor.config.errors import StartError
+from trouped.base.start_error import StartError
+from trouped.net.srv_records import LookupFailedError, SrvRecord, client_records
 
 RECORDS = {
     "_etcd-client._tcp.example.test": ["5 0 2379 m3.example.test.", "0 0 2379 m1.example.test."],
@@ -20,11 +20,11 @@ RECORDS = {
     "m1.example.test": ["127.0.0.1"],
 }
 ASK = """
-from trouped.supervisor.bootstrap.srv_records import client_records
+from trouped.net.srv_records import client_records
 for url, record in client_records("example.test", {!r}): print(url, *record)
 """
 NOBODY = """
-from trouped.supervisor.bootstrap.srv_records import lookup_srv, LookupFailedError
+from trouped.net.srv_records import lookup_srv, LookupFailedError
 try: lookup_srv("etcd-client", "nobody.test")
 except LookupFailedError as error: print(error)
 """

@@ -8,8 +8,9 @@ import sys
 
 import pytest
 
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.spawn.child import ORPHAN_EXIT_CODE, raise_descriptor_limit
+from trouped.base.start_error import StartError
+from trouped.daemon.limits import raise_descriptor_limit
+from trouped.supervisor.spawn.child import ORPHAN_EXIT_CODE
 
 pytestmark = pytest.mark.e2e
 

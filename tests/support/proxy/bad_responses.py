@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trouped.raft.varint import varint
+from trouped.base.varint import varint
 
 
 def field(number: int, value: bytes) -> bytes:

@@ -16,7 +16,7 @@ from typing import Any
 
 import trouped.supervisor.spawn.pid1  # noqa: F401 - as a member does
 from tests.support.actors.config import actor_config
-from trouped.supervisor.logs.sink import LogSink
+from trouped.daemon.log_sink import LogSink
 from trouped.supervisor.root import RootActor, SupervisorEnvironment
 from trouped.supervisor.spawn.child import become_subreaper
 from trouped.supervisor.spec import ChildSpec

@@ -11,7 +11,7 @@ from trouped.actors.json_form import read_bytes, replayable
 from trouped.actors.messages import Propose
 from trouped.base.records import field_names
 from trouped.base.redaction import printable, redact_arguments, redact_bytes, redact_urls
-from trouped.supervisor.logs.sink import LogSink
+from trouped.daemon.log_sink import LogSink
 
 
 @pytest.mark.parametrize(

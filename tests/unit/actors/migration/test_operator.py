@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from trouped.base.start_error import StartError
 from trouped.cli.tools import follow
 from trouped.cli.troupectl import run
-from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.startup.migration import check_migration
 

@@ -12,6 +12,7 @@ from trouped.api.header import HeaderWriter
 from trouped.api.v3.cluster import ClusterService
 from trouped.api.v3.health import HealthService
 from trouped.api.v3.maintenance import OLD_MEMBERS, MaintenanceService
+from trouped.base.varint import varint
 from trouped.etcdpb.health_pb2 import HealthCheckRequest, HealthCheckResponse, HealthListResponse
 from trouped.etcdpb.rpc_pb2 import (
     AlarmRequest,
@@ -45,7 +46,6 @@ from trouped.kv.errors import (
 from trouped.kv.version import CLUSTER_VERSION, VERSION
 from trouped.net.grpc.connection import Method
 from trouped.net.grpc.router import build_router
-from trouped.raft.varint import varint
 
 SERVING, NOT_SERVING = HealthCheckResponse.SERVING, HealthCheckResponse.NOT_SERVING
 

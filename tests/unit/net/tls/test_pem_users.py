@@ -8,10 +8,10 @@ import pytest
 
 from tests.support.certificates import Authority, Pair
 from trouped.api.auth import jwt_tokens
+from trouped.base.start_error import StartError
 from trouped.cli import health
 from trouped.proxy import endpoints
 from trouped.proxy.grpc import server
-from trouped.supervisor.config.errors import StartError
 
 
 @pytest.fixture

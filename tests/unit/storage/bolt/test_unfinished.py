@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from trouped.base.start_error import StartError
 from trouped.storage.bolt.restore import NewCluster, restoring
-from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.startup.data_directory import check_data_dir
 
 FOUNDING = NewCluster("m1", {"m1": ("http://localhost:2380",)}, "token")

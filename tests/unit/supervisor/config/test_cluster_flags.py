@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
+from trouped.base.start_error import StartError
 from trouped.cli.troupectl import run as troupectl
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.errors import ConfigError, StartError
+from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.peer_keys import check_peer_keys
 from trouped.supervisor.config.validation import check_bootstrap

@@ -12,10 +12,10 @@ import pytest
 from tests.support.certificate_chains import chains
 from tests.support.certificates import Authority
 from tests.support.supervisor.client_tls import Sink
+from trouped.daemon.log_sink import LogSink
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.load import parse
-from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup.client_tls import with_certificates
 from trouped.supervisor.startup.member import own_certificate
 

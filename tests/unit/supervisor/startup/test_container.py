@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from trouped.base.start_error import StartError
+from trouped.daemon.log_sink import LogSink
 from trouped.supervisor.config.command_line import read_arguments
-from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.load import parse
-from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup import start
 from trouped.supervisor.startup.container import (
     IN_CONTAINER,

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from trouped.base.start_error import StartError
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.startup.data_directory import (
     check_data_dir,

@@ -10,10 +10,10 @@ import pytest
 from tests.support.certificates import Authority
 from tests.support.supervisor.client_tls import Sink
 from trouped.actors.peering.plaintext_fallback import is_marked
+from trouped.daemon.log_sink import LogSink
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.load import parse
-from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup.peer_tls import with_peer_certificates
 
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from trouped.actors.shared.gateway_state import GatewayState
+from trouped.daemon.log_sink import LogSink
 from trouped.pytest_trouped.member import Member
-from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup.sd_notify import InitDaemon
 from trouped.transport.shm.table import SharedTable
 

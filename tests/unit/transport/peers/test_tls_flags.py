@@ -14,8 +14,8 @@ import pytest
 from tests.support.certificates import Authority
 from tests.support.transport.peers_tls import flags_of
 from trouped.actors.peering.tls import PeerTls
+from trouped.net.srv_records import SrvRecord
 from trouped.supervisor.bootstrap.srv_cluster import cluster_from_dns
-from trouped.supervisor.bootstrap.srv_records import SrvRecord
 from trouped.supervisor.config.load import parse
 from trouped.transport.local.log import Logger
 

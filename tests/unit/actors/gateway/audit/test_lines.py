@@ -24,11 +24,11 @@ from trouped.actors.gateway.audit.log import AuditLog
 from trouped.actors.gateway.audit.operations import DETAILS, description_of
 from trouped.actors.gateway.audit.put_fast_path import PutFastPath
 from trouped.api.header import HeaderWriter
+from trouped.daemon.log_outlet import BUFFER_BYTES_MAX
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.grpc.call import Call, Method
 from trouped.net.grpc.rpcs import RPCS
 from trouped.supervisor.logs.audit_writer import READ_BYTES
-from trouped.supervisor.logs.outlet import BUFFER_BYTES_MAX
 
 
 def test_every_description_fits_its_rpc() -> None:

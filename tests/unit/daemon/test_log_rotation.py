@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.supervisor.toys import eventually
+from trouped.daemon.log_outlet import open_for_append
+from trouped.daemon.log_rotation import MEGABYTE, RotatingOutlet, Rotation
+from trouped.daemon.log_sink import LogSink
 from trouped.pytest_trouped.member import Member, distro_binary
-from trouped.supervisor.logs.outlet import open_for_append
-from trouped.supervisor.logs.rotation import MEGABYTE, RotatingOutlet, Rotation
-from trouped.supervisor.logs.sink import LogSink
 
 NAME = re.compile(r"etcd-\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{3}\.log(\.gz)?")
 

@@ -1,6 +1,6 @@
-"""Binds the member's listening sockets, with the same behaviour and error texts as Go.
+"""Binds listening sockets, with the same behaviour and error texts as Go.
 
-The supervisor opens them once and keeps them open, so a port stays open when a gateway crashes.
+In a member, the supervisor holds them, so a port stays open when a gateway crashes.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from contextlib import ExitStack, suppress
 from typing import Final
 
 from trouped.base.records import frozen
+from trouped.base.start_error import StartError
 from trouped.net.urls import Url, split_host_port
-from trouped.supervisor.config.errors import StartError
 
 BACKLOG: Final = 4096
 KEEPALIVE_SECONDS: Final = 30

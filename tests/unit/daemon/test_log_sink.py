@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.outlet import BUFFER_BYTES_MAX, Outlet
-from trouped.supervisor.logs.sink import LogSink
+from trouped.base.start_error import StartError
+from trouped.daemon.log_outlet import BUFFER_BYTES_MAX, Outlet
+from trouped.daemon.log_sink import LogSink
 
 READ_BYTES = 1 << 16
 
@@ -188,7 +188,7 @@ def test_closed_pipe_drops_lines_without_raising() -> None:
 def test_the_next_line_reports_how_many_were_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trouped.supervisor.logs.outlet.BUFFER_BYTES_MAX", 200)
+    monkeypatch.setattr("trouped.daemon.log_outlet.BUFFER_BYTES_MAX", 200)
     log = sink(tmp_path / "log")
 
     log.log("info", "x" * 300)

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from trouped.base.start_error import StartError
+from trouped.net.listen import BoundSocket, bind_urls
 from trouped.net.urls import Url, parse_url
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.startup.listen import BoundSocket, bind_urls
 
 
 @pytest.fixture

@@ -1,9 +1,10 @@
-"""The member's log output, which merges the log lines of the supervisor and all its children.
+"""The log output of a member or a proxy.
 
-The children write their lines to a pipe that the supervisor reads. Only the supervisor writes to
-stderr. A line that is not JSON, such as a fatal interpreter error, is wrapped in a log entry.
+In a member, the children write their lines to a pipe that the supervisor reads. Only the supervisor
+writes to stderr. A line that is not JSON, such as a fatal interpreter error, is wrapped in a log
+entry.
 
-A slow reader of the log must not block the supervisor. Each output therefore has a bounded buffer,
+A slow reader of the log must not block the process. Each output therefore has a bounded buffer,
 and lines that do not fit are dropped. The next line that is written reports how many were dropped.
 
 Credentials in URLs are redacted here for every line. Control characters are escaped in both the
@@ -22,8 +23,8 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from trouped.base.redaction import map_strings, printable, printable_lines, redact_urls
-from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.outlet import Outlet, open_for_append
+from trouped.base.start_error import StartError
+from trouped.daemon.log_outlet import Outlet, open_for_append
 from trouped.transport.local.log import LINE_BYTES_MAX, timestamp
 
 LEVELS: Final = {
@@ -132,7 +133,7 @@ def _outlet(output: str, rotation: str) -> Outlet:
         reason = os.strerror(error.errno or 0).lower()
         raise StartError(f'open sink "{output}": open {path}: {reason}') from None
     if rotation and stat.S_ISREG(os.fstat(descriptor).st_mode):  # never rotate a device
-        from trouped.supervisor.logs.rotation import RotatingOutlet, Rotation
+        from trouped.daemon.log_rotation import RotatingOutlet, Rotation
 
         return RotatingOutlet(path, descriptor, Rotation.of(rotation))
     return Outlet(descriptor)

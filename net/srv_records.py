@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from trouped.supervisor.config.errors import StartError
+from trouped.base.start_error import StartError
 
 LOOKUP_TIMEOUT_SECONDS: Final = 10.0
 """The timeout of one lookup, in total for all name servers in /etc/resolv.conf.

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.base.records import frozen
-from trouped.supervisor.logs.outlet import Outlet, open_for_append
+from trouped.daemon.log_outlet import Outlet, open_for_append
 
 MEGABYTE: Final = 1024 * 1024
 DEFAULT_MEGABYTES: Final = 100
