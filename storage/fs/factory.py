@@ -1,26 +1,39 @@
-"""Chooses the implementation of file operations: real, recording or fault-injecting.
+"""Chooses the implementation of file operations: real, fault-injecting, or a test's own.
 
-A member normally uses the operating system directly. Tests select another implementation through
-the environment: TROUPED_RECORD_IO names the directory for the journal of recording.py, and
-TROUPED_FAULT_IO names the control file of faults.py. Those two modules are imported only when they
-are selected, which keeps them out of a normal start.
+A member normally uses the operating system directly. TROUPED_FAULT_IO names the control file of
+faults.py, which is imported only then, to keep it out of a normal start.
 """
 
 from __future__ import annotations
 
 import os
 from pathlib import Path
+from typing import Protocol
 
 from trouped.storage.fs.checksum_vfs import base_vfs
-from trouped.storage.fs.files import ACTOR_VARIABLE, FAULT_VARIABLE, RECORD_VARIABLE, Files, OsFiles
+from trouped.storage.fs.files import ACTOR_VARIABLE, FAULT_VARIABLE, Files, OsFiles
+
+
+class FileSystem(Protocol):
+    """A replacement for all file operations, SQLite's included."""
+
+    def files(self) -> Files:
+        """Return the operations on the Raft log and snapshot files."""
+        ...
+
+    def vfs(self) -> str:
+        """Return the name of a registered SQLite VFS."""
+        ...
+
+
+substitute: FileSystem | None = None
+"""Set by the tests that record disk operations in order to simulate power losses."""
 
 
 def default_files() -> Files:
     """Return the `Files` implementation that this process should use."""
-    if directory := os.environ.get(RECORD_VARIABLE):
-        from trouped.storage.fs.recording import RecordingFiles, open_journal
-
-        return RecordingFiles(open_journal(Path(directory)))
+    if substitute is not None:
+        return substitute.files()
     if control := os.environ.get(FAULT_VARIABLE):
         from trouped.storage.fs.faults import FaultyFiles
 
@@ -30,10 +43,8 @@ def default_files() -> Files:
 
 def default_vfs(*, writable: bool = True) -> str:
     """Return the name of the SQLite VFS that this process should use."""
-    if directory := os.environ.get(RECORD_VARIABLE):
-        from trouped.storage.fs.recording import process_vfs
-
-        return process_vfs(directory, os.getpid())
+    if substitute is not None:
+        return substitute.vfs()
     if writable and (control := os.environ.get(FAULT_VARIABLE)):
         from trouped.storage.fs.faults import faulty_vfs
 

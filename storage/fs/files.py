@@ -1,8 +1,7 @@
 """The interface for file operations on the Raft log and snapshot files.
 
 Everything that must survive a power loss goes through `Files`, so that tests can substitute an
-implementation that records operations (recording.py) or injects faults (faults.py). factory.py
-chooses one.
+implementation that records operations or injects faults (faults.py). factory.py chooses one.
 
 Callers rely only on what the operating system guarantees: data is durable after an fdatasync of its
 file, and a name is durable after `sync_directory` of its directory.
@@ -19,7 +18,6 @@ from typing import Protocol
 from trouped.storage.fs.inodes import lacks_inodes
 from trouped.storage.fs.read_ahead import begin_reading
 
-RECORD_VARIABLE = "TROUPED_RECORD_IO"
 FAULT_VARIABLE = "TROUPED_FAULT_IO"
 ACTOR_VARIABLE = "TROUPED_ACTOR"
 """The variable that names the actor in each actor process, so that a fault can target one."""

@@ -27,11 +27,16 @@ from tests.support.durability.image import States, Truth, revision_of, verdict
 from tests.support.durability.recorded import FLAGS, SCALE, record_life
 from tests.support.retry import run_with_retries
 from tests.support.storage.power import Disk
+from tests.support.storage.recording import (
+    JOURNAL_NAME,
+    Kind,
+    read_journal,
+    recording,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client, paged
 from trouped.pytest_trouped.member import Member
-from trouped.storage.fs.files import RECORD_VARIABLE, SCALE_VARIABLE
-from trouped.storage.fs.recording import JOURNAL_NAME, Kind, read_journal
+from trouped.storage.fs.files import SCALE_VARIABLE
 from trouped.storage.maintenance.checkpoint import Checkpointer
 
 pytestmark = pytest.mark.e2e
@@ -199,19 +204,16 @@ def test_acknowledgement_before_its_sync_is_caught(life: Life, image: Path) -> N
     assert caught(life, disk, image)
 
 
-def check_second_losses(
-    life: Life, folder: Path, image: Path, lives: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def check_second_losses(life: Life, folder: Path, image: Path, lives: int) -> None:
     """Record the recovery from an image, and simulate a second power loss during it."""
     for number, cut in enumerate(life.cuts(lives, seed=5)):
         marks, states = life.disk.acknowledged(cut), States()
         first = folder / str(number)
         data_dir = write_image(life.disk, cut, number, first)
         base = {str(p.relative_to(first)): p.read_bytes() for p in first.rglob("*") if p.is_file()}
-        monkeypatch.setenv(RECORD_VARIABLE, str(folder / f"io{number}"))
-        assert verdict(data_dir, life.truth, marks, states) == ""
-        Checkpointer(data_dir / "member" / "db").run()
-        monkeypatch.delenv(RECORD_VARIABLE)
+        with recording(folder / f"io{number}"):
+            assert verdict(data_dir, life.truth, marks, states) == ""
+            Checkpointer(data_dir / "member" / "db").run()
         again = Disk(read_journal(folder / f"io{number}" / JOURNAL_NAME), first, base)
         for moment in life.cuts(30, number, again):
             again_dir = write_image(again, moment, moment, image)
@@ -219,17 +221,13 @@ def check_second_losses(
             assert text == "", f"cut {cut} seed {number}, then cut {moment}"
 
 
-def test_second_power_loss_during_recovery(
-    life: Life, tmp_path: Path, image: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    check_second_losses(life, tmp_path, image, AGAIN, monkeypatch)
+def test_second_power_loss_during_recovery(life: Life, tmp_path: Path, image: Path) -> None:
+    check_second_losses(life, tmp_path, image, AGAIN)
 
 
 @pytest.mark.slow
-def test_many_second_power_losses_during_recovery(
-    life: Life, tmp_path: Path, image: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    check_second_losses(life, tmp_path, image, AGAIN_SLOW, monkeypatch)
+def test_many_second_power_losses_during_recovery(life: Life, tmp_path: Path, image: Path) -> None:
+    check_second_losses(life, tmp_path, image, AGAIN_SLOW)
 
 
 def check_served(life: Life, cut: int, member: Member) -> None:

@@ -23,13 +23,21 @@ from pathlib import Path
 from random import Random
 from typing import Final, TypeAlias
 
+from tests.support.member.patched import patched_trouped
 from tests.support.storage.power import Disk
+from tests.support.storage.recording import (
+    JOURNAL_NAME,
+    Journal,
+    Kind,
+    open_journal,
+    read_journal,
+    recording_source,
+)
 from tests.support.timing import check_no_errors
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member
-from trouped.storage.fs.files import RECORD_VARIABLE, SCALE_VARIABLE
-from trouped.storage.fs.recording import JOURNAL_NAME, Journal, Kind, open_journal, read_journal
+from trouped.storage.fs.files import SCALE_VARIABLE
 
 SCALE: Final = "256"  # 16 KiB segments; checkpoint at 32 pages, SQLite WAL reset at 256
 FLAGS: Final = ("--snapshot-count=100", "--snapshot-catchup-entries=50", "--max-wals=2")
@@ -46,8 +54,8 @@ Request: TypeAlias = pb.PutRequest | pb.TxnRequest | pb.DeleteRangeRequest | pb.
 def record_life(folder: Path, seconds: float, seed: int) -> Disk:
     """Run a member under load for `seconds`, with a clean restart halfway through."""
     journal = open_journal(folder / "io")
-    environ = {RECORD_VARIABLE: str(folder / "io"), SCALE_VARIABLE: SCALE}
-    member = Member(folder / "member", flags=FLAGS, environ=environ)
+    binary = patched_trouped(folder / "bin", recording_source(folder / "io"))
+    member = Member(folder / "member", binary=binary, flags=FLAGS, environ={SCALE_VARIABLE: SCALE})
     # The supervisor creates these before recording starts; the actors that need them sync them.
     journal.record(Kind.MAKE_DIRECTORY, str(member.data_dir))
     journal.record(Kind.MAKE_DIRECTORY, str(member.data_dir / "member"))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trouped.storage.fs.recording import RecordingFiles
+from tests.support.storage.recording import RecordingFiles
 
 
 class FailingFiles(RecordingFiles):

@@ -1,4 +1,4 @@
-"""Power loss at any moment: images of a disk, made from a journal of storage/fs/recording.py.
+"""Power loss at any moment: images of a disk, made from a journal of ../recording.py.
 
 events = read_journal(directory / JOURNAL_NAME)
 disk = Disk(events, root)                 # everything below root began empty

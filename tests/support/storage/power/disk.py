@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from trouped.storage.fs.recording import Kind
+from tests.support.storage.recording import Kind
 
 SECTOR_BYTES = 512
 _NUMBER = re.compile(r"[0-9a-f]{16}")

@@ -9,7 +9,7 @@ import apsw
 import pytest
 
 from tests.support.storage.power import Disk
-from trouped.storage.fs.recording import (
+from tests.support.storage.recording import (
     JOURNAL_NAME,
     Journal,
     open_journal,

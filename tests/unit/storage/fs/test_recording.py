@@ -1,4 +1,4 @@
-"""Recording the disk operations of real processes, enabled through the environment."""
+"""Recording the disk operations of real processes."""
 
 from __future__ import annotations
 
@@ -13,20 +13,21 @@ import apsw
 import pytest
 
 from tests.support.storage.power import Disk
-from trouped.storage.fs.factory import default_files, default_vfs
-from trouped.storage.fs.faults import FaultyFiles
-from trouped.storage.fs.files import (
-    FAULT_VARIABLE,
-    RECORD_VARIABLE,
-    OsFiles,
-)
-from trouped.storage.fs.recording import (
+from tests.support.storage.recording import (
     JOURNAL_NAME,
     Journal,
     Kind,
     open_journal,
     read_journal,
+    recording,
+    recording_source,
     recording_vfs,
+)
+from trouped.storage.fs.factory import default_files, default_vfs
+from trouped.storage.fs.faults import FaultyFiles
+from trouped.storage.fs.files import (
+    FAULT_VARIABLE,
+    OsFiles,
 )
 from trouped.storage.wal.log import Wal
 
@@ -53,10 +54,15 @@ def test_the_journal_of_killed_processes_gives_images_of_what_they_promised(
     tmp_path: Path,
 ) -> None:
     """Two processes write into one journal until both are killed."""
-    environment = {RECORD_VARIABLE: str(tmp_path / "io"), "PYTHONPATH": ":".join(sys.path)}
+    environment = {"PYTHONPATH": ":".join(sys.path)}
     processes = [
         subprocess.Popen(
-            [sys.executable, "-c", LOGGER, str(tmp_path / name)],
+            [
+                sys.executable,
+                "-c",
+                recording_source(tmp_path / "io") + LOGGER,
+                str(tmp_path / name),
+            ],
             env=environment,
             stdout=subprocess.PIPE,
         )
@@ -100,10 +106,7 @@ def test_what_a_killed_process_left_half_written_is_skipped(tmp_path: Path) -> N
     assert events == [[Kind.ACK, "first", 1], [Kind.ACK, "second", 2]]
 
 
-def test_the_environment_chooses_the_layers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.delenv(RECORD_VARIABLE, raising=False)
+def test_the_factory_chooses_the_layers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(FAULT_VARIABLE, raising=False)
     assert type(default_files()) is OsFiles
     assert default_vfs() == "cksmvfs"
@@ -111,8 +114,8 @@ def test_the_environment_chooses_the_layers(
     monkeypatch.setenv(FAULT_VARIABLE, str(tmp_path / "control"))
     assert type(default_files()) is FaultyFiles
 
-    monkeypatch.setenv(RECORD_VARIABLE, str(tmp_path / "io"))
-    connection = apsw.Connection(str(tmp_path / "db"), vfs=default_vfs())
+    with recording(tmp_path / "io"):
+        connection = apsw.Connection(str(tmp_path / "db"), vfs=default_vfs())
     connection.execute("CREATE TABLE t (n)")
     connection.close()
     events = read_journal(tmp_path / "io" / JOURNAL_NAME)

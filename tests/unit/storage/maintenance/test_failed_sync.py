@@ -10,9 +10,9 @@ import apsw
 import pytest
 
 from tests.support.storage.power import Disk
+from tests.support.storage.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
 from trouped.storage.fs.failures import is_disk_full, is_failed_sync
 from trouped.storage.fs.files import OsFiles
-from trouped.storage.fs.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
 from trouped.storage.maintenance.failed_sync import (
     MARKER,
     PIECE_BYTES,

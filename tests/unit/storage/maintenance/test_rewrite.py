@@ -17,12 +17,12 @@ import pytest
 from tests.support.storage.compaction import prune_all
 from tests.support.storage.database_driver import Filled, filled
 from tests.support.storage.power import Disk
+from tests.support.storage.recording import JOURNAL_NAME, read_journal, recording
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, PutRequest
 from trouped.kv.migration.state import MigrationState, Phase, encode_state
 from trouped.storage.db import page_size
 from trouped.storage.db.database import generation, open_reader
-from trouped.storage.fs.files import FAULT_VARIABLE, RECORD_VARIABLE, OsFiles
-from trouped.storage.fs.recording import JOURNAL_NAME, read_journal
+from trouped.storage.fs.files import FAULT_VARIABLE, OsFiles
 from trouped.storage.maintenance import rewrite
 from trouped.storage.maintenance.rewrite import FAILURES, Rewrite, begin_rewrite
 from trouped.storage.maintenance.vacuum import vacuum_all
@@ -182,17 +182,14 @@ def test_offline_defragmentation_leaves_only_the_new_file(tmp_path: Path) -> Non
     assert (directory / name).stat().st_size < 0.6 * size
 
 
-def test_after_a_power_loss_current_names_a_complete_file(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_after_a_power_loss_current_names_a_complete_file(tmp_path: Path) -> None:
     root = tmp_path / "root"
     root.mkdir()
     half_emptied(root).close()
     expected = contents(root / "db" / "db.0-0")
     base = {f"db/{path.name}": path.read_bytes() for path in (root / "db").iterdir()}
-    monkeypatch.setenv(RECORD_VARIABLE, str(tmp_path / "journal"))
-    vacuum_all(root / "db")
-    monkeypatch.delenv(RECORD_VARIABLE)
+    with recording(tmp_path / "journal"):
+        vacuum_all(root / "db")
     disk = Disk(read_journal(tmp_path / "journal" / JOURNAL_NAME), root, base)
 
     names = set()

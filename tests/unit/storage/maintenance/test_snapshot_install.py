@@ -9,6 +9,12 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage.power import Disk
+from tests.support.storage.recording import (
+    JOURNAL_NAME,
+    open_journal,
+    read_journal,
+    recording,
+)
 from tests.support.storage.snapshot_bench import (
     CONF,
     TERM,
@@ -22,8 +28,7 @@ from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.storage.db.database import generation, open_installed, set_current
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.factory import default_files
-from trouped.storage.fs.files import RECORD_VARIABLE, OsFiles
-from trouped.storage.fs.recording import JOURNAL_NAME, open_journal, read_journal
+from trouped.storage.fs.files import OsFiles
 from trouped.storage.maintenance.snapshot import (
     Announced,
     publish,
@@ -203,27 +208,24 @@ def test_crash_between_any_two_steps_leaves_the_old_or_the_new_state(
 
 
 @pytest.mark.thorough
-def test_snapshot_reported_to_raft_can_be_installed_after_a_power_loss(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_snapshot_reported_to_raft_can_be_installed_after_a_power_loss(tmp_path: Path) -> None:
     what, content = snapshot_of_a_leader(tmp_path, puts=20)
-    monkeypatch.setenv(RECORD_VARIABLE, str(tmp_path / "io"))
-    journal = open_journal(tmp_path / "io")
-    directory = tmp_path / "member" / "db"
-    files = default_files()
-    follower = Database(directory)
-    descriptor = files.create(directory / what.partial_name)
-    for offset in range(0, len(content), 16384):
-        files.pwrite(descriptor, [content[offset : offset + 16384]], offset)
-    files.close(descriptor)
-    finish(verify(directory / what.partial_name, what, CONF, files))
-    publish(directory, what, files)
-    journal.acknowledge("told", what.index)
-    store = install(directory, what)
-    journal.acknowledge("installed", what.index)
-    follower.store.abandon()
-    store.close()
-    monkeypatch.delenv(RECORD_VARIABLE)
+    with recording(tmp_path / "io"):
+        journal = open_journal(tmp_path / "io")
+        directory = tmp_path / "member" / "db"
+        files = default_files()
+        follower = Database(directory)
+        descriptor = files.create(directory / what.partial_name)
+        for offset in range(0, len(content), 16384):
+            files.pwrite(descriptor, [content[offset : offset + 16384]], offset)
+        files.close(descriptor)
+        finish(verify(directory / what.partial_name, what, CONF, files))
+        publish(directory, what, files)
+        journal.acknowledge("told", what.index)
+        store = install(directory, what)
+        journal.acknowledge("installed", what.index)
+        follower.store.abandon()
+        store.close()
     disk = Disk(read_journal(tmp_path / "io" / JOURNAL_NAME), tmp_path / "member")
     seen = set()
 

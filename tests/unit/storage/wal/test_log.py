@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.storage.recording import RecordingFiles, open_journal
 from tests.support.storage.wal_bench import (
     FILES,
     SEGMENT_BYTES,
@@ -24,7 +25,6 @@ from trouped.raft.errors import CompactedError, UnavailableError
 from trouped.raft.state import ConfState, Entry, EntryType, HardState, SnapshotMetadata
 from trouped.storage.fs.faults import FaultyFiles
 from trouped.storage.fs.files import OsFiles
-from trouped.storage.fs.recording import RecordingFiles, open_journal
 from trouped.storage.wal.errors import (
     WalMissingError,
     WalSpaceError,

@@ -13,10 +13,10 @@ import pytest
 from tests.support import effort
 from tests.support.seeds import some
 from tests.support.storage.power import Disk
+from tests.support.storage.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
 from tests.support.storage.wal_power import FailingFiles
 from trouped.raft.state import ConfState, Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import OsFiles
-from trouped.storage.fs.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
 from trouped.storage.wal.errors import WalError, WalMissingError, WalSyncError
 from trouped.storage.wal.log import Wal
 

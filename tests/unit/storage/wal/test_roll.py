@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage.power import Disk
+from tests.support.storage.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
 from tests.support.storage.wal_bench import (
     FILES,
     SEGMENT_BYTES,
@@ -26,7 +27,6 @@ from tests.support.storage.wal_bench import (
 from tests.support.storage.wal_power import FailingFiles
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import OsFiles
-from trouped.storage.fs.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
 from trouped.storage.wal.errors import WalCorruptError, WalSpaceError, WalSyncError
 from trouped.storage.wal.log import Wal
 from trouped.storage.wal.record import read_header

@@ -30,6 +30,7 @@ from typing import Any, Final
 import apsw
 import msgpack
 
+from trouped.storage.fs import factory
 from trouped.storage.fs.checksum_vfs import base_vfs
 from trouped.storage.fs.files import OsFiles
 
@@ -211,7 +212,7 @@ class _RecordingVfsFile(apsw.VFSFile):
         # opened with the create flag, even if the file already existed.
         self._directory_sync_pending = bool(flags[0] & apsw.SQLITE_OPEN_CREATE and flags[0] & logs)
 
-    def xLock(self, level: int) -> None:  # noqa: N802 - SQLite's name
+    def xLock(self, level: int) -> None:
         # The last connection to close tries to take the exclusive lock. On a read-only file that
         # fails and SQLite carries on, but apsw would raise any error other than "busy" from
         # close().
@@ -219,7 +220,7 @@ class _RecordingVfsFile(apsw.VFSFile):
             raise apsw.BusyError
         super().xLock(level)
 
-    def xWrite(self, data: bytes, offset: int) -> None:  # noqa: N802 - SQLite's name
+    def xWrite(self, data: bytes, offset: int) -> None:
         written = bytearray(data)
         if self._is_database:  # the checksum VFS puts the page's checksum into the buffer
             super().xWrite(written, offset)
@@ -228,12 +229,12 @@ class _RecordingVfsFile(apsw.VFSFile):
         if not self._is_database:
             super().xWrite(written, offset)
 
-    def xTruncate(self, newsize: int) -> None:  # noqa: N802 - SQLite's name
+    def xTruncate(self, newsize: int) -> None:
         if self._handle is not None:
             self._journal.record(Kind.TRUNCATE, self._handle, newsize)
         super().xTruncate(newsize)
 
-    def xSync(self, flags: int) -> None:  # noqa: N802 - SQLite's name
+    def xSync(self, flags: int) -> None:
         if self._handle is None:
             super().xSync(flags)
             return
@@ -252,10 +253,10 @@ class _RecordingVfs(apsw.VFS):
         super().__init__(name, base_vfs())
         self._journal = journal
 
-    def xOpen(self, name: Any, flags: list[int]) -> apsw.VFSFile:  # noqa: N802 - SQLite's name
+    def xOpen(self, name: Any, flags: list[int]) -> apsw.VFSFile:
         return _RecordingVfsFile(self._journal, name, flags)
 
-    def xDelete(self, filename: str, syncdir: bool) -> None:  # noqa: N802 - SQLite's name
+    def xDelete(self, filename: str, syncdir: bool) -> None:
         if os.path.lexists(filename):
             self._journal.record(Kind.UNLINK, os.path.abspath(filename))
         if syncdir:
@@ -279,3 +280,37 @@ def recording_vfs(journal: Journal) -> str:
 def process_vfs(directory: str, process: int) -> str:
     """Return the recording VFS for a process id, so that a forked child gets its own."""
     return recording_vfs(open_journal(Path(directory)))
+
+
+class RecordingFileSystem:
+    """A `factory.FileSystem` that records into the journal in `directory`."""
+
+    def __init__(self, directory: Path | str) -> None:
+        self._directory = Path(directory)
+
+    def files(self) -> RecordingFiles:
+        return RecordingFiles(open_journal(self._directory))
+
+    def vfs(self) -> str:
+        return process_vfs(str(self._directory), os.getpid())
+
+
+@contextmanager
+def recording(directory: Path) -> Iterator[None]:
+    """Record the operations on the files and databases that this process opens in the block."""
+    factory.substitute = RecordingFileSystem(directory)
+    try:
+        yield
+    finally:
+        factory.substitute = None
+
+
+def recording_source(directory: Path) -> str:
+    """Return Python code that makes another process record its disk operations."""
+    return f"""
+import sys
+sys.path.append({str(Path(__file__).parents[3])!r})
+from {__name__} import RecordingFileSystem
+from trouped.storage.fs import factory
+factory.substitute = RecordingFileSystem({str(directory)!r})
+"""
