@@ -1,6 +1,6 @@
 PYTHON ?= python3
 
-.PHONY: install test quick long slow verify soak lint format proto flags-page sim
+.PHONY: install test quick long slow verify soak lint format proto flags-page sim mutants
 
 install:        ## an editable install with all development tools
 	$(PYTHON) -m pip install -e '.[dev]'
@@ -25,6 +25,9 @@ soak:           ## three members under load and faults for MINUTES=90
 
 sim:            ## one simulated run with its trace (SEED=7), or all of SEEDS=0..2000 within MINUTES=10; SEEDS=0.. is as many as that allows
 	$(PYTHON) -m tests.sim $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),0..2000) --minutes $(or $(MINUTES),10) --jobs $(or $(JOBS),2))
+
+mutants:        ## the share of COUNT=300 random mutants that the tests catch; SEED=1, PATHS='raft kv/txn.py'
+	$(PYTHON) -m tests.mutation $(PATHS) $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT))
 
 lint:           ## what CI checks besides the tests
 	ruff check .

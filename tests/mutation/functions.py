@@ -1,0 +1,83 @@
+"""Finds the product's functions, and replaces their code in the running process."""
+
+from __future__ import annotations
+
+import ast
+import gc
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from textwrap import indent
+from types import CodeType, FunctionType
+
+ROOT = Path(__file__).resolve().parents[2]
+PACKAGES = ("raft", "kv", "policy", "storage/wal", "api/auth")
+
+
+@dataclass(frozen=True)
+class Function:
+    """A function or method, including the functions that are nested in it."""
+
+    path: str
+    name: str
+    line: int
+    text: str
+    """Normalised source: one statement per line, without decorators and docstring."""
+    live: FunctionType
+
+    def __str__(self) -> str:
+        return f"{self.path} {self.name}"
+
+    def site(self, statement: ast.stmt) -> str:
+        """Name a statement of `text` in a way that survives edits around it."""
+        return f"{self}: {self.text.splitlines()[statement.lineno - 1].strip()}"
+
+    def compile(self, text: str) -> CodeType:
+        """Compile a variant of `text`. Assigned to `live.__code__`, it reaches every caller."""
+        original = self.live.__code__
+        if original.co_freevars:
+            text += "\n    __class__"  # the closure must fit, even if the variant lost its super()
+        scopes = self.name.split(".")
+        for owner in reversed(scopes[:-1]):
+            text = f"class {owner}:\n{indent(text, ' ')}"
+        code = compile(text, original.co_filename, "exec")
+        for scope in scopes:
+            code = next(one for one in code.co_consts if getattr(one, "co_name", "") == scope)
+        return code.replace(co_firstlineno=self.line)
+
+
+@cache
+def all_functions() -> list[Function]:
+    """Import PACKAGES, and return their functions."""
+    modules = {}
+    for path in sorted(path for name in PACKAGES for path in (ROOT / name).rglob("[!_]*.py")):
+        module = import_module(".".join(("trouped", *path.relative_to(ROOT).with_suffix("").parts)))
+        if not path.samefile(module.__file__):
+            raise SystemExit(f"{module.__file__} is not in this checkout; run `make install`")
+        modules[path] = module
+    live = {
+        (one.__code__.co_filename, one.__code__.co_qualname, one.__code__.co_firstlineno): one
+        for one in gc.get_objects()
+        if type(one) is FunctionType
+    }
+    found = []
+    for path, module in modules.items():
+        for name, node in _definitions(ast.parse(path.read_text())):
+            line = min(one.lineno for one in (node, *node.decorator_list))
+            node.decorator_list = []
+            node.body = node.body[1:] if ast.get_docstring(node) else node.body
+            if node.body and ast.unparse(node.body[0]) != "...":
+                function = live[module.__file__, name, line]
+                relative = str(path.relative_to(ROOT))
+                found.append(Function(relative, name, line, ast.unparse(node), function))
+    return found
+
+
+def _definitions(scope: ast.Module | ast.ClassDef) -> Iterator[tuple[str, ast.FunctionDef]]:
+    for node in scope.body:
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            yield node.name, node
+        elif isinstance(node, ast.ClassDef):
+            yield from ((f"{node.name}.{name}", one) for name, one in _definitions(node))

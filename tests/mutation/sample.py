@@ -1,0 +1,84 @@
+"""Draws mutants, each with the same probability, from the bodies of functions.
+
+Annotations and the messages of `assert` are not mutated. A string has one mutant, not three.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from itertools import zip_longest
+from pathlib import Path
+
+import libcst
+from mutmut.mutation.mutators import mutation_operators
+
+from tests.mutation.functions import Function
+from tests.mutation.saved import Saved
+
+OPERATORS = sorted({name for _, name, _ in mutation_operators} - {"string.lower", "string.upper"})
+
+
+@dataclass(frozen=True)
+class Mutant:
+    function: Function
+    text: str
+    site: str
+    """The statement that a test must reach to notice this mutant."""
+    name: str
+    """The function and its first changed line, before and after. It has no line number."""
+
+
+def draw(
+    functions: Sequence[Function],
+    operators: Sequence[str],
+    seed: int,
+    count: int,
+    cache: Saved,
+) -> tuple[list[Mutant], int]:
+    """Return a sample, and the size of the population."""
+    population = []
+    for function in functions:
+        if function.text not in cache:
+            body = libcst.parse_statement(function.text).body
+            cache[function.text] = [operator for operator, _, _ in _mutations(body)]
+        numbered = enumerate(cache[function.text])
+        population += [(function, number) for number, name in numbered if name in operators]
+    # With this order, an edit of one function leaves the rest of the sample as it is.
+    population.sort(key=lambda one: sha256(f"{seed} {one[0]} {one[1]}".encode()).digest())
+    return [_build(function, number) for function, number in population[:count]], len(population)
+
+
+def equivalents() -> set[str]:
+    """Return the names in equivalent/*.txt. The indented line below names gives their reason."""
+    files = Path(__file__).with_name("equivalent").glob("*.txt")
+    return {line for file in files for line in file.read_text().splitlines() if line[:1].strip()}
+
+
+def _mutations(node: libcst.CSTNode) -> Iterator[tuple[str, libcst.CSTNode, libcst.CSTNode]]:
+    for kind, name, operator in mutation_operators:
+        if name in OPERATORS and isinstance(node, kind):
+            yield from ((name, node, changed) for changed in operator(node))
+    for child in [node.test] if isinstance(node, libcst.Assert) else node.children:
+        if not isinstance(child, libcst.Annotation | libcst.SimpleWhitespace):
+            yield from _mutations(child)
+
+
+def _build(function: Function, number: int) -> Mutant:
+    module = libcst.parse_module(function.text)
+    _, old, new = next(one for n, one in enumerate(_mutations(module.body[0].body)) if n == number)
+    text = module.deep_replace(old, new).code
+    before = [line.strip() for line in function.text.splitlines()]
+    after = [line.strip() for line in text.splitlines()]
+    at, changed = next((n, b) for n, (a, b) in enumerate(zip_longest(before, after)) if a != b)
+    repeats = before[:at].count(before[at])
+    place = f"{function} #{repeats + 1}" if repeats else str(function)
+    *_, innermost = (
+        node
+        for node in ast.walk(ast.parse(function.text))
+        if isinstance(node, ast.stmt) and node.lineno <= at + 1 <= node.end_lineno
+    )
+    changed = changed if len(after) == len(before) else "(removed)"
+    return Mutant(function, text, function.site(innermost), f"{place}: {before[at]} => {changed}")
