@@ -370,8 +370,8 @@ class Wal:
         index = min(index, self._covered())
         removed: list[str] = []
         while 0 < keep < len(self._segments) and self._segments[1].next_index <= index + 1:
-            if len(self._segments) == 2 and self._finished is not None:
-                break  # it is still to be synced
+            if len(self._segments) == 2 and self._synced <= self._begun:
+                break  # the header of the segment that would remain is not durable yet
             try:
                 if not self._named:
                     self._files.sync_directory(self._directory)

@@ -421,20 +421,23 @@ class Opening:
             for r in doubted
             if r.type != RecordType.SEGMENT
         ]
-        parts: list[bytes] = []
+        copies: list[bytes] = []
         previous = first.previous
         for position, body in enumerate(bodies):
             written, previous = encode_record(
                 body, seed=seed, sequence=sequence + position, doubted=position, previous=previous
             )
-            parts += written
+            copies.append(b"".join(written))
         name = self._found[-1].path.name if replaces else segment_name(number, next_index)
-        self._publish(path, descriptor, name, b"".join(parts))
+        self._publish(path, descriptor, name, copies[0], b"".join(copies[1:]))
 
-    def _publish(self, path: Path, descriptor: int, name: str, content: bytes) -> None:
+    def _publish(self, path: Path, descriptor: int, name: str, header: bytes, rest: bytes) -> None:
+        """Write the new segment. Its header voids the original records, so it is written last."""
         files = self._files
         try:
-            files.pwrite(descriptor, [content], 0)
+            files.pwrite(descriptor, [rest], len(header))
+            files.fdatasync(descriptor)
+            files.pwrite(descriptor, [header], 0)
             files.fdatasync(descriptor)
             files.close(descriptor)
             files.rename(path, self._directory / name)

@@ -50,6 +50,11 @@ class SimFiles:
         self.torn = 0
         """Writes that a power loss has left in part."""
 
+    @property
+    def open_count(self) -> int:
+        """The number of open descriptors."""
+        return len(self._open)
+
     # --- Files ------------------------------------------------------------------------------------
 
     def create(self, path: Path) -> int:
