@@ -255,11 +255,8 @@ def check_invariants(config: TrackerConfig, progress: Mapping[int, Progress]) ->
             raise InvariantError(f"{id_} is in Learners and Voters[0]")
         if not progress[id_].is_learner:
             raise InvariantError(f"{id_} is in Learners, but is not marked as learner")
-    if not config.voters_outgoing:
-        if config.learners_next:
-            raise InvariantError("cfg.LearnersNext must be nil when not joint")
-        if config.auto_leave:
-            raise InvariantError("AutoLeave must be false when not joint")
+    if config.auto_leave and not config.voters_outgoing:
+        raise InvariantError("AutoLeave must be false when not joint")
 
 
 def restore(

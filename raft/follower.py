@@ -188,11 +188,7 @@ def restore(r: Raft, snapshot: Snapshot) -> bool:
     log = r.log
     if metadata.index <= log.committed:
         return False
-    if r.state is not FOLLOWER:
-        # Only a follower should get here. Step down to be safe.
-        r.trace(WARN, f"{r.id:x} attempted to restore snapshot as leader; should never happen")
-        r.become_follower(r.term + 1, NONE)
-        return False
+    assert r.state is FOLLOWER, "a candidate steps down first, and a leader ignores snapshots"
     if r.id not in (*conf_state.voters, *conf_state.learners, *conf_state.voters_outgoing):
         r.trace(
             WARN,

@@ -68,8 +68,6 @@ def switch_to_config(r: Raft, configured: Configured) -> ConfState:
         if r.step_down_on_removal:
             r.become_follower(r.term, NONE)
         return conf_state
-    if not conf_state.voters:
-        return conf_state
     if r.log.maybe_commit(r.tracker.committed(), r.term):
         # A smaller quorum can commit more than the larger one did.
         replication.bcast_append(r)

@@ -1,6 +1,7 @@
 """Draws mutants, each with the same probability, from the bodies of functions.
 
-Annotations and the messages of `assert` are not mutated. A string has one mutant, not three.
+Annotations, docstrings and the messages of `assert` are not mutated. A string has one mutant
+instead of three, because its case is not changed.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from itertools import zip_longest
 from pathlib import Path
 
 import libcst
+import mutmut
 from mutmut.mutation.mutators import mutation_operators
 
 from tests.mutation.functions import Function
@@ -40,11 +42,12 @@ def draw(
 ) -> tuple[list[Mutant], int]:
     """Return a sample, and the size of the population."""
     population = []
+    rules = mutmut.__version__ + Path(__file__).read_text()
     for function in functions:
-        if function.text not in cache:
+        if (key := rules + function.text) not in cache:
             body = libcst.parse_statement(function.text).body
-            cache[function.text] = [operator for operator, _, _ in _mutations(body)]
-        numbered = enumerate(cache[function.text])
+            cache[key] = [operator for operator, _, _ in _mutations(body)]
+        numbered = enumerate(cache[key])
         population += [(function, number) for number, name in numbered if name in operators]
     # With this order, an edit of one function leaves the rest of the sample as it is.
     population.sort(key=lambda one: sha256(f"{seed} {one[0]} {one[1]}".encode()).digest())
@@ -58,6 +61,8 @@ def equivalents() -> set[str]:
 
 
 def _mutations(node: libcst.CSTNode) -> Iterator[tuple[str, libcst.CSTNode, libcst.CSTNode]]:
+    if isinstance(node, libcst.Expr) and isinstance(node.value, libcst.SimpleString):
+        return
     for kind, name, operator in mutation_operators:
         if name in OPERATORS and isinstance(node, kind):
             yield from ((name, node, changed) for changed in operator(node))

@@ -130,6 +130,19 @@ def no_log_matching() -> list[Change]:
     return [(trouped.raft.log.RaftLog, "maybe_append", trusting)]
 
 
+def commits_beyond_the_match() -> list[Change]:
+    """A follower commits up to the end of its Raft log, not only the entries that matched."""
+    maybe_append = trouped.raft.log.RaftLog.maybe_append
+
+    def eager(self: Any, index: int, term: int, entries: Any, commit: int) -> int | None:
+        last = maybe_append(self, index, term, entries, commit)
+        if last is not None:
+            self.commit_to(min(commit, self.last_index))
+        return last
+
+    return [(trouped.raft.log.RaftLog, "maybe_append", eager)]
+
+
 def votes_twice() -> list[Change]:
     """A member forgets its vote."""
     on_vote = trouped.raft.step.on_vote
@@ -364,6 +377,7 @@ MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
     reads_before_the_first_commit,
     old_terms_are_committed,
     no_log_matching,
+    commits_beyond_the_match,
     votes_twice,
     hard_state_is_lost,
     applied_before_durable,

@@ -36,6 +36,8 @@ SEEDS_OF_CLIENTS = (5, 6)
 """Seeds modulo eight in which clients change the membership. No saved seed is among them."""
 SEEDS_OF_HUNG_DISKS = (3, 7, 10)
 """Seeds modulo twelve in which disks hang, besides the faults that the seed chooses."""
+SEEDS_OF_SHORT_APPENDS = (4, 14)
+"""Seeds modulo sixteen in which the network shortens appends. No saved seed is among them."""
 ACTORS = ("raft-node", "applier", "gateway-0", "snapshotter", "transport")
 
 
@@ -91,6 +93,8 @@ class Nemesis:
     def start(self) -> None:
         """Begin. A cluster of one is often given a learner at once: a case of its own."""
         self._later()
+        if self._world.seed % 16 in SEEDS_OF_SHORT_APPENDS:
+            self._cluster.network.shortening = 0.3
         if len(self._cluster.members) == 1 and self._world.often(0.6):
             self._actions += [self._freeze]
             self._world.after(0.5, self._learner)

@@ -6,8 +6,9 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from trouped.actors.messages import PeerLinks, PeerReceived
-from trouped.actors.peering.codec import decode_peer
-from trouped.raft.messages import MsgProp
+from trouped.actors.peering.codec import decode_peer, encode_peer, stamp_of, stamped_origin
+from trouped.base.records import replaced
+from trouped.raft.messages import MsgApp, MsgProp
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
@@ -31,6 +32,8 @@ class Network:
         """The maximum extra delay of a message, in seconds."""
         self.holding = 0.0
         """Probability that a cut link keeps a message until it is mended."""
+        self.shortening = 0.0
+        """Probability that a MsgApp loses its last entries, as if the leader had sent fewer."""
         self.echoing: set[int] = set()
         """Members whose proposals come again, much later."""
         self._held: list[tuple[int, int, int, int, float, PeerReceived]] = []
@@ -60,7 +63,7 @@ class Network:
 
     def calm(self) -> None:
         """Stop dropping, duplicating and delaying messages."""
-        self.loss = self.repeats = self.slowness = self.holding = 0.0
+        self.loss = self.repeats = self.slowness = self.holding = self.shortening = 0.0
         self.echoing.clear()
         self.heal()
 
@@ -101,6 +104,8 @@ class Network:
             world.faults["message lost"] += 1
             self._unreachable(sender, receiver)
             return
+        if self.shortening and world.often(self.shortening):
+            message = replaced(message, payloads=[self._shorten(one) for one in message.payloads])
         self._travel(sender.id, receiver, from_epoch, to_epoch, message)
         if sender.id in self.echoing and isinstance(decode_peer(message.payloads[0]), MsgProp):
             world.faults["proposal repeated late"] += 1
@@ -110,6 +115,16 @@ class Network:
             world.faults["message repeated"] += 1
             delay = world.chance.choice((0.0, 0.0, 0.3, 3.0)) * world.chance.random()
             world.after(delay, self._travel, sender.id, receiver, from_epoch, to_epoch, message)
+
+    def _shorten(self, payload: bytes) -> bytes:
+        append = decode_peer(payload)
+        if not isinstance(append, MsgApp) or not append.entries:
+            return payload
+        self._world.faults["append shortened"] += 1
+        count = self._world.chance.choice((0, len(append.entries) // 2))
+        origin = stamped_origin(payload)
+        stamp = [] if origin is None else [stamp_of(origin)]
+        return encode_peer(replaced(append, entries=append.entries[:count]), *stamp)
 
     def _unreachable(self, sender: Member, receiver: int) -> None:
         if self._world.often(0.2):

@@ -13,6 +13,7 @@ from tests.sim.histories import Restoring
 from tests.sim.mistakes import LeavesTheFlagOn, Mistakes, MistypesAddresses
 from tests.sim.mutants import MUTANTS, Change, planted
 from tests.sim.replacement import LosesItsMajority, Replacing, StartsEmpty
+from tests.sim.stale_tail import ReturnsWithAStaleTail
 from tests.sim.stalls import (
     AllDisksAreSlow,
     LeaderKeepsOneFollower,
@@ -34,6 +35,7 @@ FAILED_ONCE: Final = [
 MUTANT_SEEDS_MAX: Final = 500
 QUICK: Final = {
     "commit_without_quorum": 31,
+    "commits_beyond_the_match": 0,
     "joiners_keep_the_old_id": 0,
     "a_majority_founds_a_cluster": 0,
     "the_token_is_ignored": 2,
@@ -85,6 +87,7 @@ class NewGateways(ByTransports):
 RARE: Final = {
     "requests_vouch_for_everybody": LeaderKeepsOneFollower,
     "empty_appends_are_never_acknowledged": LosesAcknowledgements,
+    "commits_beyond_the_match": ReturnsWithAStaleTail,
     "applied_before_durable": LosesItsLog,
     "reads_of_the_only_voter_beside_learners": AloneWithALearner,
     "read_ids_begin_anew": NewGateways,
@@ -173,6 +176,13 @@ def test_a_leader_is_replaced_only_if_it_alone_stalls(make: type[Cluster], seed:
     report = run_seed(seed, make=make)
 
     assert not report.error, report.error
+
+
+def test_a_stale_tail_is_never_committed() -> None:
+    report = run_seed(QUICK["commits_beyond_the_match"], make=ReturnsWithAStaleTail)
+
+    assert not report.error, report.error
+    assert report.faults["append shortened"]
 
 
 @pytest.mark.long

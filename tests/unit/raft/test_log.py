@@ -117,7 +117,7 @@ def test_conflict_search_skips_terms_that_are_too_high(
 
     found = log.find_conflict_by_term(index, term)
 
-    assert found == (expected if expected != (0, 0) else (0, 0))
+    assert found == expected
 
 
 def test_conflict_search_stops_at_compacted_entries() -> None:

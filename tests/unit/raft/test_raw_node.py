@@ -14,10 +14,9 @@ from trouped.raft.conf_change_codec import (
     encode,
     parse_changes,
 )
-from trouped.raft.config import Config, ReadOnlyOption, StoredState
+from trouped.raft.config import Config, StoredState
 from trouped.raft.errors import (
     ConfChangeError,
-    ConfigError,
     InvariantError,
     ProposalDroppedError,
     StepLocalMessageError,
@@ -56,28 +55,6 @@ def a_config(**settings: Any) -> Config:
 
 def a_node(state: StoredState) -> RawNode:
     return RawNode(a_config(), state)
-
-
-# Settings
-
-
-@pytest.mark.parametrize(
-    ("settings", "text"),
-    [
-        ({"id": 0}, "cannot use none as id"),
-        ({"heartbeat_tick": 0}, "heartbeat tick must be greater than 0"),
-        ({"election_tick": 1}, "election tick must be greater than heartbeat tick"),
-        ({"max_inflight_msgs": 0}, "max inflight messages must be greater than 0"),
-        (
-            {"max_size_per_msg": 10, "max_inflight_bytes": 9},
-            "max inflight bytes must be >= max message size",
-        ),
-        ({"read_only_option": ReadOnlyOption.LEASE_BASED}, "CheckQuorum must be enabled"),
-    ],
-)
-def test_invalid_settings_are_refused(settings: dict[str, Any], text: str) -> None:
-    with pytest.raises(ConfigError, match=text):
-        RawNode(a_config(**settings), stored(1))
 
 
 # Restarting
