@@ -148,7 +148,7 @@ class Lessor:
                 fresh.append(clock)
             else:
                 clock.expiry = expiry
-        spread(fresh, now, extend)
+        spread(fresh)
         self._heap = [(clock.expiry, clock.id) for clock in self.clocks.values()]
         heapq.heapify(self._heap)
         for clock in self.clocks.values():
@@ -214,7 +214,8 @@ class Lessor:
             known = gone.get(lease.id)
             if known is not None and known.granted_index == lease.granted_index:
                 del gone[lease.id]
-                known.remaining_ttl = lease.remaining_ttl
+                # A checkpoint in flight is not in the database yet, but a renewal must clear it.
+                known.remaining_ttl = lease.remaining_ttl or known.remaining_ttl
             else:
                 self.granted(lease, now)
         for clock in gone.values():
@@ -359,7 +360,7 @@ def _span(clock: Clock) -> int:
     return (clock.remaining_ttl or clock.ttl) * SECOND_NS
 
 
-def spread(clocks: list[Clock], now: int, extend: int) -> None:
+def spread(clocks: list[Clock]) -> None:
     """Stagger lease expiries after a leader change, so that revocations can keep up with them.
 
     A new leader restarts all lease timers at once, so many leases can be due in the same second. As

@@ -163,7 +163,7 @@ def test_lessor_restarted_in_the_same_term_resumes_saved_timers() -> None:
 def test_leases_that_would_expire_together_are_spread_out() -> None:
     clocks = [LeaseClock(number, 10, 0, 5, START) for number in range(4000)]
 
-    spread(clocks, START, 0)
+    spread(clocks)
 
     expiries = sorted(clock.expiry for clock in clocks)
     assert expiries[0] == START
@@ -179,7 +179,7 @@ def test_leases_that_would_expire_together_are_spread_out() -> None:
 def test_few_leases_are_not_spread() -> None:
     clocks = [LeaseClock(number, 10, 0, 5, START) for number in range(REVOKE_RATE - 1)]
 
-    spread(clocks, START, 0)
+    spread(clocks)
 
     assert {clock.expiry for clock in clocks} == {START}
 
@@ -313,3 +313,124 @@ def test_next_expiries_are_sorted_after_renewals_and_revocations() -> None:
         (3, 20),
     ]
     assert Lessor().next_expiries(5) == []
+
+
+def at(seconds: float) -> int:
+    return START + round(seconds * 10**9)
+
+
+def test_a_new_lessor_ignores_grants_until_it_is_promoted() -> None:
+    lessor = Lessor()
+    lessor.granted(lease(1), START)
+
+    assert (lessor.clocks, lessor.renew(1, START)) == ({}, AGAIN)
+    assert primary().next_due(START) is None
+
+
+def revoke_all_due(lessor: Lessor, now: int) -> list[int]:
+    """Answer each revocation at once. Return how many were in flight in each round."""
+    rounds = []
+    while numbers := due(lessor, now):
+        rounds.append(len(numbers))
+        if len(numbers) == 16:
+            assert lessor.next_due(now) == now + RETRY_NS, "nothing can start before an answer"
+        for number in numbers:
+            lessor.revoked(number, 5)
+    return rounds
+
+
+@pytest.mark.parametrize("ttl", [0, 10])
+def test_a_burst_of_500_revocations_is_followed_by_one_per_millisecond(ttl: int) -> None:
+    lessor = primary(*(lease(number, ttl) for number in range(900)))
+
+    assert revoke_all_due(lessor, at(ttl)) == [16] * 31 + [4]
+    assert lessor.next_due(at(ttl)) == at(ttl + 0.001)
+    assert revoke_all_due(lessor, at(ttl + 0.0005)) == []
+    assert lessor.next_due(at(ttl + 0.0005)) == at(ttl + 0.001)
+    assert revoke_all_due(lessor, at(ttl + 0.003)) == [3]
+
+
+def test_a_promotion_staggers_what_exceeds_750_expiries_in_a_second() -> None:
+    def expiries(*ttls: int) -> list[int]:
+        lessor = primary(*(lease(number, ttl) for number, ttl in enumerate(ttls)))
+        return sorted(clock.expiry for clock in lessor.clocks.values())
+
+    def staggered(ttl: int, count: int) -> list[int]:
+        return [at(ttl) + (n * SECOND_NS // 750 if n > 750 else 0) for n in range(1, count + 1)]
+
+    assert expiries(*[10] * 1000) == staggered(10, 1000)
+    assert expiries(*[20] * 800, *[10] * 800, 1) == [
+        at(1),
+        *staggered(10, 800),
+        *staggered(20, 800),
+    ]
+    assert expiries(*[10] * 1500, 12) == staggered(10, 1501)
+    assert expiries(*[10] * 750, 11, *[20] * 750, 21) == staggered(10, 751) + staggered(20, 751)
+
+
+def test_saved_timers_are_not_staggered_again() -> None:
+    lessor = Lessor()
+    lessor.promote(map(lease, range(1000)), START, 0, {(n, 5): at(3) for n in range(1000)})
+
+    assert {clock.expiry for clock in lessor.clocks.values()} == {at(3)}
+
+
+@pytest.mark.parametrize("spare", [1000, -100], ids=["lazy", "rebuilds heaps"])
+def test_only_a_running_lease_that_has_used_up_time_is_checkpointed(spare, monkeypatch) -> None:
+    monkeypatch.setattr("trouped.policy.lease_expiry.SPARE", spare)
+    lessor = primary(checkpoint_ns=CHECKPOINT_NS)
+    revoked, renewed, rescheduled, short, expired, idle = range(1, 7)
+    for number in range(1, 7):
+        lessor.granted(lease(number, {short: 300, expired: 301}.get(number, 1000)), START)
+    lessor.revoked(revoked, 5)
+    lessor.renew(renewed, at(301))
+    lessor.renew(short, at(100))
+    lessor.checkpointed(rescheduled, 5, 0, at(50))
+    lessor.checkpointed(revoked, 5, 7, at(50))
+    for other_grant in (4, 6):
+        lessor.checkpointed(idle, other_grant, 7, at(50))
+
+    assert lessor.due_checkpoints(at(301)) == [(idle, 5, 699)]
+    assert lessor.due_checkpoints(at(350)) == [(rescheduled, 5, 650)]
+    assert lessor.due_checkpoints(at(601)) == [(renewed, 5, 700), (idle, 5, 399)]
+
+
+def test_a_proposal_holds_at_most_a_thousand_checkpoints() -> None:
+    lessor = primary(*(lease(number, 1000) for number in range(1001)), checkpoint_ns=CHECKPOINT_NS)
+
+    assert lessor.next_due(START) == at(300)
+    assert [len(lessor.due_checkpoints(at(300))) for _ in range(3)] == [1000, 1, 0]
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        lambda lessor: lessor.checkpointed(1, 5, 0, at(302)),
+        lambda lessor: lessor.revoked(1, 5),
+        Lessor.demote,
+    ],
+    ids=["applied", "revoked", "demoted"],
+)
+def test_a_reset_is_repeated_in_place_of_checkpoints_until_it_ends(end) -> None:
+    lessor, reset = primary(checkpoint_ns=CHECKPOINT_NS), [(1, 5, 0)]
+    lessor.granted(lease(1, 1000, remaining=700), START)
+
+    assert lessor.renew(1, at(299)) == AGAIN
+    assert lessor.due_checkpoints(at(299)) == reset
+    assert lessor.renew(1, at(300)) == AGAIN
+    assert (lessor.due_checkpoints(at(300)), lessor.next_due(at(300))) == ([], at(302))
+    assert lessor.due_checkpoints(at(302)) == reset
+    lessor.retry_all()
+    assert lessor.due_checkpoints(at(302)) == reset
+    end(lessor)
+    assert lessor.due_checkpoints(at(400)) == []
+
+
+def test_reconciling_forgets_neither_a_stored_checkpoint_nor_one_in_flight() -> None:
+    lessor = primary(lease(1, 1000), checkpoint_ns=CHECKPOINT_NS)
+    lessor.granted(lease(2, 1000), at(100))
+    assert lessor.due_checkpoints(at(300)) == [(1, 5, 700)]
+
+    lessor.reconcile([lease(1, 1000), lease(2, 1000, remaining=800)], at(300))
+
+    assert (lessor.renew(1, at(300)), lessor.renew(2, at(300))) == (AGAIN, AGAIN)
