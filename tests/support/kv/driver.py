@@ -12,7 +12,7 @@ import pytest
 from tests.support.kv.memory import MemoryStore
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
 from trouped.kv.batch import Op, encode_batch
-from trouped.kv.errors import EtcdError
+from trouped.kv.errors import EtcdError, Status
 from trouped.kv.machine import Machine
 from trouped.kv.range import range_response
 from trouped.kv.store import Result
@@ -75,6 +75,10 @@ class MemoryDriver:
         datas = [request.SerializeToString() for request in requests]
         (applied,) = self.entries(encode_batch(0, 0, 0, ops, datas))
         return [result for result in applied.results if result is not None]
+
+    def request(self, op: int, data: bytes) -> Result | None:
+        """Apply one encoded request without a session."""
+        return self.entries(encode_batch(0, 0, 0, bytes([op]), [data]))[0].results[0]
 
     def open_session(self, session: int, member_id: int = 1, slot: int = 0) -> Result | None:
         """Open a session."""
@@ -198,6 +202,15 @@ def finish(scan: Scan | TxnScan | WriteScan) -> bytes:
     finally:
         scan.close()
     return b"".join(scan.body())
+
+
+def refusal(check: Any, *arguments: Any, **options: Any) -> Status | None:
+    """Return the status of the EtcdError that a call raises, or None if it returns."""
+    try:
+        check(*arguments, **options)
+    except EtcdError as error:
+        return error.status
+    return None
 
 
 def driver_over(kind: str, folder: Path) -> MemoryDriver:

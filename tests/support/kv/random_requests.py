@@ -127,3 +127,20 @@ class RandomRequests:
                 else:
                     op.request_range.CopyFrom(self.range())
         return request
+
+    def fill(self) -> TxnRequest:
+        """Return a txn that puts most keys, so that later ranges reach their limits."""
+        keys = self._random.sample(KEYS, len(KEYS) - 1)
+        puts = ({"key": key, "value": b"%d" % self._random.randint(0, 9)} for key in keys)
+        return TxnRequest(success=[{"request_put": put} for put in puts])
+
+    def change_and_list(self) -> TxnRequest:
+        """Return a txn that changes some of the first keys, and then lists keys up to a limit."""
+        random, request = self._random, TxnRequest()
+        for key in random.sample(KEYS[:5], random.randint(1, 4)):
+            kind = "request_delete_range" if self._some(0.7) else "request_put"
+            request.success.add(**{kind: {"key": key}})
+        read = self.range() if self._some() else RangeRequest(key=random.choice(KEYS[:2]))
+        read.range_end, read.limit = random.choice((b"\0", b"b", b"d")), random.randint(1, 4)
+        request.success.add(request_range=read)
+        return request

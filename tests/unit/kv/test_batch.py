@@ -5,7 +5,15 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from trouped.kv.batch import Batch, BatchDecodeError, Op, decode_batch, encode_batch
+from trouped.kv.batch import (
+    Batch,
+    BatchDecodeError,
+    Op,
+    batch_name,
+    decode_batch,
+    encode_batch,
+    session_prefix,
+)
 
 
 def test_batch_round_trips() -> None:
@@ -67,3 +75,33 @@ def test_op_numbers_never_change() -> None:
         ("DOWNGRADE", 15),
         ("FOLLOW", 16),
     ]
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ((b"\x02", [b"", b""]), "1 ops for 2 requests"),
+        ((b"\x02", [b""], [["anna", 3]], [0, 0]), "2 callers for 1 requests"),
+    ],
+)
+def test_lists_of_different_lengths_are_named(fields: tuple, reason: str) -> None:
+    with pytest.raises(BatchDecodeError, match=f"^not a batch: {reason}$"):
+        decode_batch(msgpack.packb((1, 1, 1, *fields)))
+
+
+@pytest.mark.parametrize("count", [0, 2])
+def test_each_request_needs_one_opcode(count: int) -> None:
+    with pytest.raises(AssertionError, match=f"(?m)^1 ops for {count} requests$"):
+        encode_batch(1, 1, 1, b"\x02", [b""] * count)
+
+
+@pytest.mark.parametrize("callers", [None, [("anna", 3)]])
+def test_a_batch_is_named_by_its_session_mark_and_first_id(callers: list | None) -> None:
+    numbers = (1 << 63, 1 << 62, 1 << 61)
+    data = encode_batch(*numbers, b"\x02", [b"request"], callers)
+
+    assert batch_name(data) == data[:1] + b"".join(map(msgpack.packb, numbers))
+    assert data[1:10] == session_prefix(1 << 63)
+    assert batch_name(data[:2]) == data[:2]
+    for other in (encode_batch(0, 1, 1, b"", []), b"", data[:1], b"\x85\x01", b"\xb5\x01"):
+        assert batch_name(other) is None

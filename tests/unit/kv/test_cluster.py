@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+from itertools import product
+
 import pytest
 
+from tests.support.kv.driver import refusal
 from trouped.kv.cluster import (
     REQUESTS_MAX,
     Kind,
@@ -159,3 +163,41 @@ def test_a_change_of_an_older_member_has_no_request() -> None:
 
     assert decode_member_change(encoded) == change
     assert decode_member_change(b"\x96" + encoded[1:-2]) == MemberChange("add", change.member)
+
+
+def test_a_change_round_trips_and_may_have_later_fields() -> None:
+    change = MemberChange("update", Member(1, "m", ("p",), ("c",)), 5, 4)
+
+    assert decode_member_change(b"\x99" + encode_member_change(change)[1:] + b"\0") == change
+    assert MemberChange("add", Member(1)) == MemberChange("add", Member(1, "", (), (), False), 0, 0)
+
+
+def test_learners_are_added_up_to_their_limit_and_voters_removed_down_to_one() -> None:
+    add = MemberChange("add", Member(5, is_learner=True))
+    found = [refusal(check_member_change, MEMBERS, PAST, add, limit) for limit in range(3)]
+
+    assert found == [TOO_MANY_LEARNERS, TOO_MANY_LEARNERS, None]
+    check_member_change({1: MEMBERS[1], 2: MEMBERS[2]}, PAST, MemberChange("remove", Member(1)), 1)
+
+
+@pytest.mark.parametrize("count", range(1, 7))
+def test_every_change_must_leave_a_majority_started_and_connected(count: int) -> None:
+    def verdict(size: int, started: int, connected: int) -> Status | None:
+        if started <= size / 2:
+            return MEMBER_NOT_ENOUGH_STARTED
+        return UNHEALTHY if connected <= size / 2 else None
+
+    learner = Member(9, "learner", is_learner=True)
+    for started, connected in product(range(count + 1), repeat=2):
+        members = {n: Member(n, "m" * (n < started)) for n in range(count)} | {9: learner}
+        error = partial(quorum_error, members, connected={9, *range(connected)})
+        size = 1 if count == 1 else count + 1  # a single member may always grow
+        up = 1 if count == 1 else connected
+
+        assert error("add", Member(8)) == verdict(size, started, up)
+        assert error("add", Member(8, is_learner=True)) == verdict(size, size, up)
+        assert error("promote", Member(9)) == verdict(count + 1, started + 1, count + 1)
+        assert error("update", Member(0)) is error("remove", Member(9)) is None
+        for n in range(count):
+            left = connected - 1 if n < connected else count
+            assert error("remove", Member(n)) == verdict(count - 1, started - (n < started), left)

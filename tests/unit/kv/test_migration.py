@@ -46,9 +46,6 @@ class Copy(MemoryDriver):
     def state(self):
         return decode_state(self.store.load().migration)
 
-    def request(self, op, data):
-        return self.entries(encode_batch(0, 0, 0, bytes((op,)), [data]))[0].results[0]
-
     def send(self, step):
         self.request(Op.FOLLOW, encode_step(step))
 

@@ -39,3 +39,10 @@ def test_long_list_of_names_is_truncated() -> None:
 
 def test_all_fit_into_the_recorders_bits() -> None:
     assert max(Operation) < 1 << 16
+
+
+def test_opcodes_that_share_a_name_set_its_bit_once() -> None:
+    found = operations_of(bytes([Op.LEASE_EXPIRE, Op.LEASE_CHECKPOINT, 254, 255]))
+
+    assert operation_names(found) == ["LeaseExpiry", "Other"]
+    assert operation_names(0b1111) == ["Put", "DeleteRange", "Txn", "others"]

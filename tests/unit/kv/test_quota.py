@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from trouped.etcdpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 from trouped.kv.batch import Op
-from trouped.kv.quota import KV_OVERHEAD, LEASE_OVERHEAD, cost, hides_puts
+from trouped.kv.quota import KV_OVERHEAD, LEASE_OVERHEAD, TAKES_SPACE, cost, hides_puts
 
 PUT = PutRequest(key=b"key", value=b"12345")
 PUT_COST = KV_OVERHEAD + 8
@@ -44,3 +44,9 @@ def test_puts_of_nested_txns_alone_are_hidden_from_the_alarm() -> None:
     assert hides_puts(TxnRequest(failure=[RequestOp(request_txn=TxnRequest(success=[nested]))]))
     assert not hides_puts(TxnRequest(success=[nested], failure=[put_op()]))
     assert not hides_puts(TxnRequest(success=[empty]))
+
+
+def test_only_the_requests_that_take_space_have_a_cost() -> None:
+    txn = TxnRequest(success=[put_op()]).SerializeToString()
+
+    assert {op for op in Op if cost(op, txn)} == TAKES_SPACE

@@ -152,3 +152,47 @@ def test_jump_of_the_clock_does_not_age_the_history() -> None:
         periodic.poll(second + 86400 * (second >= 5), 1 + second, 0, leads=True)
         for second in range(90)
     )
+
+
+@pytest.mark.parametrize(
+    ("retention", "step", "runs"), [(5, 0.5, [5, 10, 15]), (9000, 360, [9000, 12_600, 16_200])]
+)
+def test_periodic_keeps_its_schedule_through_a_restart_after_every_poll(retention, step, runs):
+    periodic, compacted = Periodic(retention), 0
+    for revision in range(1, int(runs[-1] / step) + 1):
+        now = (revision - 1) * step
+        target = periodic.poll(now, revision, compacted, leads=True)
+        assert target == (revision - retention / step if now in runs else None)
+        compacted = target + 1 if target else compacted  # a client has compacted further
+
+        notes, periodic = periodic.notes(), Periodic(retention)
+        periodic.resume(notes)
+        assert periodic.next_poll == now + step
+        assert periodic.next_run == min(run for run in runs if run > now)
+
+
+def test_a_follower_with_enough_samples_could_compact_at_its_next_poll() -> None:
+    periodic = Periodic(10)
+    assert periodic.notes() == [0, 0, 0]
+    for now in range(12):
+        periodic.poll(now, 100 + now, 0, leads=False)
+
+    assert periodic.next_run == 12
+    assert periodic.notes() == [12_000, 0, 0, *range(111, 100, -1)]
+    assert periodic.poll(12, 112, 105, leads=True) is None
+
+
+def test_any_positive_retention_works() -> None:
+    revision, resumed = policy(0, 1), Revision(1)
+    assert revision.next_run is None
+    targets = [revision.poll(now, 2, -1, leads=True) for now in (0, 299, 300, 700.5)]
+    resumed.resume(revision.notes())
+
+    assert (targets, resumed.next_run) == ([None, None, 1, 1], 1000.5)
+    assert resumed.poll(2000, 1, -1, leads=True) is None
+    for seconds in (0.5, 1e30):
+        assert policy(seconds, 5).mode == "periodic"
+    assert policy(-1, -1) is None
+    for kind, retention in ((Periodic, 0), (Periodic, -1), (Revision, 0), (Revision, -1)):
+        with pytest.raises(AssertionError):
+            kind(retention)

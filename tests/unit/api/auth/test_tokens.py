@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import hmac
 import math
+import re
 import time
 from base64 import urlsafe_b64encode
+from datetime import datetime
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import jwt
 import pytest
+from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
     Encoding,
     NoEncryption,
     PrivateFormat,
@@ -191,3 +195,105 @@ def test_a_token_from_an_unapplied_entry_raises_token_ahead() -> None:
     assert refusal(tokens, "letters.11") == (TokenAheadError, INVALID_AUTH_TOKEN)
     for token in ("letters.10", "letters", "letters.x", "letters.\u0661", ".", "", "a." + "9" * 99):
         assert refusal(tokens, token) == (EtcdError, INVALID_AUTH_TOKEN), token
+
+
+def test_a_simple_token_has_sixteen_letters_and_an_index_of_up_to_twenty_digits() -> None:
+    assert re.fullmatch("[a-zA-Z]{16}", new_letters())
+    assert new_letters() != new_letters()
+    assert digest("abc").hex().startswith("ba7816bf8f01cfea")
+    assert refusal(SimpleTokens(300), "a." + "9" * 20)[0] is TokenAheadError
+    for token in ("a." + "9" * 21, "a.b.11", "a.9", "a.\u0661\u0661"):
+        assert refusal(SimpleTokens(300), token)[0] is EtcdError
+
+
+def test_simple_tokens_last_five_minutes_by_default() -> None:
+    assert (tokens_of("simple", 0).ttl, tokens_of("", 7).ttl) == (300, 7)
+
+
+SECRET = b"s" * 64
+
+
+@pytest.fixture
+def hmac_options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    """An --auth-token that signs with SECRET, on a machine whose clock stands at 1000."""
+    monkeypatch.setattr("trouped.api.auth.jwt_tokens.time", SimpleNamespace(time=lambda: 1000.0))
+    (tmp_path / "a=b").write_bytes(SECRET)
+    return f"jwt,sign-method=HS256,priv-key={tmp_path}/a=b,pub-key=,"
+
+
+@pytest.mark.parametrize(("ttl", "expires"), [("", 1300), ("ttl=2m", 1120)])
+def test_a_jwt_has_etcds_claims(hmac_options: str, ttl: str, expires: int) -> None:
+    token = tokens_of(hmac_options + ttl, 7).sign("anna", 3)
+
+    claims = jwt.PyJWS().decode(token, SECRET, ["HS256"])
+    assert claims == b'{"username":"anna","revision":3,"exp":%d}' % expires
+
+
+@pytest.mark.parametrize(
+    ("claims", "found"),
+    [
+        ({}, ("anna", 3, math.inf)),
+        ({"nbf": 1000, "exp": 3001}, ("anna", 3, 2051)),
+        ({"revision": 0.0}, ("anna", 0, math.inf)),
+        ({"revision": 2**63 - 1}, ("anna", 2**63 - 1, math.inf)),
+        ({"nbf": 1001}, None),
+        ({"exp": 1000}, None),
+        ({"revision": -1}, None),
+        ({"revision": 2**63}, None),
+        ({"revision": "3"}, None),
+        ({"username": 1}, None),
+        ({"trouped_provisional": True}, None),
+    ],
+)
+def test_the_limits_of_each_claim(hmac_options: str, claims: Any, found: Any) -> None:
+    tokens = tokens_of(hmac_options, 0)
+    token = jwt.encode({"username": "anna", "revision": 3} | claims, SECRET)
+
+    if found:
+        assert tokens.find(token, VIEW, 50.0) == found
+    else:
+        assert refusal(tokens, token) == (EtcdError, INVALID_AUTH_TOKEN)
+
+
+def test_a_provisional_jwt_ends_with_the_provisional_state(hmac_options: str) -> None:
+    tokens = tokens_of(hmac_options, 0)
+    lasting = tokens.sign("anna", 3)
+    tokens.is_provisional = True
+    provisional = tokens.sign("anna", 3)
+
+    assert tokens.find(provisional, VIEW, 0) == tokens.find(lasting, VIEW, 0)
+    tokens.is_provisional = False
+    assert refusal(tokens, provisional) == (EtcdError, INVALID_AUTH_TOKEN)
+
+
+def test_the_public_key_may_come_in_a_certificate(tmp_path: Path) -> None:
+    private, public = write_key_pair(tmp_path, "EdDSA")
+    key, name, day = KEYS["EdDSA"], x509.Name.from_rfc4514_string("CN=a"), datetime(2020, 1, 1)
+    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, day, day).sign(key, None)
+    public.write_bytes(certificate.public_bytes(Encoding.PEM))
+
+    token = JwtTokens(f"sign-method=EdDSA,priv-key={private}").sign("anna", 7)
+
+    assert JwtTokens(f"sign-method=EdDSA,pub-key={public}").find(token, VIEW, 0)[0] == "anna"
+
+
+@pytest.mark.filterwarnings("ignore:.*key is 1024 bits")
+def test_an_unusable_key_is_explained(tmp_path: Path) -> None:
+    short, key = tmp_path / "short", rsa.generate_private_key(65537, 1024)
+    short.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    _, public = write_key_pair(tmp_path, "ES256")
+    other, _ = write_key_pair(tmp_path, "EdDSA")
+    locked, encryption = tmp_path / "locked", BestAvailableEncryption(b"password")
+    locked.write_bytes(KEYS["ES256"].private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption))
+    the_key = "auth: the key of --auth-token"
+
+    for options, text in {
+        "none": r"unsupported signing method: \*jwt.signingMethodNone",
+        f"ES384,pub-key={public}": "auth: ES384 needs a key on the curve secp384r1, not secp256r1",
+        f"ES512,pub-key={public}": "auth: ES512 needs a key on the curve secp521r1, not secp256r1",
+        f"ES256,priv-key={other},pub-key={public}": f"{the_key} is of the wrong type for ES256",
+        f"PS512,priv-key={short}": f"{the_key} does not fit sign-method=PS512: .+",
+        f"ES256,priv-key={locked}": "auth: Password was not given.*",
+    }.items():
+        with pytest.raises(ValueError, match=f"^{text}$"):
+            JwtTokens(f"sign-method={options}")

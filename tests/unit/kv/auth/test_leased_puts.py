@@ -11,8 +11,10 @@ import pytest
 from tests.support.kv.auth_management import HASH, Managed
 from tests.support.kv.driver import KINDS, OPS, driver_over
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv.batch import encode_batch
+from trouped.kv.auth.management import AuthOp
+from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import AUTH_OLD_REVISION, PERMISSION_DENIED
+from trouped.kv.lease_ops import encode_expiry
 
 USERS = ("root", "anna", "ben")
 REFUSED = (-PERMISSION_DENIED.number, -AUTH_OLD_REVISION.number)
@@ -96,3 +98,36 @@ def test_leased_puts_of_one_user_are_written_in_bulk(
         assert not any(result in REFUSED for result in results)
 
     assert written == [100, 100]
+
+
+def test_a_buffered_key_guards_its_lease_once_its_writer_has_lost_it(tmp_path: Path) -> None:
+    managed = with_users("memory", tmp_path)
+    assert managed.grant("anna", b"z") is None
+    revoke = pb.AuthRoleRevokePermissionRequest(role="anna", key=b"z").SerializeToString()
+    lost, kept = (pb.PutRequest(key=key, lease=1).SerializeToString() for key in (b"z", b"a/1"))
+    requests = [lost, bytes([AuthOp.ROLE_REVOKE_PERMISSION]) + revoke, kept]
+    callers = [managed.as_("anna"), managed.as_("root"), ("anna", managed.revision + 1)]
+
+    entry = encode_batch(0, 0, 0, bytes([Op.PUT, Op.AUTH, Op.PUT]), requests, callers)
+
+    assert managed.driver.entries(entry)[0].results == [2, 2, -PERMISSION_DENIED.number]
+
+
+def test_a_late_batch_is_authorized_for_the_caller_of_each_request(tmp_path: Path) -> None:
+    managed = with_users("memory", tmp_path)
+    managed.driver.open_session(7)
+    puts = [pb.PutRequest(key=b"a/1").SerializeToString()] * 2
+    callers = [managed.as_("ben"), managed.as_("anna")]
+
+    entries = (encode_batch(7, 1, first, bytes([Op.PUT] * 2), puts, callers) for first in (3, 1))
+
+    results = [applied.results for applied in managed.driver.entries(*entries)]
+    assert results == [[-PERMISSION_DENIED.number, 2], [-PERMISSION_DENIED.number, 3]]
+
+
+def test_the_lessor_needs_no_user_to_expire_a_lease(tmp_path: Path) -> None:
+    driver = with_users("memory", tmp_path).driver
+
+    driver.request(Op.LEASE_EXPIRE, encode_expiry(1, 2, driver.machine.applied_index))
+
+    assert driver.store.lease(2) is None

@@ -48,3 +48,20 @@ def test_everything_and_nothing() -> None:
     assert EVERYTHING.covers(b"a", None)
     assert not NOTHING.holds(b"a")
     assert not NOTHING.covers(b"a", b"b")
+
+
+def test_any_three_ranges_merge_into_their_union() -> None:
+    edges = [b"A", b"B", b"C", b"D", None]
+    spans = [range(low, high) for low in range(4) for high in range(low + 1, 5)]
+    for parts in product(spans, repeat=3):
+        union = Ranges((edges[part.start], edges[part.stop]) for part in parts)
+        inside = set().union(*parts)
+
+        for place in (0, 1, 2, 3, 2, 1, 0):  # each lookup may hit the range of the one before
+            key = edges[place]
+            assert union.holds(key) == union.covers(key, key) == (place in inside)
+            assert union.covers(key, b"0") == (place in inside)
+        for place in inside:
+            assert union.end_of(edges[place]) == edges[min(set(range(place, 5)) - inside)]
+        for span in spans:
+            assert union.covers(edges[span.start], edges[span.stop]) == inside.issuperset(span)

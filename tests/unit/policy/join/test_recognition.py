@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from hashlib import sha1, sha256
+
 import pytest
 
 from trouped.kv.cluster import Member
@@ -11,6 +13,7 @@ from trouped.policy.join.recognition import (
     OTHER_MEMBERS,
     OTHER_TOKEN,
     JoinFlags,
+    is_unused,
     mismatch,
     token_digest,
 )
@@ -69,3 +72,33 @@ def test_the_variables_that_member_add_prints_need_no_token() -> None:
     assert not mismatch(flags(listed, DEFAULT_TOKEN), CLUSTER_ID, members)
     assert mismatch(flags(listed, "trial"), CLUSTER_ID, members)
     assert mismatch(flags("m4=u4,m5=u5", DEFAULT_TOKEN), CLUSTER_ID, members)
+
+
+@pytest.mark.parametrize(
+    ("listed", "removed", "outcome"),
+    [
+        ("m1=u1,a=x1", [], OTHER_MEMBERS),
+        ("a=u1,b=u2,c=x1", [], ""),
+        ("a=u1,b=u2,c=x1,d=x2", [], OTHER_MEMBERS),
+        ("a=u1,b=u3", FOUNDERS[2:], ""),
+    ],
+)
+def test_more_than_half_must_fit_and_removed_members_count(listed, removed, outcome) -> None:
+    assert mismatch(flags(listed), CLUSTER_ID, FOUNDERS[:2], removed) == outcome
+
+
+def test_seeds_are_the_entries_with_an_address_that_is_not_the_joiners() -> None:
+    joiner = JoinFlags("m1", ("a", "b"), {"m1": ["a"], "m2": ["b", "c"]}, "")
+
+    assert joiner.seeds == [Member(0, "m2", ("b", "c"))]
+
+
+def test_an_entry_is_unused_without_name_and_client_urls() -> None:
+    assert is_unused(Member(1, "", ("b", "a", "c")), ("c", "b", "a"))
+    for one in (Member(1, "m", ("b",)), Member(1, "", ("b",), ("c",)), Member(1, "", ("b", "c"))):
+        assert not is_unused(one, ["b"])
+
+
+def test_a_token_that_is_not_utf_8_is_hashed_as_its_bytes() -> None:
+    assert token_digest("\udcff") == sha256(b"\xff").hexdigest()
+    assert member_id([], "\udcff") == int(sha1(b"\xff").hexdigest()[:16], 16)

@@ -9,12 +9,19 @@ import pytest
 from tests.support.policy.joining import CLUSTER_ID, DEAD, HEALTHY, member, state, steps
 from trouped.base.records import replaced
 from trouped.kv.cluster import Member, MemberChange, Past
-from trouped.policy.join.protocol import JoinRequest, Step
-from trouped.policy.join.steps import LocalState, Peer
+from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle, Step
+from trouped.policy.join.steps import JoinSteps, LocalState, Peer, predecessor_of
+from trouped.policy.origin.identity import Origin
 
 WIPED = JoinRequest(99, "m3", ("u3",), 0.0, None, CLUSTER_ID)
 REMOVAL = replaced(WIPED, consent=Step("remove", 3, 0))
 THREE = (member(1), member(2), member(3))
+HEARD = "member 3 has this name and is still heard from"
+FEW = "only 1 of {} voters are healthy, and a change needs 2"
+LEARNER = (
+    "learner {} has not been promoted yet, and members join one at a time: if it is gone for good, "
+    "remove it with troupectl leave"
+)
 
 
 def test_a_step_is_proposed_only_after_the_joiner_has_consented_to_it() -> None:
@@ -43,7 +50,10 @@ def test_a_joiner_of_release_0_3_is_served_only_until_the_cluster_is_upgraded() 
     report, change = leader.answer(unchecked, upgraded, 0.0)
     assert report.obstacle is not None
     assert (report.obstacle.is_final, change) == (True, None)
-    assert "upgrade this member too" in report.obstacle.reason
+    assert report.obstacle.reason == (
+        "this member runs trouped 0.3, which does not check the cluster token, and the cluster has "
+        "been upgraded: upgrade this member too"
+    )
     assert leader.answer(unchecked, state(), 0.0)[1] is not None
     assert leader.answer(unchecked, upgraded, 0.0)[1] is not None, "what has begun may finish"
 
@@ -70,16 +80,21 @@ def test_a_follower_reports_but_proposes_nothing() -> None:
 @pytest.mark.parametrize(
     ("seen", "reason"),
     [
-        (state(peers={3: HEALTHY}), "still heard from"),
-        (state(peers={3: Peer(None, 1.9)}), "still heard from"),
-        (state(3, leader=3), "still heard from"),
-        (state(peers={2: DEAD}), "only 1 of 3 voters are healthy"),
-        (state(peers={2: replaced(HEALTHY, responding_seconds=0.5)}), "only 1 of 3"),
-        (state(1, member(1), member(3)), "only 1 of 2 voters are healthy"),
-        (state(1, *THREE, member(4, is_learner=True)), "learner m4 has not been promoted"),
+        (state(peers={3: HEALTHY}), HEARD),
+        (state(peers={3: Peer(None, 1.9)}), HEARD),
+        (state(peers={3: Peer(0.0, 60.0)}), HEARD),
+        (state(3, leader=3), HEARD),
+        (state(peers={2: DEAD}), FEW.format(3)),
+        (state(peers={2: replaced(HEALTHY, responding_seconds=0.5)}), FEW.format(3)),
+        (state(1, member(1), member(3)), FEW.format(2)),
+        (state(1, *THREE, member(4, is_learner=True)), LEARNER.format("m4")),
+        (
+            state(1, *THREE, Member(0xAB, is_learner=True), Member(5, is_learner=True)),
+            LEARNER.format("ab"),
+        ),
         (
             state(1, *THREE, member(4), member(5), peers={5: DEAD}, release=2),
-            "m5 is down and may run an older release",
+            "member m5 is down and may run an older release",
         ),
     ],
 )
@@ -87,21 +102,36 @@ def test_the_leader_waits(seen: LocalState, reason: str) -> None:
     report, change = steps().answer(REMOVAL, seen, 0.0)
 
     assert report.obstacle is not None
-    assert reason in report.obstacle.reason
+    assert report.obstacle.reason == reason
     assert (report.obstacle.is_final, report.step, change) == (False, None, None)
 
 
 @pytest.mark.parametrize(
     ("seen", "options", "reason"),
     [
-        (state(peers={2: replaced(HEALTHY, release=2)}), {}, "m2 runs a trouped release without"),
-        (state(auth_enabled=True), {}, "does not authenticate its peers"),
-        (state(), {"owns_name": False}, "CURVE key is not the m3.pub"),
-        (state(1, member(1), member(2), member(3, name="x")), {}, "x has this member's peer URL"),
+        (
+            state(peers={2: replaced(HEALTHY, release=2)}),
+            {},
+            "member m2 runs a trouped release without --manage-members: upgrade all members, or "
+            "use etcdctl member add and start this member without the flag",
+        ),
+        (
+            state(auth_enabled=True),
+            {},
+            "authentication is enabled, but the cluster does not authenticate its peers: use peer "
+            "TLS with --peer-trusted-ca-file, or CURVE keys, or etcdctl member add",
+        ),
+        (state(), {"owns_name": False}, "this member's CURVE key is not the m3.pub that m1 has"),
+        (
+            state(1, member(1), member(2), member(3, name="x")),
+            {},
+            "member x has this member's peer URL: remove it with troupectl leave, or use another "
+            "URL",
+        ),
         (
             state(1, member(1), member(4, name="m3"), member(5, name="m3")),
             {},
-            "several members are named m3",
+            "several members are named m3: give each member its own --name",
         ),
     ],
 )
@@ -109,7 +139,7 @@ def test_the_leader_refuses(seen: LocalState, options: dict[str, Any], reason: s
     report, change = steps().answer(REMOVAL, seen, 0.0, **options)
 
     assert report.obstacle is not None
-    assert reason in report.obstacle.reason
+    assert report.obstacle.reason == reason
     assert (report.obstacle.is_final, change) == (True, None)
 
 
@@ -141,6 +171,7 @@ def test_a_standing_learner_blocks_no_joiner_if_another_is_allowed() -> None:
         (("c",), {}, True),
         ((), {}, False),
         (("c",), {"index": 99}, False),
+        (("c",), {"index": 101}, True),
         (("c",), {"leader": 0}, False),
         (("c",), {"peers": {2: DEAD}}, False),
     ],
@@ -153,3 +184,97 @@ def test_a_learner_promotes_itself_once_it_has_caught_up(
     change = steps("m4").promotion(state(4, member(1), member(2), learner, **changes))
 
     assert change == (MemberChange("promote", learner, 1001, 0) if is_promoted else None)
+
+
+def test_a_report_has_all_that_the_member_knows() -> None:
+    seen = state(past=Past({9: ("u9",)}), token_digest="digest", origin=Origin(7), is_pristine=True)
+
+    report, _ = steps().answer(replaced(REMOVAL, sent_at=4.0), seen, 0.0)
+
+    assert report == JoinReport(
+        joiner_id=99,
+        sent_at=4.0,
+        name="m1",
+        member_id=1,
+        cluster_id=CLUSTER_ID,
+        may_found=True,
+        members=THREE,
+        index=100,
+        is_leader=True,
+        responding=(2,),
+        step=REMOVAL.consent,
+        removed=(Member(9, "", ("u9",)),),
+        token_digest="digest",
+        origin=Origin(7),
+    )
+
+
+@pytest.mark.parametrize(
+    "seen", [state(leader=2), state(past=Past({99: ()})), state(1, *THREE, Member(99))]
+)
+def test_only_the_leader_has_a_step_and_only_for_an_unused_id(seen: LocalState) -> None:
+    report, change = steps().answer(REMOVAL, seen, 0.0)
+
+    assert (report.step, report.obstacle, change) == (None, None, None)
+
+
+def test_the_predecessor_has_the_joiners_name_or_its_address_and_no_name() -> None:
+    def found(*members: Member) -> Member | None:
+        return predecessor_of({one.id: one for one in members}, WIPED)
+
+    namesake, unnamed = member(100, name="m3"), member(3, name="")
+
+    assert found(member(99, name="m3"), member(3, name="x"), member(4, name="")) is None
+    assert found(namesake) == namesake
+    assert found(namesake, unnamed) == found(unnamed, namesake) == unnamed
+
+
+@pytest.mark.parametrize(
+    "seen",
+    [
+        state(auth_enabled=True, authenticates_peers=True),
+        state(peers={2: Peer(1.0, 0.0, 4), 3: Peer(None, 2.0)}),
+        state(1, *THREE, member(4, name="m3")),
+        state(1, *THREE, member(4), member(5), peers={5: DEAD}),
+        state(1, *THREE, member(4), member(5), peers={5: DEAD}, release=4),
+        state(1, *THREE, member(4), Member(5), peers={5: DEAD}, release=2),
+        state(1, *THREE[:2], member(3, is_learner=True)),
+    ],
+)
+def test_the_leader_proceeds(seen: LocalState) -> None:
+    assert steps().answer(REMOVAL, seen, 0.0)[1] == MemberChange("remove", seen.members[3], 1001)
+
+
+def test_the_leaders_own_flags_may_stand_in_the_way() -> None:
+    def obstacle(*others: Member, **flags: Any) -> Obstacle | None:
+        return steps(**flags).answer(REMOVAL, state(1, *THREE, *others), 0.0)[0].obstacle
+
+    disabled = "the leader, m1, runs without --manage-members: set it everywhere"
+    assert obstacle(is_enabled=False) == Obstacle(disabled, is_final=True)
+    assert obstacle(learners_max=0) == Obstacle("the leader's --max-learners allows no learner")
+    assert obstacle(Member(4, is_learner=True), learners_max=2) == Obstacle(LEARNER.format(4))
+
+
+def test_silence_and_turns_are_measured_in_election_timeouts() -> None:
+    leader = JoinSteps("m1", lambda: 1, is_enabled=True, election_seconds=5.0, learners_max=1)
+    second, busy = (
+        JoinRequest(98, "a", ("u4",), 0.0),
+        "member m3 is joining, and members join one at a time",
+    )
+
+    assert leader.answer(REMOVAL, state(peers={3: Peer(None, 9.9)}), 100.0)[1] is None
+    assert leader.answer(REMOVAL, state(peers={3: Peer(None, 10.0)}), 100.0)[1] is not None
+    obstacles = [leader.answer(second, state(), now)[0].obstacle for now in (114.9, 115, 116)]
+    assert obstacles == [Obstacle(busy), None, None]
+
+
+def test_the_database_or_a_peer_may_show_that_release_0_3_still_runs() -> None:
+    for seen in (state(release=4), state(peers={2: replaced(HEALTHY, release=4)})):
+        assert steps().answer(replaced(REMOVAL, cluster_id=None), seen, 0.0)[1] is not None
+
+
+def test_only_a_learner_whose_leader_responds_promotes_itself() -> None:
+    learner = member(4, is_learner=True)
+
+    for seen in (state(2), state(4), state(4, *THREE, learner, leader=3)):
+        assert steps().promotion(seen) is None

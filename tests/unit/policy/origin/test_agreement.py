@@ -46,3 +46,35 @@ def test_upgraded_members_wait_for_one_that_may_know_the_origin() -> None:
     proposed = leading(UNKNOWN, UNKNOWN, UNKNOWN)
     assert not leading(proposed, proposed, UNKNOWN).is_settled
     assert leading(proposed, proposed, proposed).is_settled
+
+
+def test_a_follower_takes_only_a_proposal_of_its_leaders_term_and_keeps_its_seed() -> None:
+    assert learn(UNKNOWN, PROPOSED, 5) == Origin(0, 99, 5)
+    assert learn(BLANK, PROPOSED, 4) == learn(BLANK, PROPOSED, 6) == Origin(7)
+    assert (
+        learn(SETTLED, Origin(7, 99, 6), 6)
+        == learn(SETTLED, SETTLED._replace(term=6), 6)
+        == SETTLED
+    )
+
+
+def test_a_leader_repeats_the_latest_proposal_and_takes_the_seed_from_its_peers() -> None:
+    assert leading(BLANK) == Origin(7)
+    assert leading(Origin(7, 33, 2), Origin(7, 22, 3), BLANK) == Origin(7, 22, 5)
+    assert leading(Origin(0, 99, 5), PROPOSED, PROPOSED) == SETTLED
+
+
+def test_a_later_term_neither_settles_nor_replaces_a_proposal() -> None:
+    later = Origin(7, 11, 6)
+
+    assert leading(PROPOSED, later) == PROPOSED
+    assert leading(later, PROPOSED, PROPOSED) == later
+
+
+def test_outgoing_voters_count_and_without_seeds_so_do_learners() -> None:
+    config = TrackerConfig(frozenset({0}), voters_outgoing=frozenset({1}), learners=frozenset({2}))
+
+    for origin, needed in ((BLANK, 2), (UNKNOWN, 3)):
+        for count in range(1, 5):
+            found = lead(0, 5, dict.fromkeys(range(count), origin), config, lambda: 99)
+            assert found.nonce == (99 if count >= needed else 0)

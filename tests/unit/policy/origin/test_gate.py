@@ -9,6 +9,7 @@ from trouped.policy.origin.gate import (
     RAN_BEFORE,
     Claim,
     Gate,
+    Refusal,
     heeds_announcement,
     heeds_removal,
     mismatch,
@@ -99,3 +100,62 @@ def test_another_history_can_neither_remove_nor_add_members() -> None:
     assert heeds_removal(SETTLED, forked(SETTLED, 8))
     assert not heeds_announcement(SETTLED, founded)
     assert not heeds_announcement(founded, forked(founded, 8))
+
+
+def test_an_announcement_counts_within_a_history_or_at_a_cluster_that_began_empty() -> None:
+    assert heeds_announcement(SETTLED, SETTLED)
+    assert heeds_announcement(Origin(EMPTY_SEED, 11, 2, Stage.SETTLED), SETTLED)
+    assert not heeds_announcement(Origin(0, 11, 2, Stage.SETTLED), SETTLED)
+    assert heeds_removal(SETTLED, SETTLED)
+
+
+@pytest.mark.parametrize(
+    ("member", "witness"),
+    [
+        (Claim(Origin(7, 11, 4), True, True), RUNNING),
+        (Claim(Origin(7), False, True), RUNNING),
+        (Claim(Origin(7, 99, 5), False, True), RUNNING),
+        (new(SETTLED), Claim(Origin(7, 11, 4), True, True)),
+        (Claim(UNKNOWN, True, False), new(BLANK)),
+    ],
+)
+def test_an_unfinished_agreement_refuses_nobody(member: Claim, witness: Claim) -> None:
+    assert mismatch(member, witness) == ""
+
+
+def test_a_refusal_lasts_two_elections_after_its_ping_or_until_a_ping_is_admitted() -> None:
+    gate = Gate(election_seconds=3.0)
+    for now in (10, 15):
+        gate.judge(2, 0, RUNNING, new(BLANK), now)
+
+    assert gate.refusal(2, 20.9) == Refusal(RAN_BEFORE, BLANK, 10, 15)
+    assert gate.refusal(2, 21) is gate.refusal(2, 31) is None
+    gate.judge(2, 0, RUNNING, new(BLANK), 21)
+    assert gate.refusal(2, 21) == Refusal(RAN_BEFORE, BLANK, 21, 21)
+    assert gate.judge(2, 0, RUNNING, RUNNING, 22)
+    assert gate.refusal(2, 22) is None
+
+
+def test_a_peer_that_a_blank_member_has_admitted_is_judged_again() -> None:
+    gate = Gate(1.0)
+
+    assert gate.judge(2, 0, new(BLANK), new(BLANK), 0)
+    assert not gate.judge(2, 0, new(BLANK), RUNNING, 0)
+
+
+def test_an_older_member_stops_two_elections_after_the_first_refusals() -> None:
+    gate, voters = Gate(1.0), range(1, 6)
+    for now in range(10, 14):
+        for peer in voters[1:]:
+            gate.judge(peer, 0, Claim(UNKNOWN, True, False), new(SETTLED), now)
+        refusals = dict.fromkeys(voters[1:], Refusal(NEVER_RAN, SETTLED, 10, now))
+        assert gate.must_yield_to(UNKNOWN, voters, now) == (refusals if now >= 12 else {})
+    assert yields(new(EMPTY), {2: Claim(UNKNOWN, True, True)}, 0)
+
+
+def test_the_verdicts_on_the_256_latest_processes_are_kept() -> None:
+    gate = Gate(1.0)
+    for session in (*range(256), 0, 256, 257):
+        gate.judge(2, session, RUNNING, RUNNING, 0)
+
+    assert [session for session in range(258) if not gate.admits(2, session)] == [1, 2]
