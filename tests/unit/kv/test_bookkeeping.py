@@ -56,8 +56,9 @@ def test_an_entry_that_breaks_an_invariant_raises(driver):
             machine.apply(index, 4, b"")
         with pytest.raises(AssertionError, match=f"(?m)^{index} after 1$"):
             machine.apply_conf_change(index, 4, ConfState(), None)
+    machine.apply(2, 4, opening(7, 1, 0))
     with pytest.raises(ValueError, match="shorter"):
-        machine.apply(2, 4, msgpack.packb((0, 0, 0, bytes([Op.PUT]), [])))
+        machine.apply(3, 4, msgpack.packb((7, 1, 1, bytes([Op.PUT]), [])))
 
 
 def test_membership_changes_are_remembered(driver):
