@@ -15,6 +15,7 @@ from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.member.patched import patched_trouped
 from tests.support.member.tls import TROUPECTL
 from tests.support.member.v2_client import V2Client
+from trouped.actors.shared.copy_marker import copied_at
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.storage.db.database import open_writer
@@ -132,6 +133,7 @@ def test_members_agree_after_a_snapshot_a_defragmentation_and_a_restore(tmp_path
         write_until_compacted(cluster, absent, write)
         absent.spawn()
         cluster.wait_for(lambda: installed(absent) > 0, "it has a snapshot")
+        cluster.wait_for(lambda: not copied_at(absent.data_dir), "the copy is confirmed")
         wait_hashes_agree(cluster.members)
 
         compaction = pb.CompactionRequest(revision=client.put(b"k", b"v"), physical=True)
@@ -152,3 +154,33 @@ def test_members_agree_after_a_snapshot_a_defragmentation_and_a_restore(tmp_path
         cluster.wait_ready()
         wait_hashes_agree(cluster.members)
         assert not any("data differs" in member.log for member in cluster.members)
+
+
+@pytest.mark.long
+def test_a_copy_of_wrong_data_does_not_outvote_the_right_member(tmp_path) -> None:
+    flags = "--snapshot-count=20", "--snapshot-catchup-entries=5"
+    with with_a_faulty_member(tmp_path, *flags) as cluster:
+        right, copy, wrong = cluster.members
+        right.terminate()
+        right.flags.append("--state-hash-check=false")  # so that the fault goes unnoticed at first
+        right.spawn()
+        cluster.wait_ready()
+        copy.terminate()
+        client = cluster.client(cluster.leader())
+        write_until_compacted(cluster, copy, lambda: client.put(b"owner", b"bob"))
+        cluster.wait_applied()
+        right.terminate()
+        copy.spawn()
+        cluster.wait_for(lambda: installed(copy) > 0, "it has a snapshot")
+        copy.kill()
+        copy.spawn()
+        cluster.wait_ready([copy, wrong])
+
+        right.flags.pop()
+        right.spawn()
+
+        def errors() -> set[str]:
+            request = pb.RangeRequest(key=b"owner")
+            return {cluster.client(member).answer(request).text for member in cluster.members}
+
+        cluster.wait_for(lambda: errors() == {CORRUPT}, "all members refuse reads")
