@@ -87,7 +87,7 @@ class Backlog:
                 break
             excess -= stalled[holder]
             dropped.append(stalled[holder])
-            self.remove(holder)
+            self.progressed(holder)  # it still counts, because a connection frees its output later
             holder.drop_output()
         return dropped
 

@@ -47,6 +47,8 @@ Small pages make puts cheaper, because each changed page is written in full twic
 and to the database file. Even smaller pages would cost more in B-tree depth than they save.
 """
 CACHE_KIB: Final = 32 * 1024
+READER_CACHE_KIB: Final = 12 * 1024
+"""All page caches of a gateway together must fit into GATEWAY_BYTES (policy/memory.py)."""
 BUSY_MILLISECONDS: Final = 5000
 STATEMENTS_KEPT: Final = 100
 STATEMENTS_KEPT_WRITING: Final = 200
@@ -201,7 +203,7 @@ def open_reader(path: Path) -> apsw.Connection:
     check_sqlite(apsw.sqlite_lib_version())
     connection = _connect(path, writable=False)
     _check_format(connection, path)
-    connection.pragma("cache_size", -CACHE_KIB)
+    connection.pragma("cache_size", -READER_CACHE_KIB)
     connection.pragma("mmap_size", 0)
     return connection
 

@@ -46,7 +46,7 @@ POOL_MAX: Final = 4
 SHARE_SECONDS: Final = 0.1
 """The minimum time that a scan keeps its connection before it can be preempted."""
 RESTARTS_MAX: Final = 20
-CACHE_KIB: Final = 8192
+CACHE_KIB: Final = 2048
 """The page cache of each connection. SQLite empties it after every write anyway."""
 
 _PROGRESS: Final = (

@@ -22,7 +22,9 @@ CALL_SECONDS: Final = 5.0
 PATIENCE_SECONDS: Final = 90.0
 FAILURES: Final = (CallError, TimeoutError)
 PASSWORD: Final = "soak"
-SMALL_PAGE_CACHE: Final = "from trouped.storage.db import database; database.CACHE_KIB //= 16"
+SMALL_PAGE_CACHE: Final = (
+    "from trouped.storage.db import database; database.CACHE_KIB = database.READER_CACHE_KIB = 2048"
+)
 """SQLite's usual cache takes 20 minutes to fill under this load, and each installed snapshot
 empties it. That sawtooth could look like a leak, or hide one."""
 

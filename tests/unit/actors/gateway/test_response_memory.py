@@ -24,8 +24,9 @@ from trouped.api.json.lists import range_texts, txn_texts
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 from trouped.kv.errors import Code, EtcdError, Status
 from trouped.kv.write_reads import loaded_ranges
-from trouped.policy.memory import response_capacity
-from trouped.storage.read import range_pieces, reader, scan, windows
+from trouped.policy.memory import GATEWAY_BYTES, response_capacity
+from trouped.storage.db.database import READER_CACHE_KIB
+from trouped.storage.read import events, range_pieces, reader, scan, windows
 from trouped.transport.shm.table import Cell, State
 
 KEYS: Final = 200
@@ -368,3 +369,21 @@ def test_the_json_of_a_list_in_pieces_is_that_of_the_whole(member: Member) -> No
 )
 def test_the_capacity_follows_the_memory(memory_mib: int, gateways: int, capacity_mib: int) -> None:
     assert response_capacity(memory_mib << 20, gateways) >> 20 == capacity_mib
+
+
+def test_a_gateways_page_caches_leave_room_for_the_process_itself() -> None:
+    caches_kib = READER_CACHE_KIB + scan.POOL_MAX * scan.CACHE_KIB + events.CACHE_KIB
+
+    assert GATEWAY_BYTES - (caches_kib << 10) >= 16 << 20
+
+
+def test_dropped_output_counts_until_it_is_freed() -> None:
+    (memory,) = shared_memories(1, CAPACITY)
+    stalled = Caller(memory)
+    stalled.unsent, stalled.drop_output = CAPACITY, lambda: None
+    stalled.reserve_capacity(CAPACITY)
+    memory.measure()
+
+    assert memory.backlog.drop_stalled(monotonic(), 1) == [CAPACITY]
+    memory.measure()
+    assert memory.is_full
