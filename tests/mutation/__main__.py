@@ -126,7 +126,7 @@ def main() -> int:
     options = parser.parse_args()
     campaign = Campaign(options)
     with tempfile.TemporaryDirectory(prefix="mutants-") as scratch:
-        arguments = [*options.tests, *SELECTION, "-q", f"--basetemp={scratch}"]
+        arguments = [*options.tests, *SELECTION, "-q", "--no-summary", f"--basetemp={scratch}"]
         return pytest.main(arguments, plugins=[campaign]) or int(campaign.failed)
 
 

@@ -30,10 +30,11 @@ def a_leader(members: ConfState = THREE, **settings: Any) -> RawNode:
     """Return member 1 as the leader of term 5. Its first entry is replicated and applied."""
     node = a_node((), members, term=4, **settings)
     node.campaign(force=True)
-    for voter in members.voters[1:]:
-        node.step(MsgVoteResp(1, voter, 5))
+    peers = node.raft.tracker.progress.keys() - {1}
+    for peer in peers:
+        node.step(MsgVoteResp(1, peer, 5))
     sent(node)
-    for peer in (*members.voters[1:], *members.learners):
+    for peer in peers:
         node.step(MsgAppResp(1, peer, 5, 1))
     node.applied_to(1)
     sent(node)

@@ -104,7 +104,7 @@ def test_an_invalid_change_of_term_vote_or_role_stops_the_next_ready(name: str) 
 
     BROKEN_ROLE[name](node)
 
-    with pytest.raises(InvariantError):
+    with pytest.raises(InvariantError, match=r"^vote 1 in term 1 became|^1 is State"):
         node.ready()
 
 
@@ -116,7 +116,7 @@ def test_a_broken_invariant_stops_the_next_tick(name: str, tick: Callable[[RawNo
 
     BROKEN[name](node)
 
-    with pytest.raises(InvariantError):
+    with pytest.raises(InvariantError, match=r"\d|MsgHeartbeat"):  # it names the wrong value
         tick(node)
 
 

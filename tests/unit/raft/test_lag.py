@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import product
 
 import pytest
 
@@ -66,3 +67,29 @@ def test_an_endless_wait_is_measured_in_bounded_memory() -> None:
         lag.tick(tick, 0)
 
     assert (lag.awaited, lag.waited_ticks, len(lag._due)) == (1, 3 * DUE_MAX, DUE_MAX)
+
+
+@pytest.mark.parametrize(("shared", "report", "rest"), [*product((0, 1, 9), (0, 2), (0, 6, 12))])
+def test_the_limit_is_three_shared_waits_and_halves_with_time(
+    shared: int, report: int, rest: int
+) -> None:
+    lag = Lag(1, report)
+    for waited in range(shared + 1):
+        lag.tick(7, 6)
+        assert (lag.awaited, lag.waited_ticks, lag.is_behind(6)) == (7, waited, False)
+    for _ in range(rest):
+        lag.tick(7, 7)
+        assert (lag.awaited, lag.waited_ticks) == (0, 0)
+
+    for waited in range(20):
+        lag.tick(8 + waited, 7)
+        limit = 3 * (shared - report) / 2 ** ((rest + waited + 1) / 6)
+        assert lag.is_behind(8 + waited) is (waited > max(1, limit))
+
+
+def test_peers_need_only_have_finished_the_awaited_index() -> None:
+    lag = Lag(1)
+    for _ in range(3):
+        lag.tick(7, 6)
+
+    assert lag.is_behind(7)

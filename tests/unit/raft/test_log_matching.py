@@ -96,3 +96,12 @@ def test_a_vote_needs_a_log_that_is_at_least_as_new(ask: type, answer: type) -> 
         is_older = (theirs[-1:], len(theirs)) < (ours[-1:], len(ours))
         assert sent(node) == [answer(2, 1, 5, is_older)]
         assert node.raft.vote == (2 if ask is MsgVote and not is_older else 0)
+
+
+def test_an_append_below_the_commit_index_is_answered_with_that_index() -> None:
+    node = a_node((1, 1, 1, 2))
+    node.applied_to(3)
+
+    node.step(MsgApp(1, 2, 5, 1, 1, entries_of((1, 1))[1:], 4))
+
+    assert (sent(node), node.raft.log.committed) == ([MsgAppResp(2, 1, 5, 3)], 3)

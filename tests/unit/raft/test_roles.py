@@ -20,7 +20,7 @@ from trouped.raft.config import LEASE_BASED
 from trouped.raft.errors import RaftError
 from trouped.raft.raw_node import RawNode
 from trouped.raft.roles import FOLLOWER
-from trouped.raft.state import ConfState, Entry, Snapshot, SnapshotMetadata
+from trouped.raft.state import ConfState, Entry, EntryType, Snapshot, SnapshotMetadata
 
 MEMBERS = ConfState((1, 2, 3), learners=(4,))
 ROLES = ("leaderless", "follower", "pre-candidate", "candidate", "leader")
@@ -28,6 +28,18 @@ ROLES = ("leaderless", "follower", "pre-candidate", "candidate", "leader")
 
 def a_snapshot(index: int, members: ConfState = MEMBERS) -> m.MsgSnap:
     return m.MsgSnap(1, 2, 5, Snapshot(b"", SnapshotMetadata(index, 5, members)))
+
+
+def replace_unwritten(node: RawNode) -> None:
+    node.step(m.MsgApp(1, 2, 5, 5, 1, (Entry(5, 2), Entry(5, 3, b"", EntryType.CONF_CHANGE))))
+    node.step(m.MsgApp(1, 3, 6, 5, 2, (Entry(6, 3),)))
+    assert not node.raft.log.conf_indexes
+    node.step(m.MsgApp(1, 2, 7, 5, 1, (Entry(7, 2),)))
+
+
+def campaign_before_applying(node: RawNode) -> None:
+    node.step(m.MsgApp(1, 2, 5, 5, 1, (Entry(5, 2, b"", EntryType.CONF_CHANGE),), 2))
+    node.campaign()
 
 
 MESSAGES = {
@@ -51,6 +63,9 @@ MESSAGES = {
 CALLS: dict[str, Callable[..., Any]] = {
     "receive": lambda node, name: node.step(MESSAGES[name]),
     "receive-stale": lambda node, name: node.step(replaced(MESSAGES[name], term=4)),
+    "receive-newer": lambda node, name: node.step(replaced(MESSAGES[name], term=6)),
+    "replace-unwritten": replace_unwritten,
+    "campaign-before-applying": campaign_before_applying,
     "receive-local": lambda node: node.step(m.MsgHup(1, 2, 0)),
     "receive-from-stranger": lambda node: node.step(m.MsgAppResp(1, 9, 5)),
     "campaign": RawNode.campaign,
