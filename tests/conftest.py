@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import gc
 import os
 import re
 import sys
@@ -58,7 +59,7 @@ os.fsync = os.fdatasync = _sync_nothing  # members run in their own processes, a
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    pluginmanager.import_plugin("tests.support.retry_report")
+    pluginmanager.import_plugin("tests.support.verdicts")
     pluginmanager.import_plugin("tests.support.forbidden_log_lines")
     pluginmanager.import_plugin("tests.support.effort")
     parser.addoption("--rewrite", action="store_true", help="regenerate golden outputs")
@@ -147,6 +148,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             places |= {file_of(item): place for item in items if item.get_closest_marker(mark)}
         places |= {name: place for place, name in enumerate(LONGEST)}
         items.sort(key=lambda item: places[file_of(item)])
+
+
+def pytest_collection_finish() -> None:
+    """Spare the garbage collector the modules and thousands of test items, which all stay alive."""
+    gc.freeze()
 
 
 def file_of(item: pytest.Item) -> str:

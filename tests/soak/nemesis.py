@@ -16,12 +16,10 @@ from typing import Final
 from tests.soak.cluster import SecureMember, SoakCluster, eventually
 from tests.soak.history import Tally
 from tests.soak.plan import Plan, append
+from tests.support.actors.names import actor_names
 from trouped.pytest_trouped.faults import Faults
 
-ACTORS: Final = (
-    "raft-node", "gateway-0", "applier", "archiver", "transport", "lessor", "compactor",
-    "snapshotter",
-)  # fmt: skip
+ACTORS: Final = actor_names(archives=True)
 CYCLE: Final = (
     # (fault, target, the leader when it strikes, the leader afterwards)
     ("kill", "m3", "m3", "m1"),

@@ -39,6 +39,8 @@ def new_reports() -> list[str]:
         if not os.path.isfile(path):
             del _searched_bytes[path]
             continue
+        if os.path.getsize(path) <= offset + 1:  # only the last line's newline is left
+            continue
         with open(path, "rb") as log:
             log.seek(offset)
             text = log.read().rpartition(b"\n")[0]

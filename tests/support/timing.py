@@ -1,46 +1,32 @@
-"""Checks that depend on time alone, and the error that they raise.
+"""Checks of speed, kept apart from those of safety and liveness.
 
-A busy machine can break a latency bound, exceed a deadline or cause an election. It cannot lose a
-write, serve a stale read or grant access. Only the first kind raises `TimingError`, and only that
-may be retried (tests/support/retry.py). A plain `assert` is never retried.
-
-A test makes its safety checks before its timing checks, so that a timing error cannot hide a wrong
-answer. The one exception is a precondition without which the later checks mean nothing.
+A test can fail in three ways: a wrong answer (safety), no answer within a generous deadline
+(liveness), or a late answer (speed). Only the last is a `TimingError`. A request that timed out got
+no answer, so it is a plain failure unless an injected fault explains it.
 """
 
 from __future__ import annotations
 
-import time
-import urllib.error
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
 from types import TracebackType
 from typing import Final
 
-from trouped.pytest_trouped.client import Answer, CallError
-from trouped.transport.local.control import ControlTimeoutError
+from trouped.pytest_trouped.client import Answer
 
 LONG_REQUEST_TIMEOUT: Final = "--election-timeout=50000"
 """Gives a single member's requests 105 s instead of 7. It still campaigns at once."""
-TIMEOUT_TEXTS: Final = (
-    "DEADLINE_EXCEEDED",
-    "context deadline exceeded",
-    "etcdserver: request timed out",
-    "etcdserver: leader changed",
-    "etcdserver: no leader",
-)
-"""What a client sees when a deadline passes or an election is in progress."""
-POLL_SECONDS: Final = 0.01
+_missed: list[BaseException] = []
 
 
 class TimingError(AssertionError):
-    """A check that depends on time alone has failed."""
+    """An answer came late, and all other checks of the test passed."""
 
 
 class timing_checks:  # noqa: N801 (used like a function, as contextlib.suppress is)
-    """Turns a failed `assert` written directly in the block into a TimingError.
+    """Marks the assertions written directly in the block as bounds on latency or CPU time.
 
-    An assertion inside a function that the block calls stays what it is.
+    A missed bound ends only the block. The test goes on, and fails with a TimingError at its end
+    (verdicts.py), so a late answer cannot hide a wrong one. An assertion inside a function that the
+    block calls stays what it is.
     """
 
     def __enter__(self) -> None:
@@ -51,68 +37,24 @@ class timing_checks:  # noqa: N801 (used like a function, as contextlib.suppress
         kind: type[BaseException] | None,
         error: BaseException | None,
         traceback: TracebackType | None,
-    ) -> None:
-        if kind is AssertionError and traceback is not None and traceback.tb_next is None:
-            raise TimingError(str(error)) from error
+    ) -> bool:
+        if type(error) is not AssertionError or traceback is None or traceback.tb_next:
+            return False
+        _missed.append(error)
+        return True
 
 
-def wait_in_time(condition: Callable[[], bool], what: str, seconds: float) -> None:
-    """Wait for a state that a slow machine may miss. Raises TimingError after `seconds`.
-
-    Use `eventually` for a state that must come: a minute without it is a hang, not bad timing.
-    """
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimingError(f"not within {seconds:g} s: {what}")
-        time.sleep(POLL_SECONDS)
-
-
-def check_no_errors(errors: Iterable[str], also_timing: Iterable[str] = ()) -> None:
-    """Fail if clients saw errors: with TimingError if all are timeouts, else with AssertionError.
-
-    `also_timing` are further texts that only an election or a delay can cause in this test.
-    """
-    seen, timing = list(errors), (*TIMEOUT_TEXTS, *also_timing)
-    if wrong := [error for error in seen if not any(text in error for text in timing)]:
-        raise AssertionError(f"clients saw errors: {wrong}")
-    if seen:
-        raise TimingError(f"requests timed out: {seen}")
+def take_missed_bounds() -> TimingError | None:
+    """Return one error for the bounds that were missed since the last call, if any."""
+    if not _missed:
+        return None
+    error = TimingError("\n".join(map(str, _missed)))
+    error.__cause__ = _missed[0]
+    _missed.clear()
+    return error
 
 
 def check_ok(*answers: Answer) -> None:
-    """Fail as `check_no_errors` does unless every call succeeded."""
-    check_no_errors(str(answer) for answer in answers if not answer.ok)
-
-
-def is_timing_error(error: BaseException) -> bool:
-    """Whether an exception is about time alone, and hides no other failure.
-
-    One raised by a `finally` block or an `__exit__` hides the exception that was propagating.
-    """
-    if not _is_timeout(error):
-        return False
-    hidden = error.__context__
-    if isinstance(error, TimingError) and hidden is not None and hidden is error.__cause__:
-        hidden = hidden.__context__  # the cause is the failure that was classified as timing
-    return hidden is None or is_timing_error(hidden)
-
-
-@contextmanager
-def checked_afterwards(check: Callable[[], object]) -> Iterator[None]:
-    """Run a safety check after the block, even if a timing error ends the block early."""
-    try:
-        yield
-    except Exception as error:
-        if is_timing_error(error):
-            check()
-        raise
-    check()
-
-
-def _is_timeout(error: BaseException) -> bool:
-    if isinstance(error, CallError):
-        return any(text in str(error) for text in TIMEOUT_TEXTS)
-    if isinstance(error, urllib.error.URLError):
-        return isinstance(error.reason, TimeoutError)
-    return isinstance(error, TimingError | TimeoutError | ControlTimeoutError)
+    """Fail unless every call succeeded."""
+    errors = [str(answer) for answer in answers if not answer.ok]
+    assert not errors, f"clients saw errors: {errors}"

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.retry import run_with_retries
+from tests.support.retry import retry_if_late
 from tests.support.stopwatch import Stopwatch
 from tests.support.timing import timing_checks
 from trouped.actors.shared.gateway_state import GatewayState
@@ -78,23 +78,21 @@ def puts_handled(member: Member) -> float:
     return metric(member, "grpc_server_handled_total", 'grpc_method="Put"')
 
 
+@retry_if_late
 def test_a_hundred_connections_are_shared_by_both_gateways(member: Member) -> None:
     eventually(lambda: serving(member), "both gateways serve")
 
-    def attempt() -> None:
-        eventually(lambda: sum(connections(member)) == 0, "no client is connected yet")
-        time.sleep(0.2)  # until each gateway has seen the other in shared memory
+    eventually(lambda: sum(connections(member)) == 0, "no client is connected yet")
+    time.sleep(0.2)  # until each gateway has seen the other in shared memory
 
-        clients = connect(member, CONNECTIONS)
-        eventually(lambda: sum(connections(member)) == CONNECTIONS, "all are accepted")
-        shared = connections(member)
-        for client in clients:
-            client.close()
+    clients = connect(member, CONNECTIONS)
+    eventually(lambda: sum(connections(member)) == CONNECTIONS, "all are accepted")
+    shared = connections(member)
+    for client in clients:
+        client.close()
 
-        with timing_checks():
-            assert min(shared) >= CONNECTIONS * 0.3, shared
-
-    run_with_retries(attempt, [member])
+    with timing_checks():  # a gateway that accepts late loses its share
+        assert min(shared) >= CONNECTIONS * 0.3, shared
     eventually(lambda: sum(connections(member)) == 0, "all have gone")
 
 
@@ -128,4 +126,5 @@ def test_clients_do_not_wait_for_a_killed_gateway_that_had_fewer_connections(
     for client_socket in held:
         client_socket.close()
 
-    assert took < SERVED_SECONDS_MAX
+    with timing_checks():
+        assert took < SERVED_SECONDS_MAX

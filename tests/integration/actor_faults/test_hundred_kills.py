@@ -19,6 +19,7 @@ from tests.support.actor_faults.counters import Counters
 from tests.support.actor_faults.declared import ALL
 from tests.support.actor_faults.matrix_load import Load
 from tests.support.supervisor.toys import eventually
+from tests.support.timing import timing_checks
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import children
@@ -90,4 +91,7 @@ def test_no_client_sees_an_error_and_no_write_is_doubled(tmp_path: Path) -> None
     assert counters.errors == set()
     assert wrong == ""
     assert counted == stored
-    assert {name: p99(some) for name, some in added.items() if p99(some) > ADDED_SECONDS_MAX} == {}
+    with timing_checks():
+        assert {
+            name: p99(some) for name, some in added.items() if p99(some) > ADDED_SECONDS_MAX
+        } == {}

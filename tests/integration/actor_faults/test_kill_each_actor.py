@@ -11,13 +11,13 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from itertools import count
 from pathlib import Path
 
 import pytest
 
+from tests.support.actors.names import CHILDREN, without
 from tests.support.durability.load import Writers, verify
-from tests.support.retry import run_with_retries
+from tests.support.retry import retry_if_late
 from tests.support.stopwatch import Stopwatch
 from tests.support.timing import LONG_REQUEST_TIMEOUT, check_ok, timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
@@ -26,10 +26,6 @@ from trouped.pytest_trouped.member import Member, freeze_all, signal_all
 
 pytestmark = pytest.mark.e2e
 
-ACTORS = (
-    "transport", "applier", "raft-node", "lessor", "compactor", "snapshotter", "zygote",
-    "gateway-0",
-)  # fmt: skip
 WRITERS = 8
 SERVING_SECONDS = 1.0
 HEALED_SECONDS = 60.0  # generous, for busy machines
@@ -65,12 +61,12 @@ def frozen(pid: int) -> Iterator[None]:
         signal_all([pid], signal.SIGCONT)
 
 
+@retry_if_late
 def test_killed_actors_restart_without_affecting_the_others(member: Member) -> None:
     """The gateway is killed last, because its clients lose their connections."""
-    assert member.actors().keys() >= set(ACTORS)
-    assert ACTORS[-1] == "gateway-0"
-    prefixes = (b"kill/%d/" % number for number in count())
-    run_with_retries(lambda: kill_each(member, next(prefixes)), [member])
+    assert member.actors().keys() >= set(CHILDREN)
+    assert CHILDREN[-1] == "gateway-0"
+    kill_each(member, b"kill/%d/" % time.monotonic_ns())
 
 
 def kill_each(member: Member, prefix: bytes) -> None:
@@ -80,7 +76,7 @@ def kill_each(member: Member, prefix: bytes) -> None:
     delays = {}
     try:
         load.wait_for(2 * WRITERS)
-        for actor in ACTORS:
+        for actor in CHILDREN:
             assert not load.errors
             delays[actor] = kill(member, load, actor)
     finally:
@@ -157,7 +153,7 @@ def test_frozen_actor_causes_no_stale_get(member: Member, actor: str) -> None:
                 assert answer.code == "DEADLINE_EXCEEDED"
 
 
-@pytest.mark.parametrize("actor", ["lessor", "compactor", "snapshotter", "transport", "zygote"])
+@pytest.mark.parametrize("actor", without(CHILDREN, "gateway-0", "raft-node", "applier"))
 def test_frozen_actor_off_the_request_path_does_not_affect_clients(
     member: Member, actor: str
 ) -> None:
@@ -173,13 +169,9 @@ def test_messages_between_actors_carry_many_requests_each(member: Member) -> Non
         pytest.skip("no troupectl yet")
     command = [str(troupectl), "edges", "--json", f"--data-dir={member.data_dir}"]
 
-    def attempt() -> None:
-        means = sampled(member, command)
+    means = sampled(member, command)
 
-        with timing_checks():
-            assert all((means[edge] or 0) > 2 for edge in EDGES), means
-
-    run_with_retries(attempt, [member])
+    assert all((means[edge] or 0) > 2 for edge in EDGES), means
 
 
 def sampled(member: Member, command: list[str]) -> dict[str, float | None]:

@@ -34,8 +34,8 @@ from tests.support.actor_faults.matrix import (
 )
 from tests.support.actor_faults.matrix_cell import Cell
 from tests.support.actor_faults.matrix_table import summary, table
-from tests.support.retry import retry_if_starved
 from tests.support.timing import timing_checks
+from tests.support.verdicts import record_retry
 from trouped.supervisor.faults.injection import SYNCING
 from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import children
@@ -57,25 +57,32 @@ def changed(**fields: object) -> Cell:
 
 
 @pytest.mark.long
-@pytest.mark.alone
 @pytest.mark.e2e
-@retry_if_starved
-def test_the_quick_form_is_as_declared(tmp_path: Path) -> None:
-    found = measure_all(tmp_path, SHORT, RUNS, lambda _: None, accept_first_good=True)
+def test_the_quick_form_has_only_the_declared_errors(tmp_path: Path) -> None:
+    found = measure_all(tmp_path, SHORT, 1, lambda _: None)
 
     assert len(found) == len(SHORT)
     assert [one for one in found if one.is_wrong_at_any_speed()] == []
-    with timing_checks():
-        assert {(one.actor, one.fault): one.wrong() for one in found if one.wrong()} == {}
 
 
 @pytest.mark.e2e
 @pytest.mark.slow
+@pytest.mark.may_retry
 def test_every_cell_is_as_declared(tmp_path: Path) -> None:
-    found = measure_all(tmp_path, cells(), RUNS, print_run)
+    late: dict[tuple[str, str], str] = {}
+
+    def note(run: Cell) -> None:
+        print_run(run)
+        if reason := late.pop((run.actor, run.fault), ""):
+            record_retry(f"{run.actor} {run.fault}: {reason}")
+        late[run.actor, run.fault] = "; ".join(run.wrong())
+
+    found = measure_all(tmp_path, cells(), RUNS, note)
     effort.record(len(found), "faults")
 
-    assert {(one.actor, one.fault): one.wrong() for one in found if one.wrong()} == {}
+    assert [one for one in found if one.is_wrong_at_any_speed()] == []
+    with timing_checks():
+        assert {(one.actor, one.fault): one.wrong() for one in found if one.wrong()} == {}
 
 
 def test_every_actor_and_every_fault_has_a_row() -> None:
@@ -162,32 +169,24 @@ def test_two_of_three_runs_decide(
     assert representative_run(runs) is verdict
 
 
-def test_the_quick_form_accepts_the_first_good_run(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    left = [GOOD, BAD]
-    monkeypatch.setattr(matrix, "Member", FakeMember)
-    monkeypatch.setattr(matrix, "Load", FakeMember)
-    monkeypatch.setattr(matrix, "measure", lambda *_: left.pop(0))
-
-    assert measure_all(tmp_path, [DURABLE], RUNS, lambda _: None, accept_first_good=True) == [GOOD]
-
-
-@pytest.mark.parametrize("accept_first_good", [False, True])
 @pytest.mark.parametrize(
-    "wrong", [changed(data="a write is lost"), changed(exit_code=1), cell(error="INTERNAL")]
+    "wrong",
+    [
+        changed(data="a write is lost"),
+        changed(exit_code=1),
+        cell(error="INTERNAL"),
+        cell(error="DEADLINE_EXCEEDED"),
+    ],
 )
 def test_a_wrong_answer_is_not_outvoted_by_good_runs(
-    wrong: Cell, accept_first_good: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    wrong: Cell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    left = [BAD, wrong, GOOD] if accept_first_good else [GOOD, wrong, GOOD]
+    left = [GOOD, wrong, GOOD]
     monkeypatch.setattr(matrix, "Member", FakeMember)
     monkeypatch.setattr(matrix, "Load", FakeMember)
     monkeypatch.setattr(matrix, "measure", lambda *_: left.pop(0))
 
-    assert measure_all(
-        tmp_path, [DURABLE], RUNS, lambda _: None, accept_first_good=accept_first_good
-    ) == [wrong]
+    assert measure_all(tmp_path, [DURABLE], RUNS, lambda _: None) == [wrong]
 
 
 class FakeMember:

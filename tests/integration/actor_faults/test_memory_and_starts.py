@@ -5,23 +5,18 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.support.actor_faults.declared import STORM, exit_code_declared
-from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import TimingError, wait_in_time
 from trouped.actors.runtime.faults import ActorFaults, hold_memory
 from trouped.faults.injector import inject
 from trouped.faults.verbs import HOG_BYTES_MAX
 from trouped.observe.member_view import ObserveError
-from trouped.pytest_trouped.client import CallError, Client
-from trouped.pytest_trouped.member import Member, MemberError
+from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.member import Member
 from trouped.supervisor.faults.injection import SupervisorFaults
 from trouped.transport.local.fault_ledger import Ledger
 
@@ -105,41 +100,25 @@ def test_crash_at_start_fault_ends_on_expiry_or_heal(tmp_path: Path) -> None:
     assert "no actor" in faults.order(order | {"actor": "nobody"})["error"]
 
 
-@contextmanager
-def healed_before_restart_limit(member: Member) -> Iterator[None]:
-    """Raise TimingError if the restart limit was reached before the block healed the fault."""
-    try:
-        yield
-    except (CallError, MemberError, ObserveError) as error:
-        assert member.process is not None
-        if member.process.wait(60) == exit_code_declared("applier", STORM):
-            raise TimingError(
-                "the supervisor gave up on the applier before it was healed"
-            ) from error
-        raise
-
-
 @pytest.mark.long
 @pytest.mark.e2e
-@retry_if_starved
 def test_hog_affects_the_named_actor_and_failed_starts_are_retried(
     tmp_path: Path,
 ) -> None:
-    with Member(tmp_path, flags=["--enable-faults"]) as member, detect_starvation([member]):
+    with Member(tmp_path, flags=["--enable-faults"]) as member:
         applier = member.actors()["applier"]
         before = resident(applier)
         member.faults.hog("applier", 64 * MEBIBYTE, seconds=5.0)
-        wait_in_time(lambda: resident(applier) - before > 60 * MEBIBYTE, "it is taken", 5.0)
+        eventually(lambda: resident(applier) - before > 60 * MEBIBYTE, "it is taken")
         eventually(lambda: resident(applier) - before < 30 * MEBIBYTE, "it is given back")
         with pytest.raises(ObserveError, match="no actor 'zygote'"):
             inject(member.view, "hog", "zygote")
 
         incarnation = member.faults.incarnation("applier")
-        with healed_before_restart_limit(member):
-            member.faults.crash_at_start("applier")
-            eventually(lambda: member.faults.incarnation("applier") > incarnation + 2, "it tries")
-            member.faults.heal()
-            with Client(member.endpoint) as client:
-                eventually(lambda: client.put(b"colour", b"blue") > 1, "it runs again")
+        member.faults.crash_at_start("applier")
+        eventually(lambda: member.faults.incarnation("applier") > incarnation + 2, "it tries")
+        member.faults.heal()
+        with Client(member.endpoint) as client:
+            eventually(lambda: client.put(b"colour", b"blue") > 1, "it runs again")
 
         assert "InjectedFaultError: injected fault: crash at every start" in member.log

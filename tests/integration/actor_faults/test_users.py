@@ -13,6 +13,7 @@ from typing import Any
 import grpc
 import pytest
 
+from tests.support.actors.names import CHILDREN
 from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
@@ -21,16 +22,7 @@ from trouped.pytest_trouped.member import Member
 
 pytestmark = pytest.mark.e2e
 
-KILLED = (
-    "transport",
-    "applier",
-    "raft-node",
-    "lessor",
-    "compactor",
-    "snapshotter",
-    "zygote",
-    "gateway-0",
-)
+KILLED = CHILDREN
 DENIED = "etcdserver: permission denied"
 
 

@@ -13,8 +13,6 @@ from benchmarks.features import leases, watch
 from benchmarks.features.leases import Size
 from benchmarks.servers.members import Server
 from tests.support.benchmarks.report import FACTS
-from tests.support.retry import retry_if_starved
-from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2
 from trouped.pytest_trouped.member import Member
 
@@ -118,15 +116,16 @@ LEASE_FIGURES = (
 @pytest.mark.long
 @pytest.mark.e2e
 @pytest.mark.parametrize("scene", ["kept", pytest.param("expiring", marks=pytest.mark.slow)])
-@retry_if_starved  # with leases of two seconds
-def test_a_small_run_loses_no_lease_and_none_expires_early(scene: str, tmp_path: Path) -> None:
+def test_a_small_run_loses_no_lease_and_none_expires_early(
+    scene: str, tmp_path: Path, timed: bool
+) -> None:
     found = leases.run(Server.named("trouped"), scene, SMALL, tmp_path)
 
     assert not found.get("early")
     assert not found.get("never")
     assert found.get("fast_per_second", 1) > 0
-    with timing_checks():
-        assert not found.get("lost")  # a renewal came late
+    if timed:
+        assert not found.get("lost")  # on a busy machine, a renewal may be sent too late
 
 
 @pytest.mark.e2e

@@ -23,7 +23,6 @@ from benchmarks.load.generator import GeneratorError, Options, load
 from benchmarks.load.latency import LoadResult
 from tests.support.benchmarks.tiny_server import TinyServer
 from tests.support.certificates import Authority
-from tests.support.retry import retry_if_starved
 from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2
 
@@ -66,15 +65,14 @@ def test_a_tls_load_presents_its_client_certificate(tmp_path: Path) -> None:
         assert result.failed == 0
 
 
-@retry_if_starved
-def test_a_timed_load_counts_what_was_answered_in_its_window() -> None:
+def test_a_timed_load_counts_what_was_answered_in_its_window(timed: bool) -> None:
     with TinyServer() as server:
         result = run_here(server, "--seconds", "0.3", "--warmup", "0.1", "--in-flight", "4")
 
         asked = server.paths[PUT_PATH]
         assert asked - 4 <= result.all_ops <= asked
         assert result.ops_per_second == pytest.approx(result.ops / result.seconds, rel=0.01)
-        with timing_checks():
+        if timed:
             assert 0 < result.ops < asked
 
 
@@ -122,9 +120,7 @@ def test_a_lost_connection_makes_its_open_calls_errors_and_ends_the_load() -> No
         assert result.errors == {"connection lost": 1}
 
 
-@pytest.mark.alone
-@retry_if_starved
-def test_a_stall_delays_every_put_that_was_due_in_it() -> None:
+def test_a_stall_delays_every_put_that_was_due_in_it(timed: bool) -> None:
     # A closed loop would see one slow put; the schedule sees all that were due meanwhile.
     with TinyServer(stall_at=20, stall_seconds=0.4) as server:
         result = run_here(
@@ -139,37 +135,36 @@ def test_a_stall_delays_every_put_that_was_due_in_it() -> None:
         worst = max(result.timeline, key=lambda each: each[2])
         assert worst[2] == pytest.approx(result.max, abs=0.001)
         assert shown <= result.all_ops
-        with timing_checks():
+        if timed:
             assert result.max >= 390
             assert result.p90 > 200  # 80 of 200 were due in the stall
-            assert result.p50 < 200
-            due = 200 * result.seconds
-            # None is left out because the server was slow. One may be due at each end of the run.
-            assert due - 5 <= result.all_ops <= due + 2
-            assert result.all_ops - 1 <= shown
-            assert worst[0] <= 0.3  # the bin of the time it was due, not of its answer
+            with timing_checks():
+                assert result.p50 < 200
+                due = 200 * result.seconds
+                # None is left out because the server was slow. One may be due at each end.
+                assert due - 5 <= result.all_ops <= due + 2
+                assert result.all_ops - 1 <= shown
+                assert worst[0] <= 0.3  # the bin of the time it was due, not of its answer
 
 
-@pytest.mark.alone
-@retry_if_starved
-def test_a_closed_loop_sees_the_same_stall_once() -> None:
+def test_a_closed_loop_sees_the_same_stall_once(timed: bool) -> None:
     with TinyServer(stall_at=20, stall_seconds=0.3) as server:
         result = run_here(server, "--in-flight", "1", "--count", "500")
 
         assert result.max >= 290
-        with timing_checks():
-            assert result.p99 < 100
+        if timed:
+            with timing_checks():
+                assert result.p99 < 100
 
 
-@pytest.mark.alone
-@retry_if_starved
-def test_an_open_loop_keeps_its_rate_and_its_bound() -> None:
+def test_an_open_loop_keeps_its_rate_and_its_bound(timed: bool) -> None:
     with TinyServer() as server:
         result = run_here(server, "--rate", "500", "--seconds", "0.6", "--warmup", "0.1")
 
         assert result.failed == 0
-        with timing_checks():
-            assert result.ops == pytest.approx(result.seconds * 500, abs=30)
+        if timed:
+            with timing_checks():
+                assert result.ops == pytest.approx(result.seconds * 500, abs=30)
 
 
 @pytest.mark.e2e

@@ -13,8 +13,6 @@ import pytest
 from benchmarks.load import v2_load
 from benchmarks.load.__main__ import parser
 from benchmarks.load.latency import LoadResult
-from tests.support.retry import retry_if_starved
-from tests.support.timing import timing_checks
 
 pytestmark = pytest.mark.thorough
 
@@ -88,8 +86,7 @@ def test_a_fill_puts_every_file_once(site: Site) -> None:
     assert {(method, len(body)) for method, _, body in site.asked} == {("PUT", len("value=") + 9)}
 
 
-@retry_if_starved
-def test_a_timed_load_counts_what_was_answered_in_its_window(site: Site) -> None:
+def test_a_timed_load_counts_what_was_answered_in_its_window(site: Site, timed: bool) -> None:
     site.asked.clear()
     result = run(site, "--op", "v2-get", "--seconds", "0.2", "--warmup", "0.1", "--in-flight", "3")
 
@@ -97,7 +94,7 @@ def test_a_timed_load_counts_what_was_answered_in_its_window(site: Site) -> None
     assert {method for method, _, _ in site.asked} <= {"GET"}
     assert result.all_ops == asked
     assert not result.ops or 0 < result.p50 <= result.max
-    with timing_checks():
+    if timed:
         assert 0 < result.ops < result.all_ops
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.second_opinion import judge
-from tests.support.cluster_faults.timing import FAST
+from tests.support.cluster_faults.timing import STEADY
 from tests.support.stopwatch import Stopwatch
 from trouped.pytest_trouped.cluster import Cluster
 
@@ -16,7 +16,7 @@ from trouped.pytest_trouped.cluster import Cluster
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three members shared by a module's tests, in whatever state the previous test left them."""
-    with Cluster(tmp_path_factory.mktemp("cluster"), flags=FAST) as running:
+    with Cluster(tmp_path_factory.mktemp("cluster"), flags=STEADY) as running:
         yield running
 
 

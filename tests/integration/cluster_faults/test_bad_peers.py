@@ -17,9 +17,8 @@ from tests.support.cluster_faults.direct_links import are_joined, wait_joined
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
-from tests.support.retry import retry_if_starved
 from tests.support.stopwatch import Stopwatch
-from tests.support.timing import check_no_errors, timing_checks
+from tests.support.timing import timing_checks
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.transport.peers.frame import GREETING as DIRECT_GREETING
 from trouped.transport.peers.frame import encode_frame
@@ -108,8 +107,9 @@ def resident_bytes(member: ClusterMember) -> int:
 
 
 @pytest.mark.long
-@retry_if_starved
-def test_garbage_at_the_peer_ports_changes_nothing(cluster: Cluster, history: History) -> None:
+def test_garbage_at_the_peer_ports_changes_nothing(
+    cluster: Cluster, history: History, timed: bool
+) -> None:
     chance = Random(9)
     if cluster.is_trouped:
         wait_joined(cluster)
@@ -156,15 +156,15 @@ def test_garbage_at_the_peer_ports_changes_nothing(cluster: Cluster, history: Hi
     if cluster.is_trouped:
         assert max(written) <= LOG_LINES_A_SECOND * (elapsed + 2)
         assert any("not a frame of a raft node" in member.log for member in cluster.members)
-    check_no_errors(load.errors)
-    with timing_checks():
-        assert (cluster.leader(), cluster.term()) == (leader, term)
-        assert gap < ELECTION_SECONDS + waited
-        assert not cluster.is_trouped or are_joined(cluster)
+    assert not load.errors
+    assert (cluster.leader(), cluster.term()) == (leader, term)
+    assert not cluster.is_trouped or are_joined(cluster)
+    if timed:
+        with timing_checks():
+            assert gap < ELECTION_SECONDS + waited
 
 
 @pytest.mark.long
-@retry_if_starved
 def test_a_member_of_another_cluster_that_dials_us_is_refused(
     cluster: Cluster, history: History, tmp_path: Path
 ) -> None:
@@ -206,6 +206,5 @@ def test_a_member_of_another_cluster_that_dials_us_is_refused(
         rejected = [line for line in cluster.members[0].log.splitlines() if REJECTED in line]
         assert json.loads(rejected[-1])["total"]["cluster"] > 0
         assert max(written) <= LOG_LINES_A_SECOND * (elapsed + 2)
-    check_no_errors(load.errors)
-    with timing_checks():
-        assert (cluster.leader(), cluster.term()) == (leader, term)
+    assert not load.errors
+    assert (cluster.leader(), cluster.term()) == (leader, term)

@@ -22,7 +22,6 @@ from tests.support.cluster_faults.snapshots import (
     write_until_compacted,
 )
 from tests.support.cluster_faults.timing import FAST
-from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
@@ -154,13 +153,14 @@ def check_permissions_arrive_with_the_snapshot(cluster: Cluster, follower: Clust
 
 
 @pytest.mark.long
-@retry_if_starved
-def test_a_follower_catches_up_by_snapshot_while_the_leader_serves(tmp_path: Path) -> None:
+def test_a_follower_catches_up_by_snapshot_while_the_leader_serves(
+    tmp_path: Path, timed: bool
+) -> None:
     flags = [*FAST, "--snapshot-count=100"]
     probe = Cluster(tmp_path, flags=flags)
     if probe.is_trouped:
         flags.append("--snapshot-catchup-entries=10")  # a batch of requests is one entry
-    with Cluster(tmp_path, flags=flags) as cluster, detect_starvation(cluster.members):
+    with Cluster(tmp_path, flags=flags) as cluster:
         term = cluster.term()
         follower = cluster.others(cluster.leader())[0]
 
@@ -173,7 +173,7 @@ def test_a_follower_catches_up_by_snapshot_while_the_leader_serves(tmp_path: Pat
         assert snapshots >= 1
         cluster.client(follower).put(b"through it", b"1")
         check_permissions_arrive_with_the_snapshot(cluster, follower)
-        with timing_checks():
+        if timed:
             assert (terms, snapshots) == (0, 1)
 
 
@@ -219,4 +219,5 @@ def test_after_many_puts_a_follower_catches_up_and_the_leader_stays_quick(
             cluster.wait_applied()
             assert len(cluster.hashes()) == 1
 
-    assert took["trouped"].p99_during <= SLOWER_MAX * took["trouped"].p99_before
+    with timing_checks():
+        assert took["trouped"].p99_during <= SLOWER_MAX * took["trouped"].p99_before

@@ -19,6 +19,7 @@ from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.kill import CHECK_EVERY, judge, under_load
 from tests.support.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
 from tests.support.stopwatch import Stopwatch
+from tests.support.timing import timing_checks
 from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
@@ -68,7 +69,8 @@ def test_lost_transports_cost_no_election(cluster: Cluster, *, is_frozen: bool) 
                     os.kill(victim, signal.SIGCONT)
 
     assert cluster.term() == term
-    assert max(gaps) < DEFAULT_ELECTION_SECONDS + watch.waited
+    with timing_checks():
+        assert max(gaps) < DEFAULT_ELECTION_SECONDS + watch.waited
 
 
 @pytest.mark.parametrize("is_frozen", [False, True], ids=["killed", "frozen"])
@@ -99,7 +101,8 @@ def test_lost_transports_slow_no_put_down(
     calm = percentile(sorted(seconds for due, seconds in took if due < begun), 99)
     lossy = percentile(sorted(seconds for due, seconds in took if due >= begun), 99)
     print(f"\np99 of puts: {1e3 * calm:.1f} ms, with losses {1e3 * lossy:.1f} ms")  # noqa: T201
-    assert lossy <= calm + 0.02
+    with timing_checks():
+        assert lossy <= calm + 0.02
 
 
 def test_restarted_raft_node_is_redialled(cluster: Cluster) -> None:

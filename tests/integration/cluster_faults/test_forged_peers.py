@@ -14,9 +14,8 @@ from tests.support.cluster_faults.forging import ChunkForger, Forger
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load
 from tests.support.cluster_faults.snapshots import fill, installed, metric, write_until_compacted
-from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
-from tests.support.retry import detect_starvation, retry_if_starved
-from tests.support.timing import check_no_errors, checked_afterwards, timing_checks, wait_in_time
+from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, STEADY
+from tests.support.supervisor.toys import eventually
 from trouped.actors.peering.codec import encode_peer
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
@@ -70,17 +69,15 @@ def remove(cluster: Cluster, member: ClusterMember) -> None:
     member.freeze()
     with closing(Forger(leader, (header.cluster_id, sender, header.member_id))) as forger:
         forger.send_payload(Lane.APPEND, encode_peer(proposal))
-        wait_in_time(  # an election drops the proposal
+        eventually(
             lambda: all(member.name not in listed(cluster, m) for m in (leader, follower)),
             f"{member.name} is removed",
-            20.0,
         )
 
 
 @pytest.mark.long
-@retry_if_starved
 def test_removed_member_is_rejected_when_it_returns(tmp_path: Path) -> None:
-    with Cluster(tmp_path, flags=FAST) as cluster, detect_starvation(cluster.members):
+    with Cluster(tmp_path, flags=STEADY) as cluster:
         if not cluster.is_trouped:
             pytest.skip("uses trouped's peer protocol")
         leader, term = cluster.leader(), cluster.term()
@@ -90,10 +87,7 @@ def test_removed_member_is_rejected_when_it_returns(tmp_path: Path) -> None:
         kept = [leader, follower]
 
         endpoints = [member.endpoint for member in kept]
-        with (
-            checked_afterwards(lambda: history.check(cluster.client(leader))),
-            Load(history, endpoints, 4, pause=CALM_SECONDS / 2, seconds=PATIENT_SECONDS) as load,
-        ):
+        with Load(history, endpoints, 4, pause=CALM_SECONDS / 2, seconds=PATIENT_SECONDS) as load:
             remove(cluster, removed)
             removed.thaw()  # it does not know of its removal
             begun = time.monotonic()
@@ -109,21 +103,19 @@ def test_removed_member_is_rejected_when_it_returns(tmp_path: Path) -> None:
             load.wait_for(20)
             elapsed = time.monotonic() - begun
 
+        history.check(cluster.client(leader))
         written = [len(lines(member, REJECTED_FRAMES)) for member in kept]
         counts = [rejected(member, "sender") for member in kept]
         print(f"frames {counts}, log lines {written} in {elapsed:.1f} s")  # noqa: T201
         assert max(written) <= elapsed + 2
         assert listed(cluster, leader) == {member.name for member in kept}
-        check_no_errors(load.errors)
-        with timing_checks():
-            assert cluster.leader_now(kept) is leader
-            assert {cluster.status(member).raftTerm for member in kept} == {term}
+        assert not load.errors
+        assert cluster.leader_now(kept) is leader
+        assert {cluster.status(member).raftTerm for member in kept} == {term}
 
 
-@pytest.mark.alone  # a busy link is redialled, which loses frames
 @pytest.mark.long
-@retry_if_starved
-def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
+def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path, timed: bool) -> None:
     flags = [*FAST, "--snapshot-count=500", "--snapshot-catchup-entries=10"]
     cluster = Cluster(tmp_path, flags=flags)
     if not cluster.is_trouped:
@@ -133,7 +125,7 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
     with closing(ChunkForger(victim.peer_port, FORGED)) as forger:
         victim.flags = [*victim.flags, f"--listen-peer-urls={victim.peer_url}"]
         victim.peer_port = forger.port
-        with cluster, detect_starvation(cluster.members):
+        with cluster:
             victim.kill()
             leader = cluster.leader()
             term = cluster.term()
@@ -174,8 +166,8 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
             assert forger.forged.replayed_chunks == FORGED
             time.sleep(2 * LOG_SECONDS)  # until the log has the final totals
             assert rejected(victim, "malformed") <= rejected(victim, "stale") <= FORGED
-            check_no_errors(load.errors)
-            with timing_checks():
+            assert not load.errors
+            if timed:
                 assert installed(victim) == 1
                 assert (cluster.leader(), cluster.term()) == (leader, term)
                 assert chunks >= FORGED  # a busy link may lose some

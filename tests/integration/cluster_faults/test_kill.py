@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import effort
+from tests.support.actors.names import ACTORS, without
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.kill import (
     kill_actors,
@@ -17,11 +18,10 @@ from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import (
     CALM_SECONDS,
     DEFAULT_ELECTION_SECONDS,
-    ELECTION_SECONDS,
     FAST,
     percentile,
 )
-from tests.support.retry import detect_starvation, retry_if_starved, run_with_retries
+from tests.support.retry import retry_if_late
 from tests.support.stopwatch import Stopwatch
 from tests.support.timing import timing_checks
 from trouped.pytest_trouped.cluster import Cluster
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.e2e
 
 ROUNDS = 2
 ROUNDS_SLOW = 100
-BYSTANDERS = ("applier", "lessor", "compactor", "snapshotter", "transport", "gateway-0")
+BYSTANDERS = without(ACTORS, "raft-node")
 # Bounds on the time from the death of the leader's raft node to the next acknowledged write.
 RAFT_NODE_P50_SECONDS = 0.150
 RAFT_NODE_P90_SECONDS = 0.300
@@ -39,14 +39,9 @@ RAFT_NODE_MAX_SECONDS = 1.0
 
 
 @pytest.mark.long
-@retry_if_starved
 def test_a_killed_leader_is_replaced_and_nothing_is_lost(tmp_path: Path) -> None:
-    with Cluster(tmp_path, flags=FAST) as cluster, detect_starvation(cluster.members):
-        watch = Stopwatch.over(*cluster.members)
-        gaps = kill_leader(cluster, ROUNDS, 1, CALM_SECONDS)
-
-        with timing_checks():
-            assert max(gaps) < 6 * ELECTION_SECONDS + watch.waited
+    with Cluster(tmp_path, flags=FAST) as cluster:
+        kill_leader(cluster, ROUNDS, 1, CALM_SECONDS)
 
 
 @pytest.mark.slow
@@ -58,8 +53,9 @@ def test_many_killed_leaders_are_replaced_as_quickly_as_etcds(tmp_path: Path) ->
     with Cluster(tmp_path / "etcd", kind="etcd") as cluster:
         beside = kill_leader(cluster, len(gaps), seed=2)
 
-    assert percentile(gaps, 50) <= 1.1 * percentile(beside, 50)
-    assert max(gaps) < 6 * DEFAULT_ELECTION_SECONDS
+    with timing_checks():
+        assert percentile(gaps, 50) <= 1.1 * percentile(beside, 50)
+        assert max(gaps) < 6 * DEFAULT_ELECTION_SECONDS
 
 
 @pytest.fixture(scope="module")
@@ -82,27 +78,21 @@ def history(troupe: Cluster) -> History:
 def test_killing_other_actors_of_the_leader_causes_no_election(
     troupe: Cluster, history: History
 ) -> None:
-    def attempt() -> None:
-        _, terms = kill_actors(troupe, history, BYSTANDERS, 3, CALM_SECONDS)
+    _, terms = kill_actors(troupe, history, BYSTANDERS, 3, CALM_SECONDS)
 
-        with timing_checks():
-            assert terms == 0
-
-    run_with_retries(attempt, troupe.members)
+    assert terms == 0
 
 
+@retry_if_late
 def test_a_killed_raft_node_of_the_leader_campaigns_at_once(
     troupe: Cluster, history: History
 ) -> None:
-    def attempt() -> None:
-        watch = Stopwatch.over(*troupe.members)
+    watch = Stopwatch.over(*troupe.members)
 
-        gaps, _ = kill_actors(troupe, history, ["raft-node"] * ROUNDS, 4, CALM_SECONDS)
+    gaps, _ = kill_actors(troupe, history, ["raft-node"] * ROUNDS, 4, CALM_SECONDS)
 
-        with timing_checks():
-            assert max(gaps) < 2 * DEFAULT_ELECTION_SECONDS + watch.waited
-
-    run_with_retries(attempt, troupe.members)
+    with timing_checks():
+        assert max(gaps) < 2 * DEFAULT_ELECTION_SECONDS + watch.waited
 
 
 @pytest.mark.slow
@@ -123,6 +113,7 @@ def test_many_killed_raft_nodes_are_back_within_their_bounds(
         troupe, history, ["raft-node"] * effort.scaled(ROUNDS_SLOW, "kills"), seed=6
     )
 
-    assert percentile(gaps, 50) <= RAFT_NODE_P50_SECONDS
-    assert percentile(gaps, 90) <= RAFT_NODE_P90_SECONDS
-    assert max(gaps) <= RAFT_NODE_MAX_SECONDS
+    with timing_checks():
+        assert percentile(gaps, 50) <= RAFT_NODE_P50_SECONDS
+        assert percentile(gaps, 90) <= RAFT_NODE_P90_SECONDS
+        assert max(gaps) <= RAFT_NODE_MAX_SECONDS

@@ -18,7 +18,6 @@ from tests.support.cluster_faults.links import keyed
 from tests.support.cluster_faults.load import Load, Probe
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
-from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.timing import timing_checks
 from trouped.faults.injector import inject
 from trouped.observe.member_view import MemberView, ObserveError
@@ -100,7 +99,6 @@ def under_load(
         ("drop", {"ratio": 0.2}),
     ],
 )
-@retry_if_starved
 def test_history_stays_linearizable_with_delayed_duplicated_or_lost_messages(
     cluster: Cluster, history: History, verb: str, arguments: dict[str, Any]
 ) -> None:
@@ -119,8 +117,7 @@ def test_history_stays_linearizable_with_delayed_duplicated_or_lost_messages(
     passed = cluster.term() - term
     print(f"{verb}: longest gap {gap * 1e3:.0f} ms, {passed} terms")  # noqa: T201
     if verb != "drop":
-        with timing_checks():
-            assert passed == 0
+        assert passed == 0
 
 
 @pytest.mark.slow
@@ -137,7 +134,8 @@ def test_one_way_link_causes_no_election(cluster: Cluster, history: History) -> 
 
     print(f"longest gap {gap * 1e3:.0f} ms")  # noqa: T201
     assert (cluster.leader(), cluster.term()) == (leader, term)
-    assert gap < ELECTION_SECONDS
+    with timing_checks():
+        assert gap < ELECTION_SECONDS
 
 
 def late(cluster: Cluster, chance: Random) -> int:
@@ -233,9 +231,8 @@ def test_far_members_replace_a_killed_leader_as_soon_as_votes_can_travel(
     history.check(cluster.client(cluster.leader()))
 
 
-@retry_if_starved
 def test_a_leader_that_stops_sending_is_replaced(cluster: Cluster, history: History) -> None:
-    leader = cluster.leader()
+    leader, term = cluster.leader(), cluster.term()
 
     with under_load(cluster, history) as probe:
         ask(leader, "pause")
@@ -244,8 +241,7 @@ def test_a_leader_that_stops_sending_is_replaced(cluster: Cluster, history: Hist
         ask(leader, "resume")
 
     print(f"next write after {without:.2f} s")  # noqa: T201
-    with timing_checks():
-        assert cluster.leader() is not leader
+    assert cluster.term() > term
 
 
 def test_links_are_broken_one_by_one_by_troupectl(cluster: Cluster) -> None:
@@ -276,9 +272,8 @@ def test_faults_are_refused_where_they_are_not_enabled(cluster: Cluster, tmp_pat
 
 
 @pytest.mark.long
-@retry_if_starved
 def test_members_with_curve_keys_form_a_cluster(tmp_path: Path) -> None:
-    with keyed(tmp_path, ["m1", "m2", "m3"]) as cluster, detect_starvation(cluster.members):
+    with keyed(tmp_path, ["m1", "m2", "m3"]) as cluster:
         revision = cluster.client(cluster.members[0]).put(b"secret", b"1")
 
         assert cluster.client(cluster.members[2]).get(b"secret") == b"1"

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import time
 from functools import partial
-from itertools import count
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -17,13 +16,13 @@ from typing import Any
 import pytest
 
 from tests.support import effort
+from tests.support.actors.names import actor_names
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, milliseconds
-from tests.support.retry import run_with_retries
 from tests.support.stopwatch import Stopwatch
-from tests.support.timing import check_no_errors, timing_checks
+from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
@@ -31,7 +30,7 @@ pytestmark = pytest.mark.e2e
 
 CLIENTS = 4
 ROUNDS = 60
-ACTORS = ("raft-node", "applier", "transport", "snapshotter", "lessor")
+ACTORS = actor_names(gateways=0)
 FLAGS = [*FAST, "--strict-reconfig-check=false", "--snapshot-count=300"]
 FLAGS += ["--snapshot-catchup-entries=20"]  # so that late joiners need a snapshot
 
@@ -42,17 +41,16 @@ def is_listed(cluster: Cluster, name: str, through: ClusterMember) -> bool:
     return found is not None and name in {member.name for member in found.members}
 
 
-def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> None:
+def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool, timed: bool) -> None:
     """Replace the leader `rounds` times; print how long writes paused."""
     chance, history = Random(seed), History(judge)
     joins: list[float] = []
     leaves: list[float] = []
-    numbers = count()
     with Cluster(folder, flags=FLAGS) as cluster:
         history.begin(cluster.client(cluster.leader()))
 
-        def replace_one() -> None:
-            number, watch = next(numbers), Stopwatch.over(*cluster.members)
+        def replace_one(number: int) -> None:
+            watch = Stopwatch.over(*cluster.members)
             leader = cluster.leader()
             stay = cluster.others(leader)
             endpoints = [member.endpoint for member in stay]
@@ -69,8 +67,7 @@ def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> Non
             ):
                 load.wait_for(CLIENTS)
                 begun = time.monotonic()
-                if len(cluster.members) == 3:  # otherwise a failed attempt has added it
-                    cluster.add(f"m{number + 4}", chance.choice(cluster.members))
+                cluster.add(f"m{number + 4}", chance.choice(cluster.members))
                 new = cluster.members[-1]
                 cluster.spawn([new])
                 if kills:
@@ -87,12 +84,13 @@ def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> Non
             assert leader.process.wait(60) == 0
             history.check(cluster.client(cluster.leader()))
             if not kills:
-                check_no_errors(load.errors + probe.errors)
+                assert not load.errors + probe.errors
+            if timed and not kills:
                 with timing_checks():
                     assert leaves[-1] < ELECTION_SECONDS + waited
 
-        for _ in range(rounds):
-            run_with_retries(replace_one, cluster.members)
+        for number in range(rounds):
+            replace_one(number)
         cluster.wait_applied()
         assert len(cluster.hashes()) == 1
         assert len(cluster.members) == 3
@@ -106,10 +104,10 @@ def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> Non
 @pytest.mark.long
 @pytest.mark.parametrize("rounds", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_leaders_are_replaced_and_no_client_sees_it(tmp_path: Path, rounds: int) -> None:
-    replace_leaders(tmp_path, rounds, 1, kills=False)
+    replace_leaders(tmp_path, rounds, 1, kills=False, timed=False)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kills", [False, True])
 def test_members_are_replaced_again_and_again(tmp_path: Path, *, kills: bool) -> None:
-    replace_leaders(tmp_path, effort.scaled(ROUNDS, "replacements"), 2, kills=kills)
+    replace_leaders(tmp_path, effort.scaled(ROUNDS, "replacements"), 2, kills=kills, timed=True)

@@ -12,12 +12,12 @@ from random import Random
 import pytest
 from _pytest.mark.structures import ParameterSet
 
+from tests.support.actors.names import ACTORS
 from tests.support.cluster_faults.healing import ROUNDS_SLOW, SPLIT_TERMS, Rounds, healed_after
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import Load, Probe
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
-from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.stopwatch import Stopwatch
 from tests.support.timing import timing_checks
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
@@ -28,7 +28,7 @@ CLIENTS = 6
 CALL_SECONDS = 1.0
 FROZEN_SECONDS = 3 * ELECTION_SECONDS
 SLOW_SYNC_SECONDS = 0.5  # the fsync time of a slow disk
-FROZEN_ACTORS = ("raft-node", "applier", "transport", "gateway-0", "snapshotter", "lessor")
+FROZEN_ACTORS = sorted(ACTORS, key=lambda name: name != "raft-node")  # see `rarely`
 NEEDED_TO_LEAD = ("raft-node", "transport", "applier")
 DATA_LOSS_STATUS = 74
 
@@ -139,9 +139,8 @@ def under_load(
     assert len(cluster.hashes()) == 1
 
 
-@retry_if_starved
 def test_a_frozen_leader_is_replaced_and_serves_nothing_stale_when_it_wakes(
-    cluster: Cluster, history: History, watch: Stopwatch
+    cluster: Cluster, history: History, watch: Stopwatch, timed: bool
 ) -> None:
     leader, term = cluster.leader(), cluster.term()
 
@@ -152,10 +151,11 @@ def test_a_frozen_leader_is_replaced_and_serves_nothing_stale_when_it_wakes(
         healed = healed_after(cluster, time.monotonic(), probe)
 
     print(f"next write {without:.2f} s, whole {healed:.2f} s after waking")  # noqa: T201
-    with timing_checks():
+    if timed:
         assert cluster.leader() is not leader
         assert cluster.term() <= term + 3
-        assert healed <= 4 * ELECTION_SECONDS + watch.waited
+        with timing_checks():
+            assert healed <= 4 * ELECTION_SECONDS + watch.waited
 
 
 @pytest.mark.slow
@@ -174,14 +174,14 @@ def test_frozen_follower_does_not_affect_the_cluster(
 
     print(f"longest gap {gap * 1e3:.0f} ms, whole {healed:.2f} s after waking")  # noqa: T201
     assert (cluster.leader(), cluster.term()) == (leader, term)
-    assert gap < ELECTION_SECONDS + watch.waited
-    assert healed <= 4 * ELECTION_SECONDS + watch.waited
+    with timing_checks():
+        assert gap < ELECTION_SECONDS + watch.waited
+        assert healed <= 4 * ELECTION_SECONDS + watch.waited
 
 
 @pytest.mark.parametrize("actor", rarely(*FROZEN_ACTORS, often=1))
-@retry_if_starved
 def test_history_stays_linearizable_with_a_frozen_actor_of_the_leader(
-    cluster: Cluster, history: History, watch: Stopwatch, actor: str
+    cluster: Cluster, history: History, watch: Stopwatch, actor: str, timed: bool
 ) -> None:
     if not cluster.is_trouped:
         pytest.skip("only trouped has actors")
@@ -198,16 +198,16 @@ def test_history_stays_linearizable_with_a_frozen_actor_of_the_leader(
     print(  # noqa: T201
         f"{actor}: longest gap {gap * 1e3:.0f} ms, {passed} terms, whole {healed:.2f} s after"
     )
-    with timing_checks():
-        assert healed <= 4 * ELECTION_SECONDS + watch.waited
+    if timed:
         if actor not in NEEDED_TO_LEAD:
             assert passed == 0
+        with timing_checks():
+            assert healed <= 4 * ELECTION_SECONDS + watch.waited
 
 
 @pytest.mark.parametrize("victims", rarely("follower", "all", "leader", often=1))
-@retry_if_starved
 def test_slow_syncs_lose_no_write_and_replace_only_a_slow_leader_of_fast_followers(
-    cluster: Cluster, history: History, watch: Stopwatch, victims: str
+    cluster: Cluster, history: History, watch: Stopwatch, victims: str, timed: bool
 ) -> None:
     if not cluster.is_trouped:
         pytest.skip("etcd has no such hook")
@@ -231,16 +231,16 @@ def test_slow_syncs_lose_no_write_and_replace_only_a_slow_leader_of_fast_followe
         f"{victims}: longest gap {gap * 1e3:.0f} ms, {cluster.term() - term} terms, whole "
         f"{healed:.2f} s after"
     )
-    with timing_checks():
+    if timed:
         assert cluster.term() <= term + (victims == "leader")
-        assert gap < 3 * SLOW_SYNC_SECONDS + watch.waited
-        assert healed <= 4 * ELECTION_SECONDS + watch.waited
-        if victims == "follower":
-            assert gap < SLOW_SYNC_SECONDS + watch.waited  # the other two are a quorum
+        with timing_checks():
+            assert gap < 3 * SLOW_SYNC_SECONDS + watch.waited
+            assert healed <= 4 * ELECTION_SECONDS + watch.waited
+            if victims == "follower":
+                assert gap < SLOW_SYNC_SECONDS + watch.waited  # the other two are a quorum
 
 
 @pytest.mark.long
-@retry_if_starved
 def test_slow_syncs_from_the_start_cause_no_election(tmp_path: Path) -> None:
     """The Raft log's next segment is preallocated meanwhile, with 64 syncs of half a second."""
 
@@ -251,7 +251,6 @@ def test_slow_syncs_from_the_start_cause_no_election(tmp_path: Path) -> None:
 
     with (
         Cluster(tmp_path, flags=FAST, environ=environ) as cluster,
-        detect_starvation(cluster.members),
     ):
         if not cluster.is_trouped:
             pytest.skip("etcd has no such hook")
@@ -261,14 +260,12 @@ def test_slow_syncs_from_the_start_cause_no_election(tmp_path: Path) -> None:
         while time.monotonic() < begun + 2 * FROZEN_SECONDS:
             client.put(b"slow", b"1")
 
-        with timing_checks():
-            assert cluster.leader() is leader
-            assert cluster.term() == term
+        assert cluster.leader() is leader
+        assert cluster.term() == term
 
 
-@retry_if_starved
 def test_leader_with_a_failing_disk_exits_and_the_others_continue(
-    cluster: Cluster, history: History, watch: Stopwatch
+    cluster: Cluster, history: History, watch: Stopwatch, timed: bool
 ) -> None:
     if not cluster.is_trouped:
         pytest.skip("etcd has no such hook")
@@ -283,8 +280,9 @@ def test_leader_with_a_failing_disk_exits_and_the_others_continue(
 
     print(f"exit status {status}, next write after {without:.2f} s")  # noqa: T201
     assert status == DATA_LOSS_STATUS
-    with timing_checks():
-        assert without <= 4 * ELECTION_SECONDS + watch.waited
+    if timed:
+        with timing_checks():
+            assert without <= 4 * ELECTION_SECONDS + watch.waited
 
 
 @pytest.mark.slow

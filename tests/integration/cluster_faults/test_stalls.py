@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster_faults.timing import ELECTION_SECONDS, FAST
-from tests.support.retry import retry_if_starved
+from tests.support.retry import retry_if_late
 from tests.support.stopwatch import Stopwatch
 from tests.support.supervisor.toys import eventually
 from tests.support.timing import timing_checks
@@ -30,7 +30,7 @@ SLOW_SYNC_SECONDS = 3 * ELECTION_SECONDS
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Without the watchdog, a frozen actor stays frozen, like one that waits for a hung disk."""
     flags = [*FAST, "--enable-faults", "--stuck-detection=false", "--gateways=1"]
     with Cluster(tmp_path_factory.mktemp("stalls"), flags=flags) as running:
@@ -74,14 +74,15 @@ def exists(client: Client, key: bytes) -> bool:
         pytest.param("lessor", "the lessor makes no progress", 7.0, marks=LONG),
     ],
 )
-@retry_if_starved
+@retry_if_late
 def test_a_stalled_leader_is_replaced_and_leases_expire(
-    cluster: Cluster, watch: Stopwatch, what: str, reason: str | None, seconds: float
+    cluster: Cluster, what: str, reason: str | None, seconds: float, timed: bool
 ) -> None:
     """A leader whose sync hangs falls silent. Any other hands over, and logs the `reason`."""
     leader = cluster.leader()
     follower = cluster.others(leader)[0]
     client = cluster.client(follower)
+    watch = Stopwatch.over(*cluster.members)
     logged = len(leader.log)
 
     with stalled(leader, what):
@@ -90,15 +91,15 @@ def test_a_stalled_leader_is_replaced_and_leases_expire(
         term = cluster.status(follower).raftTerm
         eventually(lambda: not exists(client, b"lock"), "the lease expires")
 
+        assert reason is None or reason in leader.log[logged:]
         with timing_checks():
             assert took <= seconds + watch.waited
-            assert reason is None or reason in leader.log[logged:]
+        if timed:
             assert cluster.status(follower).raftTerm == term
 
 
 @LONG
 @pytest.mark.parametrize("victims", ["all", "followers"])
-@retry_if_starved
 def test_syncs_longer_than_the_election_timeout_cause_no_election(
     cluster: Cluster, victims: str
 ) -> None:
@@ -111,12 +112,10 @@ def test_syncs_longer_than_the_election_timeout_cause_no_election(
         for member in cluster.members:
             cluster.client(member).put(b"slow", b"")
 
-        with timing_checks():
-            assert (cluster.leader(), cluster.term()) == (leader, term)
+        assert (cluster.leader(), cluster.term()) == (leader, term)
 
 
 @LONG
-@retry_if_starved
 def test_a_lease_outlives_a_stuck_transport_on_the_leader(cluster: Cluster) -> None:
     leader = cluster.leader()
     lease = put_with_lease(cluster.client(leader), b"held", 3)

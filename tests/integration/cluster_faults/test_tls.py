@@ -14,7 +14,6 @@ from tests.support.certificates import Authority
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.kill import judge, kill_actors, kill_leader
 from tests.support.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
-from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.stopwatch import Stopwatch
 from tests.support.timing import timing_checks
 from trouped.kv.version import CLUSTER_VERSION, VERSION
@@ -88,7 +87,6 @@ def test_openssl_sees_the_members_certificate(cluster: Cluster, authority: Autho
 
 
 @pytest.mark.long
-@retry_if_starved
 def test_members_survive_kills_as_those_without_tls(cluster: Cluster) -> None:
     history = History(judge)
     history.begin(cluster.client(cluster.leader()))
@@ -133,11 +131,9 @@ def test_a_member_joins_by_tls_and_one_with_a_wrong_certificate_does_not(
 
 
 @pytest.mark.long
-@retry_if_starved
 def test_auto_tls_needs_no_certificate_files(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path, size=2, flags=["--peer-auto-tls"]) as cluster,
-        detect_starvation(cluster.members),
     ):
         assert cluster.client(cluster.members[1]).put(b"k", b"v")
         assert all("starting with peer TLS" in member.log for member in cluster.members)

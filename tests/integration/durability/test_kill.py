@@ -13,6 +13,7 @@ from random import Random
 import pytest
 
 from tests.support import effort
+from tests.support.actors.names import CHILDREN
 from tests.support.durability.load import LostWriteError, Record, Writers, rounds, verify, write
 from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.etcdpb import rpc_pb2 as pb
@@ -28,10 +29,6 @@ RESTART_SECONDS = 60.0
 # A supervisor gives up at 20 restarts within this time.
 PERIOD_SECONDS = 31.0
 KILLS_IN_PERIOD = 15
-ACTORS = (
-    "gateway-0", "raft-node", "applier", "lessor", "compactor", "snapshotter", "transport",
-    "zygote",
-)  # fmt: skip
 
 
 def kill_member(folder: Path, count: int, seed: int, writers: int = WRITERS) -> None:
@@ -122,8 +119,8 @@ def test_acknowledged_writes_survive_actor_kills(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_acknowledged_writes_survive_many_kills_of_every_actor(tmp_path: Path) -> None:
-    kill_actors(tmp_path, ACTORS, ROUNDS_SLOW, seed=4)
-    effort.record(len(ACTORS) * ROUNDS_SLOW, "kills")
+    kill_actors(tmp_path, CHILDREN, ROUNDS_SLOW, seed=4)
+    effort.record(len(CHILDREN) * ROUNDS_SLOW, "kills")
 
 
 @pytest.mark.long

@@ -16,8 +16,6 @@ import tempfile
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
-from itertools import count
 from pathlib import Path
 
 import pytest
@@ -25,7 +23,6 @@ import pytest
 from tests.support import effort
 from tests.support.durability.image import States, Truth, revision_of, verdict
 from tests.support.durability.recorded import FLAGS, SCALE, record_life
-from tests.support.retry import run_with_retries
 from tests.support.storage.power import Disk
 from tests.support.storage.recording import (
     JOURNAL_NAME,
@@ -46,7 +43,6 @@ IMAGES, IMAGES_SLOW = 200, effort.scaled(1500)
 STARTS, STARTS_SLOW = 2, effort.scaled(10, least=3)
 AGAIN, AGAIN_SLOW = 3, effort.scaled(20, least=4)
 IMAGES_OF_A_BAD_DISK = 40
-LIVES_MAX = 4
 
 
 @dataclass(frozen=True)
@@ -68,18 +64,8 @@ def life(tmp_path_factory: pytest.TempPathFactory) -> Life:
 
 
 def record_run(folder: Path, seconds: float, seed: int) -> Life:
-    """Record a run, repeating it for longer if too little happened, as on a busy machine."""
-    numbers = count()
-
-    def live(seconds: float) -> Disk:
-        own = folder / f"life-{next(numbers)}"
-        own.mkdir()
-        return record_life(own, seconds, seed)
-
-    for doubled in range(LIVES_MAX):
-        disk = run_with_retries(partial(live, seconds * 2**doubled))
-        if not missing(disk):
-            break
+    """Record a run that lasts until every kind of event has happened."""
+    disk = record_life(folder, seconds, seed, lambda so_far: not missing(so_far))
     return Life(disk, Truth(disk.acknowledged(len(disk.events))))
 
 

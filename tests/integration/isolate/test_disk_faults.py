@@ -12,9 +12,9 @@ from pathlib import Path
 import apsw
 import pytest
 
-from tests.support.retry import retry_if_starved
+from tests.support.actors.names import CHILDREN, without
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import TimingError, check_ok, wait_in_time
+from tests.support.timing import check_ok
 from trouped.actors.runtime.disk_reserve import Ballast
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults.injector import inject
@@ -184,7 +184,7 @@ def test_exactly_the_actors_with_writable_files_can_sync(member: Member) -> None
 
 
 @pytest.mark.e2e
-@pytest.mark.parametrize("actor", ["gateway-0", "lessor", "compactor", "transport", "zygote"])
+@pytest.mark.parametrize("actor", without(CHILDREN, "raft-node", "applier", "snapshotter"))
 @pytest.mark.parametrize("verb", ["fsync-slow", "fsync-fail"])
 def test_sync_fault_is_rejected_for_an_actor_that_never_syncs(
     member: Member, actor: str, verb: str
@@ -195,7 +195,6 @@ def test_sync_fault_is_rejected_for_an_actor_that_never_syncs(
 
 @pytest.mark.long
 @pytest.mark.e2e
-@retry_if_starved
 def test_a_full_disk_refuses_puts_serves_reads_and_heals_by_itself(member: Member) -> None:
     before = member.actors()
     with Client(member.endpoint) as client:
@@ -205,8 +204,8 @@ def test_a_full_disk_refuses_puts_serves_reads_and_heals_by_itself(member: Membe
         finished = client.put(b"finished", b"with the ballast")
 
         assert finished == revision + 1
-        wait_in_time(lambda: not client.answer(put, 5.0).ok, "puts are refused", 10.0)
-        refusal = client.answer(put, 5.0)
+        answers = (client.answer(put) for _ in range(10_000))
+        refusal = next(answer for answer in answers if not answer.ok)
         reads = [
             client.answer(pb.RangeRequest(key=b"finished", serializable=serializable))
             for serializable in (True, False)
@@ -216,9 +215,7 @@ def test_a_full_disk_refuses_puts_serves_reads_and_heals_by_itself(member: Membe
         assert (client.get(b"kept"), client.get(b"finished")) == (b"1", b"with the ballast")
     assert member.actors() == before
     assert "no space left for the database" in member.log
-    if str(refusal) != "RESOURCE_EXHAUSTED: etcdserver: mvcc: database space exceeded":
-        check_ok(refusal)
-        raise TimingError("the disk had space again before the second put")
+    assert str(refusal) == "RESOURCE_EXHAUSTED: etcdserver: mvcc: database space exceeded"
 
 
 @pytest.mark.long

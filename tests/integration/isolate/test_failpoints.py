@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.supervisor.toys import eventually
+from tests.support.timing import timing_checks
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.failpoints import (
     POINTS,
@@ -229,4 +230,5 @@ def test_disabled_failpoint_is_nearly_free(tmp_path: Path) -> None:
 
     seconds = min(timeit.repeat(lambda: failpoints.hit(POINT), number=10_000, repeat=5)) / 10_000
 
-    assert seconds < 2e-6  # 0.1 us on a quiet machine
+    with timing_checks():
+        assert seconds < 2e-6  # 0.1 us on a quiet machine

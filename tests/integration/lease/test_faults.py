@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import effort
+from tests.support.actors.names import CHILDREN
 from tests.support.lease.leases import transfer
 from tests.support.lease.ledger import Ledger
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
@@ -26,10 +27,6 @@ SNAPSHOTS = (
     *(*FLAGS, "--snapshot-count=100"),
     f"--snapshot-catchup-entries={CATCHUP_ENTRIES}",
     "--gateways=1",
-)
-ACTORS = (
-    *("gateway-0", "raft-node", "applier", "lessor"),
-    *("compactor", "snapshotter", "transport", "zygote"),
 )
 SETTLE_SECONDS = 60.0
 ROUNDS = effort.scaled(10, least=2)
@@ -68,7 +65,7 @@ def kill_everything(member: Member, rounds: int, requests: int) -> None:
     with ledger(member.endpoint) as workload:
         for _ in range(rounds):
             with workload.written():
-                for actor in ACTORS:
+                for actor in CHILDREN:
                     wait_for_requests(workload, requests)
                     kill_actor(member, actor)
                 wait_for_requests(workload, requests)
@@ -169,7 +166,7 @@ def test_attachments_outlive_kills_of_actors_anywhere_in_a_cluster(cluster: Clus
     with ledger(*cluster.endpoints) as workload:
         for _ in range(ROUNDS):
             with workload.written():
-                for actor in ACTORS:
+                for actor in CHILDREN:
                     for member in cluster.members:
                         wait_for_requests(workload, 20)
                         kill_actor(member, actor)

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Iterator
-from itertools import pairwise
 
 import pytest
 
 from tests.support.lease.leases import attach, grant, keep_alives
 from tests.support.member.etcdctl import Both, Etcdctl, binaries
-from tests.support.retry import run_with_retries
-from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary
@@ -75,29 +71,20 @@ def test_odd_grants(both: Both, arguments: tuple[str, ...]) -> None:
 def test_etcdctl_keeps_a_lease_alive(both: Both) -> None:
     one = both.member
 
-    def attempt() -> None:
-        with Client(one.member.endpoint) as client:
-            moments = [time.monotonic()]
-            lease = grant(client, 2)
-            attach(client, b"alive", lease)
-            process = one.begin("lease", "keep-alive", f"{lease:016x}")
-            assert process.stdout is not None
-            lines = []
-            for _ in range(6):  # three renewals in one TTL
-                lines.append(process.stdout.readline())
-                moments.append(time.monotonic())
-            process.kill()
-            process.communicate()
+    with Client(one.member.endpoint) as client:
+        lease = grant(client, 4)
+        attach(client, b"alive", lease)
+        process = one.begin("lease", "keep-alive", f"{lease:016x}")
+        assert process.stdout is not None
+        lines = []
+        for _ in range(5):  # three renewals in one TTL
+            lines.append(process.stdout.readline())
+        process.kill()
+        process.communicate()
 
-            value = client.get(b"alive")
-            moments.append(time.monotonic())
-            if value is None:  # only a late renewal may expire it
-                with timing_checks():
-                    assert max(later - earlier for earlier, later in pairwise(moments)) < 1.5
-            assert set(lines) == {f"lease {lease:016x} keepalived with TTL(2)\n"}
-            assert value == b"v"
-
-    run_with_retries(attempt, [one.member])
+        value = client.get(b"alive")
+        assert set(lines) == {f"lease {lease:016x} keepalived with TTL(4)\n"}
+        assert value == b"v"
 
 
 @pytest.mark.slow

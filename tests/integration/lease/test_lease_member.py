@@ -11,8 +11,11 @@ from pathlib import Path
 import grpc
 import pytest
 
+from tests.support.actors.names import ACTORS
 from tests.support.lease.leases import attach, grant, keep_alives, leases, left, puts
+from tests.support.retry import retry_if_late
 from tests.support.stopwatch import Stopwatch, quick_folder
+from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
@@ -24,7 +27,6 @@ LATE_SECONDS = 1.0  # how late an expiry may be (etcd checks every half second)
 SLACK_SECONDS = 1.0  # the extra delay allowed for the slowest tenth on a busy machine
 TTL = 3
 SETTLE_SECONDS = 60.0
-ACTORS = ("lessor", "applier", "raft-node", "gateway-0", "transport", "snapshotter")
 
 
 @pytest.fixture(scope="module")
@@ -102,10 +104,12 @@ def expiries(client: Client, ttl: int, number: int, pause: float, prefix: bytes)
 def check_late(late: list[float], waited: float) -> None:
     """Assert that leases expired on time, allowing for the `waited` seconds spent without a CPU."""
     late = sorted(late)
-    assert late[len(late) * 9 // 10] <= LATE_SECONDS + waited, f"many by {late[-1]:.2f} s"
-    assert late[-1] <= LATE_SECONDS + SLACK_SECONDS + waited, f"one by {late[-1]:.2f} s"
+    with timing_checks():
+        assert late[len(late) * 9 // 10] <= LATE_SECONDS + waited, f"many by {late[-1]:.2f} s"
+        assert late[-1] <= LATE_SECONDS + SLACK_SECONDS + waited, f"one by {late[-1]:.2f} s"
 
 
+@retry_if_late
 def test_leases_expire_on_time_under_load(member: Member, client: Client) -> None:
     watch = Stopwatch.of(member.view)
     with puts(member.endpoint, in_flight=20) as done:

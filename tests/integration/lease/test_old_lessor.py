@@ -14,7 +14,6 @@ from google.protobuf.message import Message
 from tests.support import effort
 from tests.support.lease.keeper import Keeper, kept
 from tests.support.lease.leases import grant, left, transfer
-from tests.support.retry import retry_if_starved
 from tests.support.timing import check_ok, timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
@@ -46,19 +45,15 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
 
 
 def granted(client: Client, prefix: bytes) -> list[int]:
-    """Grant leases with a key each, so quickly that none can have expired yet."""
-    while True:
-        begun = time.monotonic()
-        grants = [client.begin(pb.LeaseGrantRequest(TTL=TTL)) for _ in range(LEASES)]
-        leases = [answered(each(), pb.LeaseGrantResponse).ID for each in grants]
-        puts = [
-            client.begin(pb.PutRequest(key=prefix + b"%02d" % number, lease=lease))
-            for number, lease in enumerate(leases)
-        ]
-        answers = [each() for each in puts]
-        if time.monotonic() - begun < TTL / 2:
-            check_ok(*answers)
-            return leases
+    """Grant leases with a key each, all at once so that none expires meanwhile."""
+    grants = [client.begin(pb.LeaseGrantRequest(TTL=TTL)) for _ in range(LEASES)]
+    leases = [answered(each(), pb.LeaseGrantResponse).ID for each in grants]
+    puts = [
+        client.begin(pb.PutRequest(key=prefix + b"%02d" % number, lease=lease))
+        for number, lease in enumerate(leases)
+    ]
+    check_ok(*(each() for each in puts))
+    return leases
 
 
 def answered(answer: Answer, kind: type[M]) -> M:
@@ -107,7 +102,6 @@ def test_a_frozen_member_revokes_nothing_wrongly(cluster: Cluster, actor: str) -
 
 
 @pytest.mark.long
-@retry_if_starved
 def test_leases_kept_alive_outlive_a_lessor_that_is_frozen_longer_than_their_ttl(
     cluster: Cluster,
 ) -> None:
@@ -123,9 +117,8 @@ def test_leases_kept_alive_outlive_a_lessor_that_is_frozen_longer_than_their_ttl
 
 
 @pytest.mark.long
-@retry_if_starved
 def test_leases_survive_repeated_leader_transfers_and_still_expire(
-    cluster: Cluster,
+    cluster: Cluster, timed: bool
 ) -> None:
     leader = cluster.leader()
     other, third = cluster.others(leader)
@@ -141,5 +134,6 @@ def test_leases_survive_repeated_leader_transfers_and_still_expire(
             took = time.monotonic() - begun
             check(client, keeper, leases, b"kept/")
     assert took >= TTL - 0.1
-    with timing_checks():
-        assert took < TTL + 2
+    if timed:
+        with timing_checks():
+            assert took < TTL + 2

@@ -226,12 +226,8 @@ def test_permissions_survive_a_restart(users: Users) -> None:
 def test_an_unused_token_expires_after_its_ttl(users: Users) -> None:
     gina = users.add("gina", role="fruit")
     users.restart(f"--auth-token-ttl={TTL}")
-    took = float(TTL)
-    while took >= TTL:  # retry if the machine was too busy to use the token in time
-        before = time.monotonic()
-        users.log_in("gina")
-        used = users.send(gina, GET)
-        took = time.monotonic() - before
+    users.log_in("gina")
+    used = users.send(gina, GET)
 
     assert used.startswith("header")
     pause = 2 * TTL + 0.5  # etcd checks for expired tokens once a second

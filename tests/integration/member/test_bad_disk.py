@@ -15,8 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.retry import detect_starvation, retry_if_starved
-from tests.support.timing import check_ok, timing_checks
+from tests.support.timing import check_ok
 from tests.support.volumes import fill, tmpfs
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, CallError, Client
@@ -255,14 +254,12 @@ def times_out(url: str, seconds: float) -> bool:
 
 
 @pytest.mark.long
-@retry_if_starved
 def test_a_stalled_raft_log_blocks_linearizable_reads_of_a_single_member(tmp_path: Path) -> None:
     """As in etcd, a linearizable read, and therefore /health, waits as long as the puts do."""
     read = pb.RangeRequest(key=b"a")
     with (
         faulty(tmp_path) as (member, control),
         Client(member.endpoint) as client,
-        detect_starvation([member]),
     ):
         client.put(b"a", b"1")
         control.write_text(json.dumps({"sync_seconds": 4}))
@@ -279,9 +276,9 @@ def test_a_stalled_raft_log_blocks_linearizable_reads_of_a_single_member(tmp_pat
         check_ok(local, put, client.answer(read))
         with urllib.request.urlopen(f"{member.url}/health", timeout=5) as page:
             assert json.load(page)["health"] == "true"
-        with timing_checks():  # both requests were sent during the slow sync
-            assert health_waits
-            assert not fresh.ok
+        # both requests were sent during the slow sync
+        assert health_waits
+        assert not fresh.ok
 
 
 def needs_root() -> None:

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.support.member.etcdctl import Both, Etcdctl, Printed, binaries
+from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, free_port
@@ -388,16 +389,22 @@ def check_perf(etcdctl: Etcdctl, load: str) -> list[str]:
     printed = etcdctl.run("check", "perf", f"--load={load}", timeout=180)
     verdicts = re.findall(r"^(?:PASS|FAIL|Slowest|Stddev).*", printed.out, re.MULTILINE)
     print(etcdctl.member.binary, *verdicts, sep="\n  ")  # noqa: T201
+    assert verdicts, printed
+    assert not etcdctl.member.is_trouped or "too many errors" not in printed.out, verdicts
     return verdicts
 
 
 @pytest.mark.slow
 def test_check_perf_passes_with_a_small_load(both: Both) -> None:
-    assert check_perf(both.member, "s")[-1] == "PASS"
+    ours = check_perf(both.member, "s")
+
+    with timing_checks():
+        assert ours[-1] == "PASS", ours
 
 
 @pytest.mark.slow
 def test_check_perf_passes_with_a_medium_load_where_etcd_does(both: Both) -> None:
     ours = check_perf(both.member, "m")
 
-    assert ours[-1] == "PASS" or check_perf(both.reference, "m")[-1] != "PASS"
+    with timing_checks():
+        assert ours[-1] == "PASS" or check_perf(both.reference, "m")[-1] != "PASS", ours

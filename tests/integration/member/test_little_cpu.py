@@ -19,6 +19,7 @@ import pytest
 
 import trouped
 from tests.support.cgroups import new_cgroup
+from tests.support.timing import timing_checks
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary, trouped_binary
 
@@ -114,10 +115,11 @@ def test_a_member_starts_and_serves_without_killing_actors(
         unit = max(unit, loading_seconds())
         summary = f"trouped: ready after {took:.1f} s, {used:.2f} s of CPU"
         if etcd is not None:
-            took, used, _ = started(tmp_path / "theirs", etcd, share, 60.0)
-            summary += f"; etcd: {took:.1f} s, {used:.2f} s"
+            took, used_by_etcd, _ = started(tmp_path / "theirs", etcd, share, 60.0)
+            summary += f"; etcd: {took:.1f} s, {used_by_etcd:.2f} s"
     print(f"\nshare {share or 1}, {LOOPS * loops} loops beside it: {summary}")  # noqa: T201
 
-    assert used < LOADINGS_MAX * unit or not is_compiled, summary
+    with timing_checks():
+        assert used < LOADINGS_MAX * unit or not is_compiled, summary
     for phrase in ("is stuck", "ended, restarting", "ended, starting a new one"):
         assert phrase not in log

@@ -12,10 +12,10 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.support.retry import detect_starvation, retry_if_starved
+from tests.support.retry import retry_if_late
 from tests.support.stopwatch import Stopwatch, quick_folder
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import check_ok, checked_afterwards, timing_checks
+from tests.support.timing import check_ok, timing_checks
 from tests.support.watch.streams import Watches
 from trouped.actors.gateway.listeners import DRAIN_SECONDS
 from trouped.etcdpb import rpc_pb2 as pb
@@ -28,8 +28,8 @@ STOP_SECONDS_MAX = 1.5
 SYNC_SECONDS = 3.0  # within the grace period for requests in flight
 
 
-@pytest.mark.alone
 @pytest.mark.parametrize("streams", [0, 1, 50])
+@retry_if_late
 def test_a_member_stops_within_its_time_with_streams_open(streams: int) -> None:
     with (
         quick_folder() as directory,
@@ -48,16 +48,15 @@ def test_a_member_stops_within_its_time_with_streams_open(streams: int) -> None:
 
     print(f"{streams} streams open: stopped after {took:.2f} s")  # noqa: T201
     assert status == 0
-    assert took < STOP_SECONDS_MAX
+    with timing_checks():
+        assert took < STOP_SECONDS_MAX
     assert '"caller":"stderr"' not in log  # no process wrote to stderr while exiting
 
 
 def refuses(member: Member) -> bool:
     """Return whether a member that is still running refuses new connections."""
     assert member.process is not None
-    assert member.process.poll() in (None, 0)
-    with timing_checks():
-        assert member.process.poll() is None, "it has ended"
+    assert member.process.poll() is None, "it has ended"
     try:
         socket.create_connection(("127.0.0.1", member.client_port), 5).close()
     except ConnectionRefusedError:
@@ -68,13 +67,11 @@ def refuses(member: Member) -> bool:
 
 
 @pytest.mark.long
-@retry_if_starved
 def test_a_put_in_flight_is_answered_while_new_connections_are_refused(tmp_path: Path) -> None:
     control = tmp_path / "faults.json"
     with (
         Member(tmp_path, environ={"TROUPED_FAULT_IO": str(control)}) as member,
         Client(member.endpoint) as client,
-        detect_starvation([member]),
     ):
         client.put(b"a", b"1")
         control.write_text(json.dumps({"sync_seconds": SYNC_SECONDS}))
@@ -83,8 +80,8 @@ def test_a_put_in_flight_is_answered_while_new_connections_are_refused(tmp_path:
         assert member.process is not None
 
         os.kill(member.pid, signal.SIGTERM)
-        with checked_afterwards(lambda: check_ok(put())):
-            eventually(lambda: refuses(member), "new connections are refused")
+        eventually(lambda: refuses(member), "new connections are refused")
+        check_ok(put())
         control.write_text("{}")
 
         assert member.process.wait(60) == 0

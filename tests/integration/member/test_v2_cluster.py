@@ -11,14 +11,13 @@ from typing import Any
 
 import pytest
 
+from tests.support.actors.names import CHILDREN, without
 from tests.support.member.v2_client import V2Client
 from tests.support.member.v2_load import CLIENTS, QueueWriters, Stream
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = pytest.mark.e2e
-
-ACTORS = ("applier", "raft-node", "lessor", "transport", "compactor", "snapshotter", "zygote")
 
 
 @pytest.fixture(scope="module")
@@ -40,7 +39,7 @@ def test_killing_actors_loses_and_duplicates_no_write(cluster: Cluster) -> None:
         load = QueueWriters([member.endpoint])
         try:
             load.wait_for(2 * CLIENTS)
-            for actor in ACTORS:
+            for actor in without(CHILDREN, "gateway-0"):
                 os.kill(member.actor(actor), signal.SIGKILL)
                 load.wait_for(3 * CLIENTS)
                 assert not load.doubtful, actor

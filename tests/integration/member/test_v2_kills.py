@@ -14,7 +14,6 @@ from tests.support import effort
 from tests.support.cluster_faults.timing import FAST
 from tests.support.member.v2_client import V2Client
 from tests.support.member.v2_load import CLIENTS, QueueWriters, ResumingWatcher
-from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
@@ -120,11 +119,9 @@ def _without_ttls(nodes: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 @pytest.mark.long
-@retry_if_starved
-def test_killing_members_loses_and_duplicates_no_write(tmp_path: Path) -> None:
+def test_killing_members_loses_and_duplicates_no_write(tmp_path: Path, timed: bool) -> None:
     with (
         Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster,
-        detect_starvation(cluster.members),
     ):
         workload = Workload(cluster)
 
@@ -132,8 +129,9 @@ def test_killing_members_loses_and_duplicates_no_write(tmp_path: Path) -> None:
         workload.kill([cluster.followers()[0]])
 
         late = check(workload, workload.end())
-        with timing_checks():
-            assert late <= LATE_SECONDS
+        if timed:
+            with timing_checks():
+                assert late <= LATE_SECONDS
 
 
 @pytest.mark.slow

@@ -13,6 +13,7 @@ from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.migration.clusters import Target, etcd_cluster, fences, fill
 from tests.support.migration.load import Load, keep_alive
 from tests.support.space import troupectl
+from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
 
@@ -78,7 +79,8 @@ def test_three_members_with_100000_keys_pause_for_under_two_seconds(tmp_path):
 
             pause = load.longest_pause(began)
             print(f"\nwrites paused for {pause:.2f} s; {report}")  # noqa: T201
-            assert pause < 2
+            with timing_checks():
+                assert pause < 2
 
 
 def kill_during_promotion(folder, step, victim, keys):

@@ -129,6 +129,25 @@ def test_bad_request_is_refused(m1: ClusterMember, route: str, status: int, erro
     assert error in answer["error"]
 
 
+def test_top_shows_every_member_through_one_endpoint(m1: ClusterMember, capsys: Captured) -> None:
+    """It precedes the tests that kill an actor, which is a finding for 30 s."""
+    endpoints = f"--endpoints=127.0.0.1:{free_port()},{m1.url}"  # the first is not listening
+
+    def shows_all() -> bool:
+        assert run(["top", "--once", endpoints]) == 0
+        members, actors = capsys.readouterr().out.split("\n\n")
+        if "Healthy: 3 members" not in members.splitlines()[1]:
+            return False
+        assert {"role", "term", "revision", "lag"} <= set(members.splitlines()[2].split())
+        return members.startswith("leader m") and actors.count("raft-node") == 3
+
+    eventually(shows_all, "top lists three members")
+    assert run(["top", "--once", f"--run-dir={m1.view.run_dir}"]) == 0
+    assert capsys.readouterr().out.startswith("m1: leader m")
+    assert run(["top", endpoints.partition(",")[0]]) == 1
+    assert "Connection refused" in capsys.readouterr().err
+
+
 def test_remote_fault_needs_the_key_and_the_flag_of_its_target(
     cluster: Cluster, m1: ClusterMember
 ) -> None:
@@ -148,24 +167,6 @@ def test_remote_fault_needs_the_key_and_the_flag_of_its_target(
         return [(mark["kind"], mark.get("actor", "")) for mark in history.get("marks", ())]
 
     eventually(lambda: {("restart", "compactor"), ("election", "")} <= set(marks()), "marks")
-
-
-def test_top_shows_every_member_through_one_endpoint(m1: ClusterMember, capsys: Captured) -> None:
-    endpoints = f"--endpoints=127.0.0.1:{free_port()},{m1.url}"  # the first is not listening
-
-    def shows_all() -> bool:
-        assert run(["top", "--once", endpoints]) == 0
-        members, actors = capsys.readouterr().out.split("\n\n")
-        if "Healthy: 3 members" not in members.splitlines()[1]:
-            return False
-        assert {"role", "term", "revision", "lag"} <= set(members.splitlines()[2].split())
-        return members.startswith("leader m") and actors.count("raft-node") == 3
-
-    eventually(shows_all, "top lists three members")
-    assert run(["top", "--once", f"--run-dir={m1.view.run_dir}"]) == 0
-    assert capsys.readouterr().out.startswith("m1: leader m")
-    assert run(["top", endpoints.partition(",")[0]]) == 1
-    assert "Connection refused" in capsys.readouterr().err
 
 
 def has_all_lanes(trace: dict[str, Any]) -> bool:

@@ -12,7 +12,7 @@ from tests.compat.upgrade.releases import install
 from tests.support.diagnosis import table
 from tests.support.diagnosis.cases import CASES
 from tests.support.diagnosis.lab import Lab, Report, watch
-from tests.support.timing import TimingError
+from tests.support.timing import timing_checks
 
 FOUND_SECONDS: Final = 15.0
 IN_CI: Final = ("two_killed", "frozen_applier", "hung_disk", "quota_exceeded", "wrong_clock")
@@ -47,9 +47,10 @@ def test_first_finding_names_the_fault(
                 for first in report["findings"][:1]
             )
 
-        report, found_after = watch(lab.examine, is_right, FOUND_SECONDS)
-        if found_after is None:
-            raise TimingError(f"no {case.kind.label} of {member} in time: {report['findings']}")
+        report, found_after = watch(lab.examine, is_right, 4 * FOUND_SECONDS)
+        assert found_after is not None, f"no {case.kind.label} of {member}: {report['findings']}"
+        with timing_checks():
+            assert found_after <= FOUND_SECONDS
         sys.stdout.write(f"{report['verdict']['text']}\n")  # shown by `pytest -rP`
         assert next(steps, None) is None
         clear_after = lab.wait_until_healthy()

@@ -141,8 +141,7 @@ def test_slow_disk_is_named_while_all_processes_are_traced(tmp_path: Path) -> No
         watch(lambda: kinds.update(one["kind"] for one in doctor(place)["findings"]) or {}, bool, 6)
 
     assert not kinds & {"actor-frozen", "no-leader"}
-    with timing_checks():
-        assert "disk-slow" in kinds
+    assert "disk-slow" in kinds
 
 
 @pytest.mark.long
@@ -164,8 +163,7 @@ def test_rolling_restart_has_no_critical_finding(tmp_path: Path) -> None:
         restarting.result()
 
     assert "member-unreachable" in {finding["kind"] for finding in seen}
-    with timing_checks():
-        assert [finding for finding in seen if finding["severity"] == "critical"] == []
+    assert [finding for finding in seen if finding["severity"] == "critical"] == []
 
 
 @pytest.mark.slow
@@ -186,4 +184,5 @@ def test_healthy_mixed_load_has_no_warning(tmp_path: Path) -> None:
 
     sys.stdout.write(f"{dict(done)}\n")
     assert not has_warning(report)
-    assert done.total() > 600 * HEALTHY_MINUTES
+    with timing_checks():
+        assert done.total() > 600 * HEALTHY_MINUTES

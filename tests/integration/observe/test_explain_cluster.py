@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from tests.support.retry import retry_if_starved
+from tests.support.cluster_faults.timing import STEADY
+from tests.support.stopwatch import quick_folder
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT, timing_checks, wait_in_time
+from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
 from trouped.observe import explain
@@ -27,11 +28,10 @@ KEYS = 20_000
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    folder = tmp_path_factory.mktemp("explained")
+def cluster() -> Iterator[Cluster]:
     # A slow disk must not cause an election, which would become the verdict.
-    flags = ["--enable-faults", "--gateways=1", "--election-timeout=4000"]
-    with Cluster(folder, flags=flags) as made:
+    flags = ["--enable-faults", "--gateways=1", *STEADY]
+    with quick_folder() as folder, Cluster(folder, flags=flags) as made:
         yield made
 
 
@@ -73,21 +73,17 @@ def slow_put(cluster: Cluster, member: ClusterMember, since_ns: int) -> dict[str
     with Client(member.endpoint) as client:
 
         def is_slow() -> bool:
-            began = time.monotonic()
             client.put(b"a", b"1")
-            return time.monotonic() - began > 0.9 * SLOW_MS / 1000
+            return explained(member.view, since_ns, "Put").get("total_ns", 0) > 0.9 * SLOW_MS * 1e6
 
         eventually(is_slow, "a put is slow")
     # The client may get its response before the last record is written.
     eventually(lambda: explained(member.view, since_ns, "Put")["finished"], "its end is recorded")
     one = explained(member.view, since_ns, "Put")
-    with timing_checks():
-        assert one["total_ns"] > 0.9 * SLOW_MS * 1e6
     assert " ms, Put: " in one["verdict"]
     return one
 
 
-@retry_if_starved
 def test_slow_leader_disk_is_explained_as_its_own_sync(
     cluster: Cluster, slow_disks: Callable[..., None]
 ) -> None:
@@ -97,11 +93,10 @@ def test_slow_leader_disk_is_explained_as_its_own_sync(
 
     one = slow_put(cluster, leader, since)
 
-    with timing_checks():  # a verdict names the step that took longest
-        assert one["verdict"].endswith("in raft-node, syncing the log")
+    # a verdict names the step that took longest
+    assert one["verdict"].endswith("in raft-node, syncing the log")
 
 
-@retry_if_starved
 def test_slow_follower_disks_are_explained_as_a_quorum_wait(
     cluster: Cluster, slow_disks: Callable[..., None]
 ) -> None:
@@ -114,12 +109,10 @@ def test_slow_follower_disks_are_explained_as_a_quorum_wait(
 
     said = one["verdict"].partition(": ")[2]
     head, _, named = said.partition("in raft-node, waiting for a quorum of followers: ")
-    with timing_checks():
-        assert head, one
+    assert head, one
     assert named in {f"{identity(cluster, member)} answered last" for member in followers}
 
 
-@retry_if_starved
 def test_lagging_followers_are_named(cluster: Cluster, slow_disks: Callable[..., None]) -> None:
     leader = cluster.leader()
     followers = cluster.others(leader)
@@ -137,14 +130,13 @@ def test_lagging_followers_are_named(cluster: Cluster, slow_disks: Callable[...,
             seen.append(one["verdict"])
             return not one["finished"] and "no answer yet from" in one["verdict"]
 
-        wait_in_time(is_told, "an open put is told of", 20.0)
+        eventually(is_told, "an open put is told of")
     said, _, named = seen[-1].partition(": no answer yet from ")
     assert said.startswith("not answered for ")
     assert said.endswith("in raft-node, waiting for a quorum of followers")
     assert set(named.split(", ")) <= names
 
 
-@retry_if_starved
 def test_a_follower_waits_for_its_leader(cluster: Cluster, slow_disks: Callable[..., None]) -> None:
     leader = cluster.leader()
     asked, other = cluster.others(leader)
@@ -155,9 +147,8 @@ def test_a_follower_waits_for_its_leader(cluster: Cluster, slow_disks: Callable[
     one = slow_put(cluster, asked, since)
 
     _, waits, named = one["verdict"].partition("in raft-node, waiting for the leader: ")
-    with timing_checks():
-        assert waits, one
-        assert cluster.leader() is leader
+    assert waits, one
+    assert cluster.leader() is leader
     assert named == name
 
 

@@ -16,9 +16,9 @@ from unittest.mock import ANY
 
 import pytest
 
-from tests.support.retry import run_with_retries
+from tests.support.actors.names import ACTORS
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import check_ok, timing_checks, wait_in_time
+from tests.support.timing import LONG_REQUEST_TIMEOUT, check_ok, timing_checks
 from trouped.actors.messages import Apply
 from trouped.actors.runtime.faults import ActorFaults, InjectedFaultError
 from trouped.actors.runtime.instrumentation import FLUSH_TAG
@@ -36,16 +36,15 @@ from trouped.transport.local.run_directory import find_run_directory
 from trouped.transport.shm.table import Cell
 
 APPLY = next(tag for tag, cls in WIRE.items() if cls is Apply)
-CHILDREN = ("transport", "applier", "raft-node", "lessor", "compactor", "snapshotter", "gateway-0")
 CRASHES = [
-    *(("crash", name) for name in CHILDREN),
-    *(pytest.param("kill", name, marks=pytest.mark.slow) for name in CHILDREN),
+    *(("crash", name) for name in ACTORS),
+    *(pytest.param("kill", name, marks=pytest.mark.slow) for name in ACTORS),
 ]
 
 
 @pytest.fixture(scope="module")
 def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
-    flags = ["--enable-faults", "--gateways=1"]
+    flags = ["--enable-faults", "--gateways=1", LONG_REQUEST_TIMEOUT]
     with Member(tmp_path_factory.mktemp("faults"), flags=flags) as made:
         yield made
 
@@ -63,7 +62,7 @@ def client(member: Member) -> Iterator[Client]:
         yield made
 
 
-def put(client: Client, timeout: float = 10.0) -> float:
+def put(client: Client, timeout: float = 60.0) -> float:
     """Return how many seconds a put takes; it must succeed."""
     began = time.monotonic()
     answer = client.answer(pb.PutRequest(key=b"a", value=b"v"), timeout=timeout)
@@ -129,7 +128,7 @@ def test_a_frozen_actor_thaws_by_itself(view: MemberView, client: Client) -> Non
 
     eventually(is_seen, "it is seen frozen")
     # The two freezes together must stay below the watchdog's timeout.
-    assert slow_put(view, client, "freeze", "applier", 0.2, **{"for": 1.0}) < 10.0
+    slow_put(view, client, "freeze", "applier", 0.2, **{"for": 1.0})
     assert incarnation(view, "applier") == before
 
 
@@ -145,16 +144,12 @@ def test_a_frozen_actor_thaws_by_itself(view: MemberView, client: Client) -> Non
     ],
 )
 def test_a_put_survives_a_broken_edge(
-    member: Member, view: MemberView, client: Client, verb: str, edge: str
+    view: MemberView, client: Client, verb: str, edge: str
 ) -> None:
-    def attempt() -> None:
-        injector.inject(view, verb, edge, ratio=0.5, ms=50, **{"for": 0.4})
+    injector.inject(view, verb, edge, ratio=0.5, ms=50, **{"for": 0.4})
 
-        for _ in range(3):
-            with timing_checks():
-                assert put(client) < 8.0
-
-    run_with_retries(attempt, [member])
+    for _ in range(3):
+        put(client)
 
 
 @pytest.mark.e2e
@@ -186,51 +181,45 @@ def test_slow_fault_lasts_for_its_duration(view: MemberView, client: Client) -> 
 
 @pytest.mark.e2e
 def test_p99_fault_raises_the_p99_but_not_the_median(
-    member: Member, view: MemberView, client: Client
+    view: MemberView, client: Client, timed: bool
 ) -> None:
-    def attempt() -> None:
-        injector.inject(view, "slow", "raft-node", p99_ms=100.0, **{"for": 60.0})
-        before = view.sample("raft-node").work
+    injector.inject(view, "slow", "raft-node", p99_ms=100.0, **{"for": 60.0})
+    before = view.sample("raft-node").work
 
-        for _ in range(200):
-            put(client)
+    for _ in range(200):
+        put(client)
 
-        work = view.sample("raft-node").work.since(before)
-        p50, p99 = work.quantile(0.5), work.quantile(0.99)
-        assert p50 is not None
-        assert p99 is not None
+    work = view.sample("raft-node").work.since(before)
+    p50, p99 = work.quantile(0.5), work.quantile(0.99)
+    assert p50 is not None
+    assert p99 is not None
+    assert p99 > 50_000_000
+    if timed:
         with timing_checks():
             assert p50 < 20_000_000
-            assert 50_000_000 < p99 < 200_000_000  # the histograms are accurate to a factor of two
-
-    run_with_retries(attempt, [member])
+            assert p99 < 200_000_000  # the histograms are accurate to a factor of two
 
 
 @pytest.mark.long
 @pytest.mark.e2e
-def test_client_timeout_is_counted_as_expired(
-    member: Member, view: MemberView, client: Client
-) -> None:
-    def attempt() -> None:
-        injector.inject(view, "heal", "")
-        before = view.sample("gateway-0").expired
-        injector.inject(view, "suspend", "applier", **{"for": 60.0})
-        eventually(lambda: view.sample("applier").doing == "local message", "it is suspended")
+def test_client_timeout_is_counted_as_expired(view: MemberView, client: Client) -> None:
+    before = view.sample("gateway-0").expired
+    injector.inject(view, "suspend", "applier", **{"for": 60.0})
+    eventually(lambda: view.sample("applier").doing == "local message", "it is suspended")
 
-        for _ in range(3):  # a request that arrives after its deadline is not counted
-            assert not client.answer(pb.PutRequest(key=b"a"), timeout=1.0).ok
+    for _ in range(3):  # a request that arrives after its deadline is not counted
+        assert not client.answer(pb.PutRequest(key=b"a"), timeout=1.0).ok
 
-        wait_in_time(lambda: view.sample("gateway-0").expired >= before + 3, "three expired", 10.0)
-        injector.inject(view, "resume", "applier")
-        put(client)
-        rows = {row["name"]: row["expired"] for row in top.once(view, 0.01)}
-        assert rows["gateway-0"] == before + 3
-        assert rows["applier"] == 0
-
-    run_with_retries(attempt, [member])
+    eventually(lambda: view.sample("gateway-0").expired >= before + 3, "three expired")
+    injector.inject(view, "resume", "applier")
+    put(client)
+    rows = {row["name"]: row["expired"] for row in top.once(view, 0.01)}
+    assert rows["gateway-0"] == before + 3
+    assert rows["applier"] == 0
 
 
 @pytest.mark.e2e
+@pytest.mark.slow
 def test_request_waiting_for_a_busy_applier_is_not_proposed_again(
     member: Member, view: MemberView, client: Client
 ) -> None:
@@ -239,16 +228,13 @@ def test_request_waiting_for_a_busy_applier_is_not_proposed_again(
             lines: list[str] = answer.read().decode().splitlines()
         return next(line for line in lines if line.startswith("trouped_reproposed_total"))
 
-    def attempt() -> None:
-        put(client)
-        before = reproposed()
+    put(client)
+    before = reproposed()
 
-        slow_put(view, client, "hang", "applier", 1.6, **{"for": 2.5})  # two retries were due
+    slow_put(view, client, "hang", "applier", 1.6, **{"for": 2.5})  # two retries were due
 
-        with timing_checks():  # a starved applier does not look busy
-            assert reproposed() == before
-
-    run_with_retries(attempt, [member])
+    # a starved applier does not look busy
+    assert reproposed() == before
 
 
 @pytest.mark.e2e

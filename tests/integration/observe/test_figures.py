@@ -12,16 +12,15 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.support.retry import retry_if_starved, run_with_retries
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import check_ok, timing_checks, wait_in_time
+from tests.support.timing import check_ok
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
 from trouped.observe import crash, edges, top
 from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
+from trouped.pytest_trouped.member import Member, freeze_all, signal_all
 from trouped.transport.shm.table import Cell, Edge, State
 
 pytestmark = pytest.mark.e2e
@@ -31,9 +30,15 @@ WINDOW_SECONDS = 10.0
 
 
 @pytest.fixture(scope="module")
-def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
+def member(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Member]:
     # a standby could take over a slow gateway's clients
-    flags = ["--enable-faults", "--gateways=1"]
+    flags = [
+        "--enable-faults",
+        "--gateways=1",
+        getattr(request, "param", "--stuck-detection=false"),
+    ]
     with Member(tmp_path_factory.mktemp("figures"), flags=flags) as made:
         yield made
 
@@ -201,7 +206,7 @@ def test_a_known_flood_of_a_suspended_actor_is_shown_exactly_everywhere(
 
 
 @pytest.mark.long
-@retry_if_starved
+@pytest.mark.parametrize("member", ["--stuck-detection=true"], indirect=True)
 def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replaced(
     member: Member, view: MemberView, client: Client, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -217,8 +222,7 @@ def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replac
     explained = ctl(capsys, view, "explain", "--limit=1000")["slowest"]
     still = view.shm.get("applier", Cell.INCARNATION)
 
-    with timing_checks():
-        assert still == incarnation, "the machine was too slow to look in time"
+    assert still == incarnation, "the machine was too slow to look in time"
     assert row["doing"] == "Apply"
     assert row["doing_seconds"] > 0.05
     (line,) = [line for line in table.splitlines() if line.startswith("applier ")]
@@ -268,10 +272,11 @@ def depths_agree(member: Member, view: MemberView) -> bool:
     return scraped == {name: view.sample(name).depth for name in view.actors()}
 
 
+@pytest.mark.long  # a scrape caches the figures of memory for five seconds
 def test_everything_that_top_shows_is_in_prometheus_for_every_actor(
     member: Member, view: MemberView, client: Client
 ) -> None:
-    run_with_retries(lambda: compare_all(member, view, client), [member])
+    compare_all(member, view, client)
     eventually(lambda: depths_agree(member, view), "every mailbox's depth is the same in both")
 
 
@@ -280,25 +285,21 @@ def compare_all(member: Member, view: MemberView, client: Client) -> None:
         check_ok(client.answer(pb.PutRequest(key=b"a"), timeout=10.0))
     eventually(lambda: memory_figures_agree(member, view), "what a scrape tells is as new")
     pid, expired = view.sample("applier").pid, view.sample("gateway-0").expired
-    freeze_all([pid])  # the watchdog kills it after four seconds
+    freeze_all([pid])
 
     def is_left() -> bool:
         """Leave a message in a mailbox and let a client's request time out."""
         answer = client.answer(pb.PutRequest(key=b"b"), timeout=0.3)
-        with timing_checks():
-            assert alive(pid)
         assert not answer.ok
         gave_up = view.sample("gateway-0").expired > expired
         return gave_up and view.sample("applier").oldest_seconds > 0.3
 
     try:
-        wait_in_time(is_left, "it waits", 3.0)
+        eventually(is_left, "it waits")
         before = {name: figures(view, name) for name in view.actors()}
         scraped = scrape(member)
         after = {name: figures(view, name) for name in view.actors()}
         rows = {row["name"]: row for row in top.once(view, 0.05)}
-        with timing_checks():
-            assert alive(pid)
     finally:
         signal_all([pid], signal.SIGCONT)
 

@@ -15,7 +15,6 @@ from unittest.mock import ANY
 import pytest
 
 from tests.support.observe.chromium import Browser, chromium
-from tests.support.retry import retry_if_starved
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.debug_faults import (
     FaultRefusedError,
@@ -124,7 +123,6 @@ def press_until(browser: Browser, key: str, expression: str) -> None:
 
 @pytest.mark.e2e
 @browser_needed
-@retry_if_starved
 def test_an_actor_is_killed_from_the_page_by_keyboard(
     member: Member, view: MemberView, browser: Browser
 ) -> None:

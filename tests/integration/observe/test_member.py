@@ -12,15 +12,14 @@ from typing import Any
 
 import pytest
 
-from tests.support.retry import run_with_retries
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import timing_checks, wait_in_time
+from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.observe import explain, peek, tap
 from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
+from trouped.pytest_trouped.member import Member, freeze_all, signal_all
 from trouped.transport.local.run_directory import find_run_directory
 
 pytestmark = pytest.mark.e2e
@@ -29,7 +28,8 @@ SECRET = b"pa55word"
 
 @pytest.fixture(scope="module")
 def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
-    with Member(tmp_path_factory.mktemp("observed"), flags=["--gateways=1"]) as made:
+    flags = ["--gateways=1", "--stuck-detection=false", LONG_REQUEST_TIMEOUT]
+    with Member(tmp_path_factory.mktemp("observed"), flags=flags) as made:
         yield made
 
 
@@ -118,32 +118,24 @@ def test_no_value_reaches_recorders_or_peeks(
     assert SECRET not in (view.run_dir / "board").read_bytes()
 
 
-def test_a_frozen_applier_is_found_by_peek_and_explain(
-    view: MemberView, client: Client, member: Member
-) -> None:
+def test_a_frozen_applier_is_found_by_peek_and_explain(view: MemberView, client: Client) -> None:
     said = "waiting in applier's mailbox behind a stopped process"
 
-    def attempt() -> None:
-        pid = view.sample("applier").pid
-        freeze_all([pid])
-        try:
-            answer = client.begin(pb.PutRequest(key=b"colour", value=SECRET), timeout=30.0)
-            # The watchdog kills it after four seconds.
-            wait_in_time(lambda: open_verdict(view).endswith(said), said, 3.0)
-            verdict = open_verdict(view)
-            frozen = view.sample("applier")
-            waiting = view.waiting("applier")
-            with timing_checks():
-                assert alive(pid)
-        finally:
-            signal_all([pid], signal.SIGCONT)
+    pid = view.sample("applier").pid
+    freeze_all([pid])
+    try:
+        answer = client.begin(pb.PutRequest(key=b"colour", value=SECRET), timeout=30.0)
+        eventually(lambda: open_verdict(view).endswith(said), said)
+        verdict = open_verdict(view)
+        frozen = view.sample("applier")
+        waiting = view.waiting("applier")
+    finally:
+        signal_all([pid], signal.SIGCONT)
 
-        assert answer().ok
-        assert frozen.state == "frozen"
-        assert "Apply" in {one.type for one in waiting}
-        assert verdict.startswith("not answered for ")
-
-    run_with_retries(attempt, [member])
+    assert answer().ok
+    assert frozen.state == "frozen"
+    assert "Apply" in {one.type for one in waiting}
+    assert verdict.startswith("not answered for ")
 
 
 def test_a_killed_actor_leaves_a_report_without_values(

@@ -16,7 +16,6 @@ from typing import Any
 import pytest
 
 from tests.support.observe.chromium import Browser, chromium
-from tests.support.retry import retry_if_starved, run_with_retries
 from tests.support.stopwatch import Stopwatch
 from tests.support.supervisor.toys import eventually
 from tests.support.timing import (
@@ -28,7 +27,7 @@ from trouped.actors.metrics.actor import BUCKET_BITS, buckets
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
+from trouped.pytest_trouped.member import Member, freeze_all, signal_all
 from trouped.transport.shm.latency import BUCKETS, Durations
 
 SECRET = b"pa55word"
@@ -38,6 +37,7 @@ browser_needed = pytest.mark.skipif(chromium() is None, reason="no Chromium on t
 @pytest.fixture(scope="module")
 def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
     flags = ["--warning-unary-request-duration=1h"]  # so that no put counts as slow
+    flags += ["--stuck-detection=false"]  # a frozen actor stays frozen
     folder = tmp_path_factory.mktemp("pages")
     with Member(folder, flags=flags) as made, Client(made.endpoint) as client:
         assert client.answer(pb.PutRequest(key=b"a", value=SECRET)).ok
@@ -154,21 +154,16 @@ def test_nothing_but_reading_is_allowed(member: Member) -> None:
 
 @pytest.mark.e2e
 def test_frozen_actor_is_shown_as_frozen(member: Member) -> None:
-    def attempt() -> None:
-        pid = member.actors()["applier"]
-        freeze_all([pid])  # the watchdog kills it after four seconds
-        try:
-            rows = {row["name"]: row for row in get(member, "/top.json")["actors"]}
-            answer = get(member, "/state/applier.json")
-            with timing_checks():
-                assert alive(pid)
-        finally:
-            signal_all([pid], signal.SIGCONT)
+    pid = member.actors()["applier"]
+    freeze_all([pid])
+    try:
+        rows = {row["name"]: row for row in get(member, "/top.json")["actors"]}
+        answer = get(member, "/state/applier.json")
+    finally:
+        signal_all([pid], signal.SIGCONT)
 
-        assert rows["applier"]["state"] == "frozen"
-        assert not answer["answers"]
-
-    run_with_retries(attempt, [member])
+    assert rows["applier"]["state"] == "frozen"
+    assert not answer["answers"]
 
 
 @pytest.mark.e2e
@@ -227,7 +222,6 @@ def test_rates_cover_at_least_half_a_second_after_the_first_sample(
 @pytest.mark.e2e
 @browser_needed
 @pytest.mark.parametrize(("width", "dark"), [(1440, False), (360, True)])
-@retry_if_starved
 def test_the_page_shows_a_kill_within_two_seconds(
     member: Member, browser: Browser, width: int, dark: bool
 ) -> None:
@@ -303,7 +297,6 @@ def test_restart_tooltip_shows_a_limit_except_for_gateways(
 
 @pytest.mark.e2e
 @browser_needed
-@retry_if_starved
 def test_page_can_be_operated_by_keyboard(member: Member, browser: Browser) -> None:
     browser.begin()
     browser.open(f"{member.url}/debug/actors")

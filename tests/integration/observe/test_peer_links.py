@@ -91,6 +91,7 @@ def test_metrics_have_a_histogram_of_round_trips_for_each_peer(cluster: Cluster)
 
 
 @pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
+@pytest.mark.long
 def test_page_lists_peers_and_marks_unresponsive_ones(cluster: Cluster, browser: Browser) -> None:
     member, other = cluster.followers()
     eventually(lambda: are_up(cluster, member), "all links are up")

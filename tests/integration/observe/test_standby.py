@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import json
 import os
 import signal
@@ -13,15 +12,14 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
 
 import pytest
 
 from tests.support.observe.chromium import Browser, chromium
-from tests.support.retry import run_with_retries
+from tests.support.retry import retry_if_late
 from tests.support.stopwatch import Stopwatch
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import check_ok, timing_checks, wait_in_time
+from tests.support.timing import check_ok, timing_checks
 from trouped.actors.gateway.balance import TOGETHER_CONNECTIONS
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
@@ -82,25 +80,15 @@ def member(metrics: str) -> Iterator[Member]:
 
 @pytest.fixture
 def view(member: Member) -> Iterator[MemberView]:
-    """A view of the member. No injected fault outlasts the test."""
+    """A view of the member once both gateways serve. No injected fault outlasts the test."""
+    wait_settled(member.view)
     yield member.view
     injector.inject(member.view, "heal", "")
 
 
-def settled(test: Callable[..., None]) -> Callable[..., None]:
-    """Run a test once both gateways serve, with the retries of `run_with_retries`."""
-
-    @functools.wraps(test)
-    def run(member: Member, view: MemberView, **fixtures: Any) -> None:
-        def attempt() -> None:
-            injector.inject(view, "heal", "")
-            eventually(lambda: all_serve(view), "both serve")
-            time.sleep(SETTLED_SECONDS)
-            test(member=member, view=view, **fixtures)
-
-        run_with_retries(attempt, [member])
-
-    return run
+def wait_settled(view: MemberView) -> None:
+    eventually(lambda: all_serve(view), "both serve")
+    time.sleep(SETTLED_SECONDS)
 
 
 def all_serve(view: MemberView) -> bool:
@@ -140,9 +128,12 @@ def clients_of(view: MemberView, name: str) -> int:
 
 @pytest.mark.long
 @pytest.mark.parametrize("stick", [stop, hang])
-@settled
 def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
-    member: Member, view: MemberView, metrics: str, stick: Callable[[MemberView, str], None]
+    member: Member,
+    view: MemberView,
+    metrics: str,
+    stick: Callable[[MemberView, str], None],
+    timed: bool,
 ) -> None:
     incarnation = view.shm.get(GATEWAY, Cell.INCARNATION)
     took: dict[str, list[float]] = {}
@@ -164,14 +155,14 @@ def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
     longest = {page: round(max(seconds), 3) for page, seconds in took.items()}
     assert set(longest) == {*PAGES, "put"}
     assert states & {"frozen", "running"}
-    with timing_checks():
-        assert max(longest.values()) < ANSWER_SECONDS_MAX, longest
+    if timed:
+        with timing_checks():
+            assert max(longest.values()) < ANSWER_SECONDS_MAX, longest
 
 
 @pytest.mark.long
-@settled
 def test_suspended_gateway_is_bypassed_but_not_killed(
-    member: Member, view: MemberView, metrics: str
+    member: Member, view: MemberView, metrics: str, timed: bool
 ) -> None:
     incarnation = view.shm.get(GATEWAY, Cell.INCARNATION)
     injector.inject(view, "suspend", GATEWAY, **{"for": 120.0})
@@ -182,22 +173,22 @@ def test_suspended_gateway_is_bypassed_but_not_killed(
         took.append(put(view, member))
 
     assert view.shm.get(GATEWAY, Cell.INCARNATION) == incarnation
-    with timing_checks():
-        assert max(took) < ANSWER_SECONDS_MAX
+    if timed:
+        with timing_checks():
+            assert max(took) < ANSWER_SECONDS_MAX
 
 
-@settled
 def test_standby_keeps_its_clients_and_new_ones_return_to_the_main_gateway(
     member: Member, view: MemberView
 ) -> None:
-    took = put(view, member)
+    put(view, member)
     eventually(lambda: clients_of(view, GATEWAY) == clients_of(view, STANDBY) == 0, "nobody")
     stop(view, GATEWAY)
     time.sleep(SETTLED_SECONDS)
     with Client(member.endpoint) as early, ExitStack() as clients:
         assert early.answer(pb.PutRequest(key=b"a"), wait=True).ok
         # A closed connection may still be counted for a moment.
-        wait_in_time(lambda: clients_of(view, STANDBY) == 1, "it is at the standby", 10.0)
+        eventually(lambda: clients_of(view, STANDBY) == 1, "it is at the standby")
         os.kill(view.sample(GATEWAY).pid, signal.SIGCONT)
         time.sleep(SETTLED_SECONDS)
 
@@ -207,14 +198,11 @@ def test_standby_keeps_its_clients_and_new_ones_return_to_the_main_gateway(
         def counts() -> tuple[int, int]:
             return clients_of(view, GATEWAY), clients_of(view, STANDBY)
 
-        wait_in_time(lambda: counts() == (len(late), 1), "the others are at the gateway", 10.0)
-
-    with timing_checks():
-        assert took < ANSWER_SECONDS_MAX
+        eventually(lambda: counts() == (len(late), 1), "the others are at the gateway")
 
 
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < CORES, reason="one core is nobody's to share")
-@settled
+@retry_if_late
 def test_many_clients_are_shared_without_delay(member: Member, view: MemberView) -> None:
     eventually(lambda: clients_of(view, GATEWAY) == clients_of(view, STANDBY) == 0, "nobody")
     crowd = 6 * TOGETHER_CONNECTIONS
@@ -237,9 +225,8 @@ def test_many_clients_are_shared_without_delay(member: Member, view: MemberView)
         assert least >= crowd // 3
 
 
-@settled
 def test_scrapes_go_to_the_standby_and_clients_to_the_main_gateway(
-    member: Member, view: MemberView, metrics: str
+    member: Member, view: MemberView, metrics: str, timed: bool
 ) -> None:
     def work() -> list[int]:
         return [view.sample(name).handled_items for name in (GATEWAY, STANDBY)]
@@ -256,16 +243,16 @@ def test_scrapes_go_to_the_standby_and_clients_to_the_main_gateway(
         finally:
             os.kill(view.sample(GATEWAY).pid, signal.SIGCONT)
 
-    with timing_checks():
-        assert max(scraped) < 0.25  # less than it takes to detect a stalled gateway
+    if timed:
         assert after[0] - before[0] >= 20
         assert after[1] == before[1]  # the applier sends nothing to a standby without clients
+        with timing_checks():
+            assert max(scraped) < 0.25  # less than it takes to detect a stalled gateway
 
 
 @pytest.mark.long
-@settled
 def test_killed_or_stopped_standby_does_not_affect_clients(
-    member: Member, view: MemberView, metrics: str
+    member: Member, view: MemberView, metrics: str, timed: bool
 ) -> None:
     took: list[float] = []
     answers: list[Answer] = []
@@ -279,8 +266,7 @@ def test_killed_or_stopped_standby_does_not_affect_clients(
 
     with Client(member.endpoint) as client:
         assert client.answer(pb.PutRequest(key=b"a"), wait=True).ok
-        with timing_checks():
-            assert clients_of(view, GATEWAY) == 1
+        assert clients_of(view, GATEWAY) == 1
         writer = threading.Thread(target=write, args=(client,))
         writer.start()
         try:
@@ -298,10 +284,11 @@ def test_killed_or_stopped_standby_does_not_affect_clients(
             writer.join()
 
     check_ok(*answers)
-    with timing_checks():
-        assert max(killed) < ANSWER_SECONDS_MAX
-        assert max(stopped) < ANSWER_SECONDS_MAX
-        assert max(new, *took) < ANSWER_SECONDS_MAX
+    if timed:
+        with timing_checks():
+            assert max(killed) < ANSWER_SECONDS_MAX
+            assert max(stopped) < ANSWER_SECONDS_MAX
+            assert max(new, *took) < ANSWER_SECONDS_MAX
 
 
 @pytest.mark.long
@@ -315,7 +302,6 @@ def test_killed_or_stopped_standby_does_not_affect_clients(
         ("metrics", hang),
     ],
 )
-@settled
 def test_open_page_fails_over_when_its_gateway_is_stuck(
     member: Member,
     view: MemberView,
@@ -340,16 +326,16 @@ def test_open_page_fails_over_when_its_gateway_is_stuck(
     stick(view, own)
     watch = Stopwatch(lambda: [*member.pids(), *browser.pids()])
     began = time.monotonic()
-    longest = 0.0
+    longest, told = 0.0, None
     os.kill(view.sample("compactor").pid, signal.SIGKILL)
-    while time.monotonic() - began < 3.5:  # the supervisor replaces it after four seconds
+    # The supervisor replaces the gateway after four seconds.
+    while (passed := time.monotonic() - began) < 3.5 or told is None:
+        assert passed < 60, "the page never shows the kill"
         longest = max(longest, browser.evaluate("performance.now() - shown") / 1000)
-        if browser.evaluate(f"{count} > {events}"):
-            events = 1 << 30
+        if told is None and browser.evaluate(f"{count} > {events}"):
             told = time.monotonic() - began
         time.sleep(0.02)
 
     with timing_checks():
-        assert events == 1 << 30, "the kill is not told of"
         assert told < UPDATE_SECONDS_MAX + watch.waited
         assert longest < UPDATE_SECONDS_MAX + watch.waited

@@ -17,7 +17,6 @@ from typing import Any
 import pytest
 
 from tests.support.observe.fake_member import FakeMember, LogFile
-from tests.support.retry import detect_starvation, retry_if_starved, run_with_retries
 from tests.support.stopwatch import Stopwatch
 from tests.support.supervisor.toys import eventually
 from tests.support.timing import (
@@ -110,14 +109,10 @@ def test_idle_stream_sends_keep_alives(member: Member, path: str) -> None:
             next(alive)
         assert time.monotonic() - opened > 2 * ALIVE_SECONDS
 
-        def attempt() -> None:
-            began = time.monotonic()
-            next(alive)
-
-            with timing_checks():
-                assert time.monotonic() - began < 5 * ALIVE_SECONDS
-
-        run_with_retries(attempt, [member])
+        watch = Stopwatch.over(member)
+        next(alive)
+        with timing_checks():
+            assert watch.seconds < 5 * ALIVE_SECONDS
 
 
 @pytest.mark.e2e
@@ -172,11 +167,11 @@ def test_unknown_stream_is_not_found(member: Member, path: str) -> None:
 
 
 @pytest.mark.e2e
-@retry_if_starved
-def test_a_stop_ends_streams_properly_and_does_not_wait_for_them(tmp_path: Path) -> None:
+def test_a_stop_ends_streams_properly_and_does_not_wait_for_them(
+    tmp_path: Path, timed: bool
+) -> None:
     with (
         Member(tmp_path) as member,
-        detect_starvation([member]),
         Stream(member, "events?stream") as stream,
     ):
         stream.until(event="started", actor="gateway-0")
@@ -187,8 +182,9 @@ def test_a_stop_ends_streams_properly_and_does_not_wait_for_them(tmp_path: Path)
         rest = stream.answer.read()  # raises IncompleteRead if the last chunk is missing
 
         assert b"error" not in rest
-        with timing_checks():
-            assert watch.seconds < 2.0
+        if timed:
+            with timing_checks():
+                assert watch.seconds < 2.0
 
 
 @pytest.mark.e2e

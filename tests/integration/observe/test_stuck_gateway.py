@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from tests.support.retry import retry_if_starved
 from tests.support.stopwatch import Stopwatch
 from tests.support.supervisor.toys import eventually
 from tests.support.timing import timing_checks
@@ -57,7 +56,6 @@ def inspect_everything(view: MemberView, capsys: pytest.CaptureFixture[str]) -> 
 
 @pytest.mark.long
 @pytest.mark.parametrize("gateways", [1], indirect=True)
-@retry_if_starved
 def test_troupectl_works_while_the_only_gateway_is_stuck_and_the_page_recovers(
     member: Member, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -67,8 +65,8 @@ def test_troupectl_works_while_the_only_gateway_is_stuck_and_the_page_recovers(
     watch = Stopwatch.of(view)
     found = inspect_everything(view, capsys)
     looked = time.monotonic() - watch.began
-    with timing_checks():  # the supervisor replaces it after four seconds
-        assert alive(before.pid)
+    # the supervisor replaces it after four seconds
+    assert alive(before.pid)
 
     rows = page(member, "top", TIMEOUT_SECONDS)[
         "actors"
@@ -89,7 +87,6 @@ def test_troupectl_works_while_the_only_gateway_is_stuck_and_the_page_recovers(
 
 @pytest.mark.long
 @pytest.mark.parametrize("gateways", [2], indirect=True)
-@retry_if_starved
 def test_another_gateway_serves_the_page_of_one_that_is_stuck(member: Member) -> None:
     view = member.view
     before = view.sample("gateway-0")
@@ -105,6 +102,6 @@ def test_another_gateway_serves_the_page_of_one_that_is_stuck(member: Member) ->
             if kind == "top":
                 states |= {r["state"] for r in found["actors"] if r["name"] == "gateway-0"}
 
+    assert "frozen" in states
     with timing_checks():
-        assert "frozen" in states
         assert longest < 3.5  # a peek gives the frozen one time to answer

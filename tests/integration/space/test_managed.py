@@ -15,7 +15,7 @@ from benchmarks.load.generator import Options, load
 from benchmarks.load.latency import LoadResult
 from tests.support.space import ODD, ODD_TEXT, actions, alarms, logged
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT, check_no_errors, timing_checks
+from tests.support.timing import LONG_REQUEST_TIMEOUT, timing_checks
 from tests.support.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import NO_SPACE
@@ -72,14 +72,12 @@ def write_watched(endpoint: str, options: Options, watched: str = "") -> LoadRes
         expected = first
         while expected < first + result.all_ops:
             response = stream.next()
-            with (
-                timing_checks()
-            ):  # as in etcd, a watcher that lags by the whole window is cancelled
-                assert not response.compact_revision
+            # As in etcd, a watcher that lags by the whole window is cancelled.
+            assert not response.compact_revision
             for event in response.events:
                 assert event.kv.mod_revision == expected
                 expected += 1
-    check_no_errors(result.errors, also_timing=[NO_SPACE.text])
+    assert not result.errors
     return result
 
 

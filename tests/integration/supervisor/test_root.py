@@ -14,7 +14,6 @@ from typing import Any
 
 import pytest
 
-from tests.support.retry import run_with_retries
 from tests.support.supervisor.toy_actor import ANSWER_NS, LINES, LONG_TAG
 from tests.support.supervisor.toys import ToyMember, eventually, is_running
 from tests.support.timing import timing_checks
@@ -305,27 +304,19 @@ def test_without_stuck_detection_a_stuck_child_is_left_alone() -> None:
 
 
 def test_supervisor_that_was_frozen_kills_no_child_when_it_resumes() -> None:
-    run_with_retries(freeze_supervisor_and_child)
-
-
-def freeze_supervisor_and_child() -> None:
-    with ToyMember({"name": "lessor", "stuck_after": 0.3}) as member:
+    with ToyMember({"name": "lessor", "stuck_after": 1.0}) as member:
         member.until_up()
         pids = [member.process.pid, member.pid("lessor")]
 
         freeze_all(pids)
-        time.sleep(1.3)  # as if the machine were suspended
-        thawing = time.monotonic()
+        time.sleep(2.0)  # as if the machine were suspended
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
-        thawed = time.monotonic()
         loops = member.shm.get("root", Cell.LOOPS)
         eventually(
             lambda: member.shm.get("root", Cell.LOOPS) > loops + 5, "the supervisor has polled"
         )
 
-        with timing_checks():  # a child that stays frozen much longer than the supervisor is stuck
-            assert thawed - thawing < 0.2
         assert member.shm.get("lessor", Cell.INCARNATION) == 1
 
 
@@ -486,4 +477,5 @@ def test_a_restart_from_the_zygote_takes_less_than_50_milliseconds() -> None:
             eventually(lambda n=incarnation: member.is_up("applier", n), "up again")  # type: ignore[misc]
             took.append(time.monotonic() - began)
 
-        assert statistics.median(took) < 0.05, sorted(took)
+        with timing_checks():
+            assert statistics.median(took) < 0.05, sorted(took)

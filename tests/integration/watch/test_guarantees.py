@@ -14,6 +14,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.support import effort
+from tests.support.actors.names import CHILDREN
 from tests.support.watch.history import PREFIX, Happened, read
 from tests.support.watch.resuming import WatcherStreams
 from trouped.etcdpb import rpc_pb2 as pb
@@ -22,10 +23,6 @@ from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member
 
 pytestmark = pytest.mark.e2e
-ACTORS = (
-    *("gateway-0", "applier", "raft-node", "compactor"),
-    *("snapshotter", "transport", "lessor", "zygote"),
-)
 PROGRESS = "--watch-progress-notify-interval=200ms"
 WRITERS = 4
 WRITE_PAUSE_SECONDS = 0.02
@@ -151,7 +148,7 @@ def one_round(members: Sequence[Member], seed: int, seconds: float) -> Totals:
                 ):
                     time.sleep(chance.uniform(0.1, 0.6))
                     actors = chance.choice(members).actors()
-                    actor = chance.choice(ACTORS)
+                    actor = chance.choice(CHILDREN)
                     if actor in actors:
                         os.kill(actors[actor], signal.SIGKILL)
                         kills += 1

@@ -11,6 +11,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
+from tests.support.actors.names import ACTORS
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.supervisor.faults.injection import SYNCING
 from trouped.supervisor.root import ZYGOTE
@@ -35,9 +36,6 @@ NONE_SECONDS: Final = 0.3
 ALL: Final = ("put", "get", "serializable get", "watch", "keep-alive")
 REQUEST_SUBJECTS: Final = ("put", "get", "serializable get", "keep-alive")
 """Every subject but the watch. A paused gateway delays an event no more than the put's response."""
-ACTORS: Final = (
-    "gateway-0", "raft-node", "applier", "lessor", "compactor", "snapshotter", "transport",
-)  # fmt: skip
 FAULTS: Final = (
     "kill", "crash", "slow", "hog", "flood", "suspend", "freeze",
     "drop", "duplicate", "delay", "reorder",

@@ -94,14 +94,12 @@ def measure_all(
     rows: Sequence[tuple[str, str]],
     runs: int,
     on_result: Callable[[Cell], None],
-    *,
-    accept_first_good: bool = False,
 ) -> list[Cell]:
     """Measure every row once, then repeat the rows whose result is still undecided.
 
     All rows run on one member, except DISK_FULL and SMALL_FILES, which get new ones. More than
-    half of `runs` must agree, unless `accept_first_good` is set. Only timing is
-    voted on: one run with a wrong answer decides its row. Returns one representative run per row.
+    half of `runs` must agree. Only speed is voted on: one run with a wrong or missing answer
+    decides its row. Returns one representative run per row.
     """
     tried: dict[tuple[str, str], list[Cell]] = {row: [] for row in rows}
     for name, environ, own in (
@@ -114,24 +112,18 @@ def measure_all(
         flags = ["--enable-faults", "--gateways=1"]
         made = Member(folder / name, flags=flags, environ=environ)
         with made as member, Load(member.endpoint) as load:
-            while open_rows := [
-                row for row in own if not _decided(tried[row], runs, accept_first_good)
-            ]:
+            while open_rows := [row for row in own if not _decided(tried[row], runs)]:
                 for actor, fault in open_rows:
                     cell = measure(member, load, actor, fault)
                     tried[actor, fault].append(cell)
                     on_result(cell)
-    return [
-        representative_run(tried[row][-1:] if accept_first_good else tried[row]) for row in rows
-    ]
+    return [representative_run(tried[row]) for row in rows]
 
 
-def _decided(tried: Sequence[Cell], runs: int, accept_first_good: bool) -> bool:
+def _decided(tried: Sequence[Cell], runs: int) -> bool:
     if any(cell.is_wrong_at_any_speed() for cell in tried):
         return True
     good = sum(not cell.wrong() for cell in tried)
-    if accept_first_good:
-        return good > 0 or len(tried) == runs
     return len(tried) == runs or max(good, len(tried) - good) > runs // 2
 
 
@@ -157,9 +149,7 @@ def main(argv: Sequence[str]) -> int:
         rows = [row for row in SHORT if row in rows]
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="trouped-matrix-") as folder:
-        found = measure_all(
-            Path(folder), rows, arguments.runs, print_run, accept_first_good=arguments.short
-        )
+        found = measure_all(Path(folder), rows, arguments.runs, print_run)
     print(f"\n{table(found)}\n{time.monotonic() - began:.0f} s")  # noqa: T201
     return int(any(cell.wrong() for cell in found))
 

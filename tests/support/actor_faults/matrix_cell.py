@@ -124,7 +124,8 @@ class Cell:
         return bool(
             self.data
             or self.exit_code != exit_code_declared(self.actor, self.fault)
-            or undeclared_errors - {"DEADLINE_EXCEEDED"}
+            or self.elections != elections_declared(self.actor, self.fault)
+            or undeclared_errors
         )
 
     def wrong(self) -> list[str]:

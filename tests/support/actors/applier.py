@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.actors.config import actor_config
+from tests.support.actors.names import actor_names
 from trouped.actors.applier.actor import Applier
 from trouped.actors.messages import (
     Applied,
@@ -28,10 +29,7 @@ from trouped.transport.local.mailbox import Flush
 from trouped.transport.shm.table import SharedTable
 
 SESSION = 9
-NAMES = [
-    *("root", "applier", "raft-node", "lessor", "compactor", "snapshotter"),
-    *("gateway-0", "gateway-1"),
-]
+NAMES = ["root", *actor_names(gateways=2)]
 
 
 class Bench:

@@ -6,15 +6,13 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.actors.config import actor_config
+from tests.support.actors.names import actor_names
 from trouped.actors.metrics.layout import PEER_SLOTS, PeerMetric, TransportMetric
 from trouped.actors.shared.transport_state import PEER_ROWS, PeerStatus
 from trouped.transport.local.context import ActorContext
 from trouped.transport.shm.table import Cell, SharedTable, State
 
-NAMES = [
-    "root", "transport", "applier", "raft-node", "lessor", "compactor", "snapshotter",
-    "gateway-0", "gateway-1",
-]  # fmt: skip
+NAMES = ["root", *actor_names(gateways=2)]
 
 
 def make_shm(folder: Path) -> SharedTable:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import random
 
+from tests.support.actors.names import actor_names
 from tests.support.backup.load import comparable
 from tests.support.backup.source import restored
 from tests.support.timing import timing_checks
 from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.errors import ArchiveError
 
-ACTORS = ("archiver", "applier", "raft-node", "compactor", "lessor", "gateway-0")
+ACTORS = actor_names(archives=True)
 
 
 def restorable_revision(bucket):
@@ -60,4 +61,4 @@ def check_restores(bucket, load, scratch, count=50):
     seconds = lost[-1] - lost[0] if lost else 0.0
     print(f"{count} of {last} revisions restored; {seconds:.1f} s of writes lost")  # noqa: T201
     with timing_checks():
-        assert seconds <= 5
+        assert seconds <= 5, f"the backup was {seconds:.1f} s behind"

@@ -9,6 +9,7 @@ from typing import Final
 from tests.support import effort
 from tests.support.cluster_faults.load import Probe
 from tests.support.cluster_faults.timing import ELECTION_SECONDS, milliseconds, percentile
+from tests.support.timing import timing_checks
 from trouped.pytest_trouped.cluster import Cluster
 
 ROUNDS_SLOW: Final = effort.scaled(20, least=3)
@@ -41,8 +42,9 @@ class Rounds:
         effort.record(len(self.healed), "rounds")
         total = sum(taken for taken, _ in self.terms)
         print(f"{what}: whole after {milliseconds(self.healed)}, {total} terms")  # noqa: T201
-        assert percentile(self.healed, 50) <= 2 * ELECTION_SECONDS
-        assert max(self.healed) <= 4 * ELECTION_SECONDS
+        with timing_checks():
+            assert percentile(self.healed, 50) <= 2 * ELECTION_SECONDS, milliseconds(self.healed)
+            assert max(self.healed) <= 4 * ELECTION_SECONDS, milliseconds(self.healed)
         assert needless(self.terms) == []
 
 

@@ -24,13 +24,19 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, Final
 
-from tests.support.timing import is_timing_error
 from tests.support.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.client import Answer, CallError, Client
+from trouped.pytest_trouped.client import Answer, Client
 
 EVERYTHING: Final = b"\0"
 ASKED_EVERY: Final = 100
+RECOVERING: Final = (
+    "DEADLINE_EXCEEDED",
+    "deadline exceeded",
+    "request timed out",
+    "leader changed",
+    "no leader",
+)
 READ_SECONDS: Final = 120.0
 
 
@@ -247,9 +253,9 @@ def read_state(client: Client, revision: int) -> tuple[int, State]:
     """Return the store's revision and its keys at a revision (0: now)."""
     request = pb.RangeRequest(key=EVERYTHING, range_end=EVERYTHING, revision=revision)
     deadline = time.monotonic() + READ_SECONDS
-    # A timeout must not end the check: a retry of the test would skip the operations so far.
+    # The cluster may still be recovering from the last fault.
     while not (answer := client.answer(request, 30.0)).ok:
-        if not is_timing_error(CallError(answer)) or time.monotonic() > deadline:
+        if not any(text in str(answer) for text in RECOVERING) or time.monotonic() > deadline:
             raise HistoryError(f"the store cannot be read: {answer}")
     response: Any = answer.message
     return response.header.revision, states(response.kvs)

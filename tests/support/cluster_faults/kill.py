@@ -14,7 +14,6 @@ from tests.support.cluster_faults.timing import (
     PROBE_SECONDS,
     milliseconds,
 )
-from tests.support.timing import checked_afterwards
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
@@ -64,16 +63,14 @@ def under_load(
     (etcd-io/etcd #13766), and they are run here only to compare timings.
     """
     with ExitStack() as stack:
-        if cluster.is_trouped:
-            stack.enter_context(
-                checked_afterwards(lambda: history.check(cluster.client(cluster.leader())))
-            )
         load = stack.enter_context(
             Load(history, cluster.endpoints, CLIENTS, seed=seed, pause=interval / 2)
         )
         probe = stack.enter_context(Probe(history, cluster.endpoints, interval))
         load.wait_for(CLIENTS)
         yield load, probe
+    if cluster.is_trouped:
+        history.check(cluster.client(cluster.leader()))
 
 
 def kill_leader(

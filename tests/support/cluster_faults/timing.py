@@ -10,6 +10,8 @@ from benchmarks.load import latency
 ELECTION_SECONDS: Final = 0.5
 # A fifth of etcd's defaults would be less than a busy machine's hiccups.
 FAST: Final = ("--heartbeat-interval=50", f"--election-timeout={ELECTION_SECONDS * 1e3:.0f}")
+STEADY: Final = ("--election-timeout=4000",)
+"""For tests that wait for no election timeout: a busy machine does not depose this leader."""
 DEFAULT_ELECTION_SECONDS: Final = 1.0  # etcd's default --election-timeout
 
 PROBE_SECONDS: Final = 0.01

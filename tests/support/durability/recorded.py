@@ -33,8 +33,8 @@ from tests.support.storage.recording import (
     read_journal,
     recording_source,
 )
-from tests.support.timing import check_no_errors
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import COMPACTED
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member
 from trouped.storage.fs.files import SCALE_VARIABLE
@@ -46,13 +46,17 @@ PIPELINED: Final = 6  # requests in flight on each connection
 PAUSE_SECONDS_MAX: Final = 0.006  # between requests, so that low-priority checkpoints get to run
 KEYS: Final = 25  # of each writer
 VALUE_BYTES_MAX: Final = 700
+LOADS_MAX: Final = 40
 COMPACTIONS: Final = 4  # in each half of the load
 
 Request: TypeAlias = pb.PutRequest | pb.TxnRequest | pb.DeleteRangeRequest | pb.RangeRequest
 
 
-def record_life(folder: Path, seconds: float, seed: int) -> Disk:
-    """Run a member under load for `seconds`, with a clean restart halfway through."""
+def record_life(folder: Path, seconds: float, seed: int, is_enough: Callable[[Disk], bool]) -> Disk:
+    """Run a member under load for `seconds`, with a clean restart halfway through.
+
+    The load then goes on until the recording `is_enough`, which takes longer on a busy machine.
+    """
     journal = open_journal(folder / "io")
     binary = patched_trouped(folder / "bin", recording_source(folder / "io"))
     member = Member(folder / "member", binary=binary, flags=FLAGS, environ={SCALE_VARIABLE: SCALE})
@@ -63,8 +67,14 @@ def record_life(folder: Path, seconds: float, seed: int) -> Disk:
         _load(member.endpoint, journal, seconds / 2, seed)
         assert member.terminate() == 0
         member.start()
-        _load(member.endpoint, journal, seconds / 2, seed + 1)
-    return Disk(read_journal(folder / "io" / JOURNAL_NAME), member.folder)
+        for number in range(1, LOADS_MAX):
+            _load(member.endpoint, journal, seconds / 2, seed + number)
+            member.freeze()
+            disk = Disk(read_journal(folder / "io" / JOURNAL_NAME), member.folder)
+            member.thaw()
+            if is_enough(disk):
+                break
+    return disk
 
 
 def value_of(key: bytes, number: int, chance: Random) -> bytes:
@@ -100,7 +110,7 @@ def _load(endpoint: str, journal: Journal, seconds: float, seed: int) -> None:
     for thread in threads:
         thread.join(30)
         assert not thread.is_alive(), "a writer hangs"
-    check_no_errors(errors)
+    assert not errors, errors
 
 
 def _catching(work: Callable[[], None], errors: list[str], ending: threading.Event) -> None:
@@ -115,7 +125,8 @@ def _compact(client: Client, journal: Journal) -> None:
     revision = client.range(pb.RangeRequest(key=b"k")).header.revision
     if revision > 100:
         target = revision - 50
-        client.call(pb.CompactionRequest(revision=target), pb.CompactionResponse)
+        answer = client.answer(pb.CompactionRequest(revision=target))
+        assert answer.ok or answer.text == COMPACTED.text, answer  # no write since the last one
         journal.acknowledge("compact", target)
 
 

@@ -15,9 +15,6 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from tests.support.readable import readable
-from tests.support.timing import (
-    check_no_errors,
-)
 from trouped.pytest_trouped.member import process_tree
 
 NAMES: Final = ("chromium", "chromium-browser", "google-chrome", "chrome")
@@ -120,8 +117,8 @@ class Browser:
         return time.monotonic() - began
 
     def check_no_problems(self) -> None:
-        """Fail if the page had a problem. A 503 means that an actor answered late."""
-        check_no_errors(self.problems, also_timing=["status of 503"])
+        """Fail if the page had a problem. After a 503 from a busy actor, the page asks again."""
+        assert all("status of 503" in problem for problem in self.problems), self.problems
 
     def press(self, key: str) -> None:
         """Press and release a key."""

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests.support.actors.names import actor_names
 from trouped.observe.cluster.members import MemberAnswer
 from trouped.observe.cluster.overview import merge
 from trouped.observe.health.model import judged
 
-ACTORS = ("transport", "applier", "raft-node", "lessor", "snapshotter", "gateway-0", "gateway-1")
+ACTORS = actor_names(gateways=2)
 GIB = 1 << 30
 
 

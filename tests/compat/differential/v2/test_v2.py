@@ -13,7 +13,6 @@ from tests.compat.differential.v2.pair import Pair
 from tests.compat.differential.v2.steps import Answer, Server, Step
 from tests.compat.differential.v2.workload import Workload
 from tests.support import effort
-from tests.support.retry import detect_starvation, retry_if_starved
 from trouped.pytest_trouped.member import Member, distro_binary
 
 FLAGS: Final = ("--enable-v2=true",)
@@ -33,12 +32,10 @@ needs_etcd = pytest.mark.skipif(distro_binary("etcd") is None, reason="etcd-dist
         *(pytest.param(seed, effort.scaled(20_000), marks=pytest.mark.slow) for seed in (1, 2, 3)),
     ],
 )
-@retry_if_starved
 def test_every_answer_of_the_v2_api_is_etcds(tmp_path: Path, seed: int, requests: int) -> None:
     with (
         Member(tmp_path / "a", flags=FLAGS) as member,
         Member(tmp_path / "b", distro_binary("etcd"), FLAGS) as reference,
-        detect_starvation([member, reference]),
     ):
         pair = Pair(Server(member.endpoint), Server(reference.endpoint))
         workload = Workload(seed)

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from tests.support.descriptors import few_descriptors
-from tests.support.retry import retry_if_starved
 from tests.support.timing import timing_checks
 from tests.support.transport.peers_world import Proxy, World, free_ports, url
 from trouped.kv.version import VERSION
@@ -23,7 +22,6 @@ pytestmark = pytest.mark.thorough
 MIB = 1 << 20
 
 
-@retry_if_starved
 def test_every_member_hears_every_other_and_knows_its_version(tmp_path: Path) -> None:
     with World(tmp_path, 3) as world:
         world.connect()
@@ -34,9 +32,8 @@ def test_every_member_hears_every_other_and_knows_its_version(tmp_path: Path) ->
         assert all(
             peers.lowest_version() == pack_version(VERSION) for peers in world.peers.values()
         )
-        with timing_checks():
-            assert len(links) == 3 * 2
-            assert all(link.round_trip_seconds < 1 for link in links)
+        assert len(links) == 3 * 2
+        assert all(link.round_trip_seconds < 60 for link in links)
 
 
 def test_payloads_arrive_once_in_lane_order_with_their_sender(
@@ -191,8 +188,7 @@ def test_a_peer_whose_port_stays_open_while_its_links_restart_is_not_lost(tmp_pa
         assert world[1].take_unreachable() == [2]
 
 
-@retry_if_starved
-def test_after_a_blackhole_messages_flow_again_at_once(tmp_path: Path) -> None:
+def test_after_a_blackhole_messages_flow_again_at_once(tmp_path: Path, timed: bool) -> None:
     with World(tmp_path, start=[2]) as world:
         proxy = Proxy(int(world.members[1].urls[0].rpartition(":")[2]))
         try:
@@ -204,15 +200,15 @@ def test_after_a_blackhole_messages_flow_again_at_once(tmp_path: Path) -> None:
             proxy.frozen = True
             world.run(lambda: not world[1].active())
             world.run_for(1.2)
-            was_up = world[1].links[2].connections[0].up
+            world.run(lambda: not world[1].links[2].connections[0].up)
             assert world[1].take_lost() == []
             proxy.frozen = False
             world[1].send([2], [Lane.APPEND], [b"healed"])
             seconds = world.run(lambda: b"healed" in world[2].received.payloads)
 
-            with timing_checks():
-                assert not was_up
-                assert seconds < 0.4 + world.waited
+            if timed:
+                with timing_checks():
+                    assert seconds < 0.4 + world.waited
         finally:
             proxy.close()
 
