@@ -22,7 +22,6 @@ from trouped.pytest_trouped.member import Member
 
 pytestmark = pytest.mark.e2e
 
-KILLED = CHILDREN
 DENIED = "etcdserver: permission denied"
 
 
@@ -97,7 +96,7 @@ def test_killed_actors_cause_no_errors_and_no_undue_access(tmp_path: Path) -> No
         for thread in threads:
             thread.start()
         try:
-            for actor in KILLED:
+            for actor in CHILDREN:
                 before, done = member.actors(), seen.total()
                 os.kill(before[actor], signal.SIGKILL)
                 deadline = time.monotonic() + 60

@@ -157,14 +157,14 @@ def test_a_member_sends_traces_of_its_requests(collector: Collector, tmp_path: P
         f"--distributed-tracing-address={collector.address}",
         "--distributed-tracing-sampling-rate=1000000",
     ]
-    environ = {"OTEL_BSP_SCHEDULE_DELAY": "50"}  # the SDK exports every five seconds otherwise
     with (
-        Member(tmp_path, flags=flags, environ=environ) as member,
+        Member(tmp_path, flags=flags) as member,
         Client(member.endpoint) as client,
     ):
 
         def has_arrived() -> bool:
             assert client.answer(pb.PutRequest(key=b"a", value=b"pa55word"), timeout=9.0).ok
+            time.sleep(0.2)  # every put is traced, and a flood of them would delay the export
             return any(span.name == "applier at work" for span in collector.spans())
 
         eventually(has_arrived, "a trace has arrived")
