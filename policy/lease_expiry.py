@@ -112,7 +112,7 @@ class Lessor:
         self._checkpoints: list[tuple[int, int]] = []
         self._pending: dict[int, int] = {}  # lease id -> when to try again
         self._resets: dict[int, int] = {}  # lease id -> when to retry its checkpoint reset
-        self._tokens = REVOKE_RATE / 2
+        self._tokens = 0.0  # `promote` fills the bucket
         self._tokens_at = 0
 
     # --- leadership -------------------------------------------------------------------------------
@@ -385,4 +385,4 @@ def spread(clocks: list[Clock]) -> None:
             continue
         delay = SECOND_NS * expiring // per_second - (clock.expiry - base)
         window = base + delay
-        clock.expiry += max(0, delay)
+        clock.expiry += delay

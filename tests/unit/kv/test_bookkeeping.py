@@ -6,12 +6,13 @@ import pytest
 from tests.support.kv.driver import MemoryDriver
 from tests.support.kv.memory import MemoryStore
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv.batch import Op, encode_batch
+from trouped.kv.batch import Op, decode_batch, encode_batch
 from trouped.kv.cluster import Member, MemberChange, Past
 from trouped.kv.counts import Counts
 from trouped.kv.errors import CORRUPT, NO_SPACE, SESSION_CLOSED
 from trouped.kv.lease_ops import TTL_MAX, LeaseEvent
 from trouped.kv.machine import Machine
+from trouped.kv.session import Sessions
 from trouped.kv.store import Lease, Progress, Session, State, row_id
 from trouped.raft.state import ConfState
 
@@ -223,3 +224,19 @@ def test_results_that_are_answered_within_their_transaction_are_not_stored(drive
     driver.entries(opening(7, 1, 0), puts(1, 1, 2), puts(1, 3, 2), puts(1, 5, 1), puts(mark, 0, 0))
 
     assert list(driver.store.results(7, 1, 9)) == kept
+
+
+def test_many_restarts_of_a_gateway_in_one_transaction_leave_nine_sessions(driver):
+    driver.entries(*(opening(number, 1, 0) for number in range(1, 13)))
+
+    assert list(driver.store.load().sessions) == list(range(4, 13))
+    assert driver.open_session(3) == 1, "a restarted member would have forgotten it too"
+
+
+@pytest.mark.parametrize(("mark", "answers"), [(1, {2: 12, 3: 13}), (9, {2: None, 3: None})])
+def test_only_the_requests_of_a_batch_are_looked_up(mark, answers):
+    session = Session(7, 1, 0, mark, highest=9)
+    sessions = Sessions(MemoryStore(), {7: session})
+    sessions.unsaved[7].append((1, range(11, 20)))
+
+    assert sessions.seen(session, decode_batch(puts(1, 2, 2))) == answers

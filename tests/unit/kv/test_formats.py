@@ -49,3 +49,12 @@ def test_status_codes_are_those_of_grpc():
 )
 def test_error_of_another_server_is_recognised_by_code_and_text(code, text, number, known_code):
     assert errors.by_text(code, text) == errors.Status(number, errors.Code(known_code), text)
+
+
+def test_an_error_number_is_given_only_once(monkeypatch):
+    monkeypatch.setattr(errors, "_TABLE", {})
+    fields = 1, errors.Code.ABORTED, "text"
+
+    assert errors._error(*fields) == errors.by_number(1) == errors.Status(*fields)
+    with pytest.raises(AssertionError):
+        errors._error(1, errors.Code.UNKNOWN, "other")

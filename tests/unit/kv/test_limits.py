@@ -214,3 +214,10 @@ def test_a_bounded_scan_over_buffered_changes_returns_a_prefix_of_the_range(driv
 
         assert (b"".join(kv[0] for kv in found), len(found[0][1])) == (keys, value_bytes), options
         driver.store.rollback()
+
+
+def test_values_that_are_read_but_not_returned_do_not_count():
+    driver, request = MemoryDriver(), pb.RangeRequest(**ALL, keys_only=True)
+    driver.propose(pair_of(300 * KIB))
+
+    assert len(range_response(driver.store, request, 2, -1, SizeBudget(65)).kvs) == 1

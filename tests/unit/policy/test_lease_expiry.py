@@ -324,6 +324,8 @@ def test_a_new_lessor_ignores_grants_until_it_is_promoted() -> None:
     lessor.granted(lease(1), START)
 
     assert (lessor.clocks, lessor.renew(1, START)) == ({}, AGAIN)
+    assert lessor.primary is False
+    assert due(lessor, START) == lessor.due_checkpoints(START) == []
     assert primary().next_due(START) is None
 
 
@@ -434,3 +436,21 @@ def test_reconciling_forgets_neither_a_stored_checkpoint_nor_one_in_flight() -> 
     lessor.reconcile([lease(1, 1000), lease(2, 1000, remaining=800)], at(300))
 
     assert (lessor.renew(1, at(300)), lessor.renew(2, at(300))) == (AGAIN, AGAIN)
+
+
+def test_heaps_are_rebuilt_in_order_beyond_two_items_per_lease_and_a_thousand() -> None:
+    lessor, sizes = primary(lease(1, 2000), lease(2, 1000), checkpoint_ns=CHECKPOINT_NS), set()
+    lessor.checkpointed(1, 5, 0, at(50))
+    for index in range(1010):
+        lessor.granted(lease(3, 3000, granted_index=index), at(60))
+        sizes.add((len(lessor._heap), len(lessor._checkpoints)))
+
+    assert [max(column) for column in zip(*sizes, strict=True)] == [1006, 1006]
+    assert (lessor.due_checkpoints(at(300)), due(lessor, at(1000))) == ([(2, 5, 700)], [2])
+
+
+def test_a_promotion_starts_with_a_whole_burst_and_no_old_checkpoint() -> None:
+    lessor = primary(lease(1, 1000), checkpoint_ns=CHECKPOINT_NS)
+    for _ in range(2):
+        lessor.promote([lease(number, 0) for number in range(500)], START, 0)
+        assert (sum(revoke_all_due(lessor, START)), lessor.next_due(START)) == (500, None)

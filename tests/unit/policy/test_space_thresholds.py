@@ -220,3 +220,9 @@ def test_live_data_is_weighed_with_32_bytes_per_version(versions, history_bytes,
 
     for used in (full - 1, full, full + 1):
         assert is_full_of_live_data({"total": total, "in_use_bytes": used}, 1000) == (used >= full)
+
+
+def test_a_database_without_keys_has_no_history_to_blame():
+    total = dict.fromkeys(("keys", "live_bytes", "versions", "history_bytes"), 0)
+
+    assert is_full_of_live_data({"total": total, "in_use_bytes": 950}, 1000)

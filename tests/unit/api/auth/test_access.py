@@ -258,3 +258,12 @@ def test_the_root_check_needs_no_quorum_by_default_and_a_later_error_fails_the_c
 
     assert (backend.reads, failures) == ([True], [USER_EMPTY])
     assert guard.tokens.lookups == [("root", VIEW, 0.0)]
+
+
+def test_an_evicted_identity_without_a_successor_returns_to_the_cache(guard, monkeypatch):
+    monkeypatch.setattr("trouped.api.auth.authenticator.IDENTITIES_MAX", 1)
+    evicted, _ = call_with(guard, b"anna"), call_with(guard, b"root")
+
+    guard.caller(evicted, VIEW)
+
+    assert (guard.take_used(), call_with(guard, b"anna")) == (["anna"], evicted)

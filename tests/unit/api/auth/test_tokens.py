@@ -159,6 +159,7 @@ def test_invalid_options_are_reported(tmp_path: Path) -> None:
     _, other = write_key_pair(tmp_path, "ES256")
 
     for options, text in {
+        "ttl=1s": "unsupported signing method",
         "sign-method=RS256": MISSING_KEY,
         "sign-method=HS256": MISSING_KEY,
         f"sign-method=RS256,priv-key={tmp_path}/none": INVALID_OPTIONS,
@@ -262,6 +263,7 @@ def test_a_provisional_jwt_ends_with_the_provisional_state(hmac_options: str) ->
     provisional = tokens.sign("anna", 3)
 
     assert tokens.find(provisional, VIEW, 0) == tokens.find(lasting, VIEW, 0)
+    assert b'"trouped_provisional":true' in jwt.PyJWS().decode(provisional, SECRET, ["HS256"])
     tokens.is_provisional = False
     assert refusal(tokens, provisional) == (EtcdError, INVALID_AUTH_TOKEN)
 

@@ -12,6 +12,7 @@ from tests.support.kv.auth_management import HASH, Managed
 from tests.support.kv.driver import KINDS, OPS, driver_over
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.management import AuthOp
+from trouped.kv.auth.state import AuthState
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import AUTH_OLD_REVISION, PERMISSION_DENIED
 from trouped.kv.lease_ops import encode_expiry
@@ -131,3 +132,22 @@ def test_the_lessor_needs_no_user_to_expire_a_lease(tmp_path: Path) -> None:
     driver.request(Op.LEASE_EXPIRE, encode_expiry(1, 2, driver.machine.applied_index))
 
     assert driver.store.lease(2) is None
+
+
+def test_a_foreign_key_guards_its_lease_exactly_while_it_is_attached(tmp_path: Path) -> None:
+    managed, denied = with_users("memory", tmp_path), -PERMISSION_DENIED.number
+    attach, detach = pb.PutRequest(key=b"z", lease=1), pb.PutRequest(key=b"z")
+    own = pb.PutRequest(key=b"a/1", lease=1)
+
+    assert apply_entry(managed, [attach, own], ["root", "anna"]) == [2, denied]
+    assert apply_entry(managed, [detach, own], ["root", "anna"]) == [3, 4]
+
+
+@pytest.mark.parametrize(("names", "lookups"), [(["anna"] * 3, 1), (["anna", "ben", "ben"], 3)])
+def test_permitted_plain_puts_skip_the_general_check(names, lookups, tmp_path, monkeypatch) -> None:
+    managed, asked, writable = with_users("memory", tmp_path), [], AuthState.writable
+    monkeypatch.setattr(AuthState, "writable", lambda *a: asked.append(a) or writable(*a))
+    monkeypatch.delattr(AuthState, "check")
+
+    assert apply_entry(managed, [pb.PutRequest(key=b"ab")] * 3, names) == [2, 3, 4]
+    assert len(asked) == lookups

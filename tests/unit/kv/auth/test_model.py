@@ -244,3 +244,12 @@ def test_users_with_the_same_roles_share_permissions_until_the_cache_overflows(m
             assert state.readable((name, 1)).holds(b"k")
         assert state.readable(("A", 1)) is not first
         state.changed()
+
+
+def test_a_users_permissions_are_cached_until_a_change_is_announced():
+    state = AuthState(3, {"auth/user/a": User(roles=["root"]).SerializeToString()})
+    assert state.may_read("a", b"", None)
+    state.users.clear()
+    assert state.may_read("a", b"", None)
+    state.changed()
+    assert not state.may_read("a", b"", None)

@@ -124,3 +124,16 @@ def test_a_full_entry_refers_to_events_and_shortens_causes(excess, tmp_path, mon
         assert decode_result(failure) == (7, 101, (b"[x != " + large)[:2048] + b"...")
         with driver.reader.view() as view:
             assert [restore(view.v2(), one) for one in (-12, -15, -16)] == [*whole[1:3], None]
+
+
+def test_parents_are_stored_before_their_children_and_an_idle_flush_saves_nothing():
+    rows, written = MemoryStore().v2_rows(make=True), []
+    rows.put, rows.save = lambda node: written.append(node.path), lambda n, _: written.append(n)
+    tree = Tree(rows)
+
+    tree.flush()
+    tree.execute(request(path=b"/a/b/c"), guarded=False)
+    tree.flush()
+    tree.flush()
+
+    assert written == [b"/a", b"/a/b", b"/a/b/c", 4]
