@@ -10,7 +10,6 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from _pytest.mark.structures import ParameterSet
 
 from tests.support.actors.names import ACTORS
 from tests.support.cluster_faults.healing import ROUNDS_SLOW, SPLIT_TERMS, Rounds, healed_after
@@ -28,17 +27,8 @@ CLIENTS = 6
 CALL_SECONDS = 1.0
 FROZEN_SECONDS = 3 * ELECTION_SECONDS
 SLOW_SYNC_SECONDS = 0.5  # the fsync time of a slow disk
-FROZEN_ACTORS = sorted(ACTORS, key=lambda name: name != "raft-node")  # see `rarely`
 NEEDED_TO_LEAD = ("raft-node", "transport", "applier")
 DATA_LOSS_STATUS = 74
-
-
-def rarely(*values: str, often: int) -> list[ParameterSet]:
-    """Return parameters of which only the first `often` belong to the default run."""
-    return [
-        pytest.param(value, marks=[pytest.mark.slow] if index >= often else [])
-        for index, value in enumerate(values)
-    ]
 
 
 @pytest.fixture(scope="module")
@@ -179,9 +169,10 @@ def test_frozen_follower_does_not_affect_the_cluster(
         assert healed <= 4 * ELECTION_SECONDS + watch.waited
 
 
-@pytest.mark.parametrize("actor", rarely(*FROZEN_ACTORS, often=1))
+@pytest.mark.parametrize("actor", ACTORS)
+@pytest.mark.slow
 def test_history_stays_linearizable_with_a_frozen_actor_of_the_leader(
-    cluster: Cluster, history: History, watch: Stopwatch, actor: str, timed: bool
+    cluster: Cluster, history: History, watch: Stopwatch, actor: str
 ) -> None:
     if not cluster.is_trouped:
         pytest.skip("only trouped has actors")
@@ -198,16 +189,16 @@ def test_history_stays_linearizable_with_a_frozen_actor_of_the_leader(
     print(  # noqa: T201
         f"{actor}: longest gap {gap * 1e3:.0f} ms, {passed} terms, whole {healed:.2f} s after"
     )
-    if timed:
-        if actor not in NEEDED_TO_LEAD:
-            assert passed == 0
-        with timing_checks():
-            assert healed <= 4 * ELECTION_SECONDS + watch.waited
+    if actor not in NEEDED_TO_LEAD:
+        assert passed == 0
+    with timing_checks():
+        assert healed <= 4 * ELECTION_SECONDS + watch.waited
 
 
-@pytest.mark.parametrize("victims", rarely("follower", "all", "leader", often=1))
+@pytest.mark.parametrize("victims", ["follower", "all", "leader"])
+@pytest.mark.slow
 def test_slow_syncs_lose_no_write_and_replace_only_a_slow_leader_of_fast_followers(
-    cluster: Cluster, history: History, watch: Stopwatch, victims: str, timed: bool
+    cluster: Cluster, history: History, watch: Stopwatch, victims: str
 ) -> None:
     if not cluster.is_trouped:
         pytest.skip("etcd has no such hook")
@@ -231,13 +222,12 @@ def test_slow_syncs_lose_no_write_and_replace_only_a_slow_leader_of_fast_followe
         f"{victims}: longest gap {gap * 1e3:.0f} ms, {cluster.term() - term} terms, whole "
         f"{healed:.2f} s after"
     )
-    if timed:
-        assert cluster.term() <= term + (victims == "leader")
-        with timing_checks():
-            assert gap < 3 * SLOW_SYNC_SECONDS + watch.waited
-            assert healed <= 4 * ELECTION_SECONDS + watch.waited
-            if victims == "follower":
-                assert gap < SLOW_SYNC_SECONDS + watch.waited  # the other two are a quorum
+    assert cluster.term() <= term + (victims == "leader")
+    with timing_checks():
+        assert gap < 3 * SLOW_SYNC_SECONDS + watch.waited
+        assert healed <= 4 * ELECTION_SECONDS + watch.waited
+        if victims == "follower":
+            assert gap < SLOW_SYNC_SECONDS + watch.waited  # the other two are a quorum
 
 
 @pytest.mark.long
@@ -286,7 +276,7 @@ def test_leader_with_a_failing_disk_exits_and_the_others_continue(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("what", ["member", *FROZEN_ACTORS])
+@pytest.mark.parametrize("what", ["member", *ACTORS])
 def test_repeated_freezes_heal_within_election_timeouts(
     cluster: Cluster, history: History, what: str
 ) -> None:

@@ -273,6 +273,7 @@ def test_leader_transfers_leadership_on_sigterm(
             assert gap < ELECTION_SECONDS / 2 + waited
 
 
+@pytest.mark.long
 def test_a_member_of_a_cluster_alone_does_not_serve(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, flags=FAST)
     cluster._assign_ports()

@@ -34,6 +34,7 @@ def restart(member: ClusterMember) -> None:
     member.spawn()
 
 
+@pytest.mark.long
 def test_only_the_token_of_the_first_start_admits_a_joiner(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
         (first,) = cluster.members

@@ -28,7 +28,7 @@ STOP_SECONDS_MAX = 1.5
 SYNC_SECONDS = 3.0  # within the grace period for requests in flight
 
 
-@pytest.mark.parametrize("streams", [0, 1, 50])
+@pytest.mark.parametrize("streams", [0, pytest.param(1, marks=pytest.mark.long), 50])
 @retry_if_late
 def test_a_member_stops_within_its_time_with_streams_open(streams: int) -> None:
     with (

@@ -151,6 +151,7 @@ def test_sampling_rate_of_zero_takes_no_samples() -> None:
 
 
 @pytest.mark.e2e
+@pytest.mark.long
 def test_a_member_sends_traces_of_its_requests(collector: Collector, tmp_path: Path) -> None:
     flags = [
         "--enable-distributed-tracing",
@@ -164,7 +165,6 @@ def test_a_member_sends_traces_of_its_requests(collector: Collector, tmp_path: P
 
         def has_arrived() -> bool:
             assert client.answer(pb.PutRequest(key=b"a", value=b"pa55word"), timeout=9.0).ok
-            time.sleep(0.2)  # every put is traced, and a flood of them would delay the export
             return any(span.name == "applier at work" for span in collector.spans())
 
         eventually(has_arrived, "a trace has arrived")

@@ -334,7 +334,8 @@ def test_a_signal_stops_gateways_first_and_the_transport_last_with_exit_code_0(
 
         stopped = [line["caller"] for line in member.lines() if line["msg"] == "stopping as asked"]
         assert member.process.returncode == 0
-        assert seconds < 1.5
+        with timing_checks():
+            assert seconds < 1.5
         assert stopped[0] == "gateway-0"
         assert sorted(stopped[1:-1]) == ["applier", "raft-node"]
         assert stopped[-1] == "transport"
@@ -350,7 +351,8 @@ def test_children_that_do_not_stop_are_killed_within_the_time_a_stop_may_take() 
         seconds, own = member.stop()
 
         assert seconds > 0.9
-        assert own < 2.5
+        with timing_checks():
+            assert own < 2.5
         assert member.process.returncode == 0
 
 
@@ -365,7 +367,8 @@ def test_responses_in_flight_extend_the_shutdown_deadline() -> None:
         stopped = [line["caller"] for line in member.lines() if line["msg"] == "stopping as asked"]
         assert stopped == ["gateway-0", "applier"]
         assert seconds > ANSWER_NS / 1e9
-        assert own < ANSWER_NS / 1e9 + 1.0
+        with timing_checks():
+            assert own < ANSWER_NS / 1e9 + 1.0
 
 
 def test_a_second_signal_ends_everything_at_once() -> None:
@@ -378,7 +381,8 @@ def test_a_second_signal_ends_everything_at_once() -> None:
         )
         _, seconds = member.stop()
 
-        assert seconds < 1.0
+        with timing_checks():
+            assert seconds < 1.0
         assert not is_running(member.pid("applier") or 1 << 22)
 
 
@@ -431,7 +435,8 @@ def test_frozen_supervisor_does_not_block_a_logging_child() -> None:
         eventually(lambda: member.shm.get("chatty", Cell.LOOPS) > loops + 3, "its loop runs")
         member.process.send_signal(signal.SIGCONT)
 
-        assert member.stop()[1] < 1.5
+        with timing_checks():
+            assert member.stop()[1] < 1.5
 
 
 def test_blocked_stderr_does_not_block_the_supervisor() -> None:
@@ -443,7 +448,8 @@ def test_blocked_stderr_does_not_block_the_supervisor() -> None:
         os.kill(member.pid("lessor"), signal.SIGKILL)
         eventually(lambda: member.is_up("lessor", 2), "restarts still work")
 
-        assert member.stop()[1] < 1.5
+        with timing_checks():
+            assert member.stop()[1] < 1.5
     os.close(read)
 
 

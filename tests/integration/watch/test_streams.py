@@ -10,6 +10,7 @@ import pytest
 from tests.support.cluster_faults.history import read_state, read_states
 from tests.support.stopwatch import Stopwatch
 from tests.support.supervisor.toys import eventually
+from tests.support.timing import timing_checks
 from tests.support.watch.streams import Stream, Watches, plain
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
@@ -191,7 +192,8 @@ def test_a_thousand_watchers_on_one_stream_each_get_the_event(
     received = [stream.next().watch_id for _ in range(1000)]
 
     assert sorted(received) == list(range(1000))
-    assert watch.seconds < 5
+    with timing_checks():
+        assert watch.seconds < 5
 
 
 def test_gateways_subscribe_to_all_commits_only_while_they_have_watchers(tmp_path: Path) -> None:

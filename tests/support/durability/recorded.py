@@ -69,9 +69,7 @@ def record_life(folder: Path, seconds: float, seed: int, is_enough: Callable[[Di
         member.start()
         for number in range(1, LOADS_MAX):
             _load(member.endpoint, journal, seconds / 2, seed + number)
-            member.freeze()
             disk = Disk(read_journal(folder / "io" / JOURNAL_NAME), member.folder)
-            member.thaw()
             if is_enough(disk):
                 break
     return disk

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.member import freeze_all
 from trouped.supervisor.runnable_time import RunnableClock, Thread, threads
 
@@ -42,10 +43,9 @@ def measure(pid: int, seconds: float) -> tuple[float, float]:
 
 
 @pytest.mark.e2e
-@pytest.mark.alone
 def test_time_spent_sleeping_or_stopped_counts_in_full() -> None:
     with process(IDLE) as pid:
-        time.sleep(0.3)  # it has started
+        eventually(lambda: threads(pid)[str(pid)].state == "S", "it has started")
         asleep, passed = measure(pid, 0.5)
         freeze_all([pid])
         stopped, after = measure(pid, 0.5)
@@ -57,7 +57,6 @@ def test_time_spent_sleeping_or_stopped_counts_in_full() -> None:
 
 
 @pytest.mark.e2e
-@pytest.mark.alone
 def test_time_spent_waiting_for_a_shared_cpu_does_not_count() -> None:
     cpu = min(os.sched_getaffinity(0))
     with process(BUSY, cpu), process(BUSY, cpu), process(BUSY, cpu), process(BUSY, cpu) as pid:
@@ -66,8 +65,6 @@ def test_time_spent_waiting_for_a_shared_cpu_does_not_count() -> None:
     assert 0.0 < seconds < 0.6 * passed
 
 
-@pytest.mark.e2e
-@pytest.mark.alone
 def test_wait_in_progress_is_excluded_before_schedstat_shows_it() -> None:
     figures = {"1": Thread("R", 1.0, 0.0)}
     clock = RunnableClock(1, 0.0, lambda _: figures)
