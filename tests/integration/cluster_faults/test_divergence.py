@@ -174,7 +174,7 @@ def test_a_copy_of_wrong_data_does_not_outvote_the_right_member(tmp_path) -> Non
         cluster.wait_for(lambda: installed(copy) > 0, "it has a snapshot")
         copy.kill()
         copy.spawn()
-        cluster.wait_ready([copy, wrong])
+        copy.wait_ready()
 
         right.flags.pop()
         right.spawn()
