@@ -1,4 +1,4 @@
-"""Compares the CPU time per operation of two builds of trouped, to within about one percent.
+"""Compares the CPU time per operation of two builds of trouped, to within a few percent.
 
 A shared machine's speed drifts by much more than that from one second to the next. Both clusters
 are therefore loaded at the same time, so that the drift affects them equally.

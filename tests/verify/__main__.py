@@ -1,8 +1,8 @@
 """Runs the release check, or the named suites of it, and prints a table of the results.
 
-Without names it resumes: a suite keeps its result, also a failure, until the product or the suite's
-test modules change. Suites with skipped tests run again. The table then goes into the manual.
-The exit code is 1 if a suite failed, and otherwise 3 if one was not verified.
+Without names it resumes: a suite keeps its result, also a failure, until any file changes. Suites
+with skipped tests run again. The table then goes into the manual. The exit code is 1 if a safety or
+liveness check failed, else 3 if one could not run, else 4 if the previous release was faster.
 """
 
 from __future__ import annotations
@@ -13,14 +13,15 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from tests.support import effort
 from tests.verify import needs, table
-from tests.verify.results import Result, digest, product_commit, product_digest
+from tests.verify.fingerprint import fingerprint
+from tests.verify.results import Result
 from tests.verify.suites import ROOT, SUITES, Suite
 
 EFFORT: Final = 0.1
@@ -29,7 +30,7 @@ LANES: Final = 3
 SUITE_SECONDS_MAX: Final = 1200
 """A suite that takes longer hangs. The limit grows with the effort."""
 TEARDOWN_SECONDS: Final = 60
-FAILED, NOT_VERIFIED = 1, 3
+FAILED, NOT_VERIFIED, SLOWER = 1, 3, 4
 
 
 class Run:
@@ -114,9 +115,9 @@ def main(argv: Sequence[str]) -> int:
     options = _parse(argv)
     folder, named = options.state.resolve(), options.suites
     folder.mkdir(parents=True, exist_ok=True)
-    commit, tested = product_commit(), f"{product_digest()} {options.effort}"
+    tested = fingerprint(ROOT)
     results = {
-        suite: Result.load(folder / f"{suite.name}.json", f"{tested} {digest(suite.files())}")
+        suite: Result.load(folder / f"{suite.name}.json", f"{tested} {options.effort}")
         for suite in SUITES
         if suite.name in named or not named
     }
@@ -124,9 +125,12 @@ def main(argv: Sequence[str]) -> int:
         _say(f"Missing: {need}")
 
     def done(suite: Suite, result: Result) -> None:
+        if fingerprint(ROOT) != tested:
+            result.skip_reasons.append("files changed during the run")
         result.fingerprint, results[suite] = results[suite].fingerprint, result
         result.save(folder / f"{suite.name}.json")
-        _say(f"{suite.name:13}{result.seconds:5.0f} s  {table.verdict(result)}")
+        outcome = f"{table.verdict(result)}  {table.speed(suite, result)}"
+        _say(f"{suite.name:13}{result.seconds:5.0f} s  {outcome}")
 
     due = [one for one, old in results.items() if named or not (old.is_verified or old.failures)]
     _say(f"Running {len(due)} of {len(results)} suites. Their logs are in {folder}.")
@@ -135,12 +139,21 @@ def main(argv: Sequence[str]) -> int:
     cores = len(os.sched_getaffinity(0))
     text = table.format_table(results)
     text += f"\nRun at effort {options.effort:g}, on {cores} cores.\n"
-    _say(f"\n{text}The product was that of commit {commit}.")
+    _say(f"\n{text}")
     if not named:
-        table.publish(text)
+        table.PAGE.write_text(table.page_with(text))
+    return exit_code(results)
+
+
+def exit_code(results: Mapping[Suite, Result]) -> int:
+    """Return the worst outcome. A bound that depends on the machine does not count."""
     if any(result.failures for result in results.values()):
         return FAILED
-    return 0 if all(result.is_verified for result in results.values()) else NOT_VERIFIED
+    if not all(result.is_verified or suite.is_optional for suite, result in results.items()):
+        return NOT_VERIFIED
+    if any(suite.compares_speed and result.late for suite, result in results.items()):
+        return SLOWER
+    return 0
 
 
 def _say(text: str) -> None:

@@ -2,29 +2,31 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
-import subprocess
-from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Final
 from xml.etree import ElementTree
 
-from tests.support.effort import PROPERTY_PREFIX
-from tests.verify.suites import ROOT
+import pytest
 
-NOT_PRODUCT: Final = ("tests", "benchmarks", "docs", ".ci", "Makefile", "*.md")
+from tests.support.effort import PROPERTY_PREFIX
+
+RATIO_PREFIX: Final = "ratio of "
 
 
 @dataclass
 class Result:
-    """`amounts` covers only the tests that passed."""
+    """`passed` and `amounts` cover the tests whose safety and liveness checks held."""
 
     fingerprint: str = ""
     seconds: float = 0.0
     passed: int = 0
     failures: list[str] = field(default_factory=list)
+    late: list[str] = field(default_factory=list)
+    """The tests that missed only a bound on speed."""
+    retried: list[str] = field(default_factory=list)
+    ratios: dict[str, float] = field(default_factory=dict)
     skip_reasons: list[str] = field(default_factory=list)
     amounts: dict[str, int] = field(default_factory=dict)
 
@@ -36,22 +38,29 @@ class Result:
         """Count the tests of a JUnit report. A run that ended abnormally is a failure."""
         cases = ElementTree.parse(path).iter("testcase") if path.exists() else ()
         for case in cases:
-            if "name" not in case.attrib:
-                continue  # the test that was running when pytest was interrupted
-            if case.find("failure") is not None or case.find("error") is not None:
-                self.failures.append(case.attrib["name"])
-            elif (skipped := case.find("skipped")) is not None:
-                self.skip_reasons.append(skipped.attrib["message"])
-            else:
-                self._add_passed(case)
-        if exit_code and not self.failures:
+            if "name" in case.attrib:  # or else pytest was interrupted during this test
+                self._add_case(case)
+        is_explained = self.failures or (self.late and exit_code == pytest.ExitCode.TESTS_FAILED)
+        if exit_code and not is_explained:
             self.failures.append(f"pytest exited with {exit_code}")
 
-    def _add_passed(self, case: ElementTree.Element) -> None:
-        self.passed += 1
-        for found in case.iter("property"):
-            if unit := found.attrib["name"].partition(PROPERTY_PREFIX)[2]:
-                self.amounts[unit] = self.amounts.get(unit, 0) + int(found.attrib["value"])
+    def _add_case(self, case: ElementTree.Element) -> None:
+        test, has_failed = case.attrib["name"], case.find("failure") is not None
+        properties = [(one.attrib["name"], one.attrib["value"]) for one in case.iter("property")]
+        self.retried += [test for name, _ in properties if name == "retried"]
+        if case.find("error") is not None or (has_failed and "late" not in dict(properties)):
+            self.failures.append(test)
+        elif (skipped := case.find("skipped")) is not None:
+            self.skip_reasons.append(skipped.attrib["message"])
+        else:
+            self.passed += 1
+            if has_failed:
+                self.late.append(test)
+            for name, value in properties:
+                if unit := name.partition(PROPERTY_PREFIX)[2]:
+                    self.amounts[unit] = self.amounts.get(unit, 0) + int(value)
+                elif figure := name.partition(RATIO_PREFIX)[2]:
+                    self.ratios[figure] = float(value)
 
     def save(self, path: Path) -> None:
         draft = path.with_suffix(".new")
@@ -63,28 +72,3 @@ class Result:
         """Return the saved result if it is of the same code, and otherwise an empty one."""
         saved = cls(**json.loads(path.read_text())) if path.exists() else cls()
         return saved if saved.fingerprint == fingerprint else cls(fingerprint)
-
-
-def digest(paths: Iterable[Path]) -> str:
-    """Return a short hash of the names and contents of files."""
-    total = hashlib.sha256()
-    for path in sorted(filter(Path.is_file, paths)):
-        total.update(bytes(path.relative_to(ROOT)) + hashlib.sha256(path.read_bytes()).digest())
-    return total.hexdigest()[:16]
-
-
-def product_digest() -> str:
-    """Return the digest of the product's files, including changes that are not committed."""
-    names = _git("ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
-    return digest(ROOT / name for name in names)
-
-
-def product_commit() -> str:
-    """Name the last commit that changed the product."""
-    changes = " with uncommitted changes" if _git("status", "--porcelain") else ""
-    return _git("log", "-1", "--format=%h").strip() + changes
-
-
-def _git(*arguments: str) -> str:
-    product = [f":(exclude){name}" for name in NOT_PRODUCT]
-    return subprocess.check_output(["git", *arguments, "--", ".", *product], cwd=ROOT, text=True)

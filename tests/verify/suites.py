@@ -21,6 +21,10 @@ class Suite:
     """Whether it needs the whole machine, mostly because it bounds latencies."""
     workers: int = 0
     """The number of pytest workers, for a suite whose tests mostly wait. It needs `alone`."""
+    compares_speed: bool = False
+    """Whether its bounds are ratios from the same run, so that missing one is a regression."""
+    is_optional: bool = False
+    """Whether the check passes if it is skipped, because it tests neither safety nor liveness."""
 
     def files(self) -> list[Path]:
         """Return the suite's test modules."""
@@ -127,7 +131,7 @@ SUITES: Final = (
         "costs",
         "Requests and maintenance stay within their costs",
         "space/test_cost.py space/test_managed.py cluster_faults/test_wake_ups.py "
-        "unit/net/grpc/test_cost.py member/test_etcdctl.py watch/test_bad_input.py",
+        "member/test_etcdctl.py watch/test_bad_input.py",
         alone=True,
     ),
     Suite(
@@ -136,5 +140,19 @@ SUITES: Final = (
         "scenario plugin benchmarks observe/test_key_browser.py observe/test_tracing.py",
     ),
     Suite("manual", "Installation and the manual's commands work", "docs packaging"),
-    Suite("containers", "The image and the compose files work", "image"),
+    Suite(
+        "containers",
+        "The image and the compose files work",
+        "image/test_compose_*.py image/test_replaces_etcd.py",
+    ),
+    Suite(
+        "grafana", "Grafana loads the demo's dashboard", "image/test_grafana.py", is_optional=True
+    ),
+    Suite(
+        "speed",
+        "As fast as the previous release",
+        "verify/test_speed.py",
+        alone=True,
+        compares_speed=True,
+    ),
 )

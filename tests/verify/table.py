@@ -19,19 +19,36 @@ def verdict(result: Result) -> str:
     if result.skip_reasons:
         reasons = "; ".join(dict.fromkeys(result.skip_reasons))
         return f"**not verified:** {len(result.skip_reasons)} skipped ({reasons})"
+    if result.retried:
+        return "passed with retries"
     return "passed" if result.passed else "**not verified:** not run"
 
 
+def speed(suite: Suite, result: Result) -> str:
+    """Return the measured ratios, and name every test that was late or retried."""
+    parts = {
+        "": [f"{figure} {ratio:.2f}" for figure, ratio in result.ratios.items()],
+        "**regression:** " if suite.compares_speed else "late: ": result.late,
+        "retried: ": result.retried,
+    }
+    return "; ".join(label + ", ".join(items) for label, items in parts.items() if items)
+
+
 def format_table(results: Mapping[Suite, Result]) -> str:
-    lines = ["| Guarantee | Suite | Amount | Result |", "|---|---|---|---|"]
+    lines = [
+        "| Guarantee | Suite | Amount | Safety and liveness | Speed |",
+        "|---|---|---|---|---|",
+    ]
     for suite, result in results.items():
         amounts = {"test" if result.passed == 1 else "tests": result.passed, **result.amounts}
         amount = ", ".join(f"{count:,} {unit}" for unit, count in amounts.items())
-        outcome = " ".join(verdict(result).split()).replace("|", r"\|")
-        lines.append(f"| {suite.guarantee} | `{suite.name}` | {amount} | {outcome} |")
+        cells = suite.guarantee, f"`{suite.name}`", amount, verdict(result), speed(suite, result)
+        row = " | ".join(cell.replace("|", r"\|") for cell in cells)
+        lines.append(" ".join(f"| {row} |".split()))
     return "\n".join(lines) + "\n"
 
 
-def publish(text: str) -> None:
+def page_with(text: str) -> str:
+    """Return the manual's page with `text` in place of its table."""
     before, rest = PAGE.read_text().split(BEGIN)
-    PAGE.write_text(f"{before}{BEGIN}{text}{END}{rest.split(END)[1]}")
+    return f"{before}{BEGIN}{text}{END}{rest.split(END)[1]}"

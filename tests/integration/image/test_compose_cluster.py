@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 from urllib.request import Request, urlopen
 
 import pytest
 
-from tests.support.image.compose import MEMBERS, PORTS, Compose
-from tests.support.image.engine import EngineError, docker, published, why_not
+from tests.support.image.compose import MEMBERS, Compose
+from tests.support.image.engine import EngineError, docker, published
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import CallError
@@ -30,23 +28,6 @@ def compose(checkout: Path) -> Iterator[Compose]:
 
 def wait_for(holds: Callable[[], bool], what: str) -> None:
     eventually(holds, what, 90.0)
-
-
-def start_service(compose: Compose, name: str) -> None:
-    """Start a service of the demo profile, or skip the test if its image is not available."""
-    if reason := why_not(compose.image_of(name)):
-        pytest.skip(reason)
-    compose.run("--profile=demo", "up", "--detach", "--no-recreate", name)
-
-
-def fetch(compose: Compose, name: str, path: str) -> Any:
-    """GET JSON from a service's published port. Returns None while the service is starting."""
-    address = published(compose.container(name), PORTS[name])
-    try:
-        with urlopen(f"http://{address}{path}", timeout=10) as response:
-            return json.load(response)
-    except OSError:
-        return None
 
 
 def test_an_offline_build_has_no_etcdctl(compose: Compose) -> None:
@@ -79,20 +60,14 @@ def test_the_demo_profile_sends_a_load_and_prints_the_key_for_faults(compose: Co
 
 
 def test_the_demo_profiles_prometheus_scrapes_every_member(compose: Compose) -> None:
-    start_service(compose, "prometheus")
+    compose.start_service("prometheus")
 
     def scraped() -> set[str]:
-        found = fetch(compose, "prometheus", "/api/v1/query?query=etcd_server_has_leader")
+        found = compose.fetch("prometheus", "/api/v1/query?query=etcd_server_has_leader")
         return {row["metric"]["instance"] for row in found["data"]["result"]} if found else set()
 
     wait_for(lambda: scraped() == {f"{name}:2379" for name in MEMBERS}, "all members are scraped")
-    assert fetch(compose, "prometheus", "/api/v1/rules")["data"]["groups"]
-
-
-def test_the_demo_profiles_grafana_has_the_dashboard(compose: Compose) -> None:
-    start_service(compose, "grafana")
-
-    wait_for(lambda: bool(fetch(compose, "grafana", "/api/dashboards/uid/trouped")), "it loads")
+    assert compose.fetch("prometheus", "/api/v1/rules")["data"]["groups"]
 
 
 def leader(compose: Compose, among: list[str]) -> str:

@@ -10,11 +10,20 @@ import json
 import os
 from pathlib import Path
 from typing import Any, Final, Self
+from urllib.request import urlopen
 
 import pytest
 import yaml
 
-from tests.support.image.engine import BASE, BUILD_SECONDS, EngineError, docker, log_of
+from tests.support.image.engine import (
+    BASE,
+    BUILD_SECONDS,
+    EngineError,
+    docker,
+    log_of,
+    published,
+    why_not,
+)
 from trouped.pytest_trouped.client import Client
 
 MEMBERS: Final = ("m1", "m2", "m3")
@@ -24,9 +33,14 @@ PORTS: Final = {**dict.fromkeys(MEMBERS, 2379), "prometheus": 9090, "grafana": 3
 class Compose:
     """A file's members with fault injection, and the demo's load if it has one."""
 
-    def __init__(self, checkout: Path, file: str = "compose.yaml") -> None:
+    def __init__(
+        self,
+        checkout: Path,
+        file: str = "compose.yaml",
+        services: tuple[str, ...] = (*MEMBERS, "demo"),
+    ) -> None:
         defined = yaml.safe_load((checkout / file).read_text())["services"]
-        self._started = [name for name in (*MEMBERS, "demo") if name in defined]
+        self._started = [name for name in services if name in defined]
         self.project = f"trouped-test-{os.getpid()}"
         self.image = "trouped:compose-test"
         self.network = f"{self.project}_default"
@@ -48,7 +62,8 @@ class Compose:
         except EngineError:
             pytest.skip("docker has no compose plugin")
         try:
-            self.run("up", "--detach", "--build", *self._started)
+            if self._started:
+                self.run("up", "--detach", "--build", *self._started)
         except BaseException:
             self.__exit__()
             raise
@@ -70,6 +85,21 @@ class Compose:
             "ENABLE_FAULTS": "true",
         }
         return docker("compose", *self._options, *arguments, timeout=BUILD_SECONDS, environ=environ)
+
+    def start_service(self, name: str) -> None:
+        """Start a service of the demo profile, or skip the test if its image is not available."""
+        if reason := why_not(self.image_of(name)):
+            pytest.skip(reason)
+        self.run("--profile=demo", "up", "--detach", "--no-recreate", name)
+
+    def fetch(self, name: str, path: str) -> Any:
+        """GET JSON from a service's published port. Returns None while the service is starting."""
+        address = published(self.container(name), PORTS[name])
+        try:
+            with urlopen(f"http://{address}{path}", timeout=10) as response:
+                return json.load(response)
+        except OSError:
+            return None
 
     def container(self, name: str) -> str:
         """Return the name of a service's container."""

@@ -46,21 +46,22 @@ def published(container: str, port: int) -> str:
     return docker("port", container, f"{port}/tcp").splitlines()[0]
 
 
-def why_not(image: str) -> str:
-    """Return why containers cannot be run from `image` here, or "" if they can."""
+def why_not(*images: str) -> str:
+    """Return why containers cannot be run from `images` here, or "" if they can."""
     if shutil.which("docker") is None:
         return "no docker command"
     try:
         docker("version", timeout=20)
     except EngineError as error:
         return f"no container engine answers: {str(error).strip().splitlines()[-1]}"
-    try:
-        docker("image", "inspect", image, timeout=20)
-    except EngineError:
+    for image in images:
         try:
-            docker("pull", image, timeout=300)
+            docker("image", "inspect", image, timeout=20)
         except EngineError:
-            return f"cannot find or pull {image}: see docs/internals/testing.md#containers"
+            try:
+                docker("pull", image, timeout=300)
+            except EngineError:
+                return f"cannot find or pull {image}: see docs/internals/testing.md#containers"
     return ""
 
 
