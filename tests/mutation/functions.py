@@ -57,6 +57,7 @@ def all_functions() -> list[Function]:
         if not path.samefile(module.__file__):
             raise SystemExit(f"{module.__file__} is not in this checkout; run `make install`")
         modules[path] = module
+    gc.unfreeze()  # conftest.py has frozen the imported objects, which hides them
     live = {
         (one.__code__.co_filename, one.__code__.co_qualname, one.__code__.co_firstlineno): one
         for one in gc.get_objects()
