@@ -67,8 +67,17 @@ SUITES: Final = (
         "cluster_faults/test_partitions.py",
         alone=True,
     ),
-    Suite("links", "Linearizable over faulty links", "cluster_faults/test_links.py"),
-    Suite("pauses", "Linearizable through pauses and bad disks", "cluster_faults/test_pauses.py"),
+    Suite(
+        "links",
+        "Linearizable over faulty links",
+        "cluster_faults/test_links.py cluster_faults/test_*_peers.py "
+        "unit/transport/peers/test_manager.py",
+    ),
+    Suite(
+        "pauses",
+        "Linearizable through pauses and bad disks",
+        "cluster_faults/test_pauses.py cluster_faults/test_stalls.py",
+    ),
     Suite(
         "quorum",
         "Without a quorum, errors are etcd's",
@@ -89,7 +98,8 @@ SUITES: Final = (
     Suite(
         "restarts",
         "Futile restarts end, and injected faults work",
-        "actor_faults/test_restart_storms.py observe/test_faults.py",
+        "actor_faults/test_restart_storms.py observe/test_faults.py observe/test_standby.py "
+        "observe/test_streams.py",
     ),
     Suite(
         "watches",

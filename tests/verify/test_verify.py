@@ -14,7 +14,7 @@ from tests.verify.fingerprint import fingerprint
 from tests.verify.results import Result
 from tests.verify.suites import ROOT, SUITES, Suite
 
-SLOW = re.compile(r"mark\.slow\b")
+SLOW = re.compile(r"mark\.slow\b|\btimed: bool")
 PASSED = '<testcase name="a"><property name="amount of kills" value="700"/></testcase>'
 FAILED = '<testcase name="b"><property name="amount of kills" value="5"/><failure/></testcase>'
 LATE = '<testcase name="d"><property name="late" value="2 s"/><failure/></testcase>'

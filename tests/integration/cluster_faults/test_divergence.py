@@ -160,7 +160,7 @@ def test_members_agree_after_a_snapshot_a_defragmentation_and_a_restore(tmp_path
 def test_a_copy_of_wrong_data_does_not_outvote_the_right_member(tmp_path) -> None:
     flags = "--snapshot-count=20", "--snapshot-catchup-entries=5"
     with with_a_faulty_member(tmp_path, *flags) as cluster:
-        right, copy, wrong = cluster.members
+        right, copy, _ = cluster.members
         right.terminate()
         right.flags.append("--state-hash-check=false")  # so that the fault goes unnoticed at first
         right.spawn()
