@@ -35,7 +35,17 @@ from trouped.kv.errors import (
 from trouped.kv.pages import pages
 from trouped.kv.range import add_kvs, range_bounds
 from trouped.kv.response_size import SizeBudget
-from trouped.kv.store import KV, SUB_BITS, SUB_MAX, Progress, Reads, Result
+from trouped.kv.store import (
+    KV,
+    KV_KEY,
+    KV_LEASE,
+    KV_VALUE,
+    SUB_BITS,
+    SUB_MAX,
+    Progress,
+    Reads,
+    Result,
+)
 from trouped.kv.writer import HistoryWriter
 
 NO_LEASE: Final = 0
@@ -62,9 +72,9 @@ def put(
     key, value, lease = request.key, request.value, request.lease
     if request.ignore_value:
         writer.sync()  # or else small requests could fill the buffer with large values
-        value = previous[1] if (previous := writer.get(key)) else b""
+        value = previous[KV_VALUE] if (previous := writer.get(key)) else b""
     if request.ignore_lease:
-        lease = previous[5] if (previous := without_value(writer, key)) else NO_LEASE
+        lease = previous[KV_LEASE] if (previous := without_value(writer, key)) else NO_LEASE
     wants_previous = request.prev_kv and not budget.is_over
     if wants_previous and (previous := writer.get(key)) and budget.takes((previous,)):
         set_kv(response, previous)
@@ -121,7 +131,7 @@ def delete_range(
         if prev_kv and budget.takes(page):
             add_kvs(response.prev_kvs, page)
         for kv in page:
-            writer.delete(kv[0])
+            writer.delete(kv[KV_KEY])
         response.deleted += len(page)
 
 

@@ -32,12 +32,11 @@ def encode_kvs(kvs: Iterable[KV], bytes_max: int) -> tuple[bytes, int, bytes, bo
 
     Returns the bytes, the number of pairs, the last key, and whether the size was exceeded.
     """
-    join = b"".join
     parts: list[bytes] = []
     key = b""
     for key, value, create, mod, version, lease in kvs:
         try:
-            encoded = join(
+            encoded = b"".join(
                 (
                     _KEY_LENGTH[len(key)],
                     key,
@@ -59,7 +58,7 @@ def encode_kvs(kvs: Iterable[KV], bytes_max: int) -> tuple[bytes, int, bytes, bo
         bytes_max -= size
         if bytes_max < 0:
             break
-    return join(parts), len(parts) // 2, key, bytes_max < 0
+    return b"".join(parts), len(parts) // 2, key, bytes_max < 0
 
 
 def _encode_and_keep(kv: KV) -> bytes:

@@ -20,7 +20,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import compress
 from typing import TYPE_CHECKING, TypeAlias
 
 import msgpack
@@ -315,7 +314,8 @@ class Machine:
         answers = self._sessions.seen(session, batch)
         for result in answers.values():
             if isinstance(result, tuple):
-                self._count_response(result[1])
+                _, response = result
+                self._count_response(response)
         return [
             answers[batch.first_id + position]
             if batch.first_id + position in answers
@@ -376,7 +376,8 @@ class Machine:
                 self._report_progress()
             result = self._execute_one(op, data, callers[len(results)] if callers else UNASKED)
             if not isinstance(result, int):
-                self._count_response(result[1])
+                _, response = result
+                self._count_response(response)
             results.append(result)
             if op in _CHANGES_GUARDS:
                 guards, set_value = self._writable_ranges(callers), None
@@ -403,11 +404,11 @@ class Machine:
         if self._refuses:
             return None
         if ops.count(_TXN) > 1:
-            txns = map(TxnRequest.FromString, compress(requests, map(_TXN.__eq__, ops)))
+            txns = (TxnRequest.FromString(data) for data in _requests_of(_TXN, ops, requests))
             self._writer.prefetch([compare.key for txn in txns for compare in txn.compare])
         if self._v2 is None or ops.count(Op.V2) < 2:
             return None
-        self._v2.prefetch(list(compress(requests, map(Op.V2.__eq__, ops))))
+        self._v2.prefetch(_requests_of(Op.V2, ops, requests))
         return None if self._auth.state.enabled else self._v2.set_value
 
     def _writable_ranges(self, callers: list[Caller] | None) -> Callable[[int], Ranges] | None:
@@ -418,7 +419,8 @@ class Machine:
         if not callers:
             return lambda position: NOTHING
         if callers.count(callers[0]) == len(callers):
-            return ([auth.writable(callers[0])] * len(callers)).__getitem__
+            ranges = auth.writable(callers[0])
+            return lambda position: ranges
         # The ranges of all callers together may not fit into memory.
         return lambda position: auth.writable(callers[position])
 
@@ -584,3 +586,7 @@ class Machine:
 def _changes_data(op: int, data: bytes) -> bool:
     """Whether a request changes keys, leases or users. Tokens are each cluster's own."""
     return op in _DATA_OPS and not (op == Op.AUTH and data[0] in _TOKEN_OPS)
+
+
+def _requests_of(wanted: int, ops: bytes, requests: list[bytes]) -> list[bytes]:
+    return [data for op, data in zip(ops, requests, strict=True) if op == wanted]

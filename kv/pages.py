@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from trouped.kv.store import KV, Reads
+from trouped.kv.store import KV, KV_KEY, KV_VALUE, Reads
 
 PAGE_BYTES: Final = 256 << 10
 """A page ends with the pair that takes it beyond this size."""
@@ -17,7 +17,7 @@ def size_of(kvs: Iterable[KV], *, values: bool = True) -> int:
     """Return the size of key-value pairs, with or without their values."""
     size = 0
     for kv in kvs:
-        size += ROW_BYTES + len(kv[0]) + (len(kv[1]) if values else 0)
+        size += ROW_BYTES + len(kv[KV_KEY]) + (len(kv[KV_VALUE]) if values else 0)
     return size
 
 
@@ -28,7 +28,7 @@ def first_page(kvs: Iterable[KV], bytes_max: int) -> list[KV]:
     page = []
     for kv in kvs:
         page.append(kv)
-        bytes_max -= ROW_BYTES + len(kv[0]) + len(kv[1])
+        bytes_max -= ROW_BYTES + len(kv[KV_KEY]) + len(kv[KV_VALUE])
         if bytes_max < 0:
             break
     return page
@@ -40,4 +40,4 @@ def pages(reads: Reads, key: bytes, end: bytes | None, *, values: bool) -> Itera
         yield page
         if size_of(page, values=values) <= PAGE_BYTES:
             return
-        key = page[-1][0] + b"\0"
+        key = page[-1][KV_KEY] + b"\0"

@@ -23,16 +23,15 @@ from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.kv.errors import COMPACTED, FUTURE_REV, EtcdError
 from trouped.kv.pages import PAGE_BYTES, size_of
 from trouped.kv.response_size import SizeBudget
-from trouped.kv.store import KV, Reads
+from trouped.kv.store import KV, KV_CREATE, KV_KEY, KV_MOD, KV_VALUE, KV_VERSION, Reads
 
 LIMIT_MAX: Final = 1 << 62
-_KEY, _VALUE, _CREATE, _MOD, _VERSION = range(5)
 _TARGET_COLUMN: Final = {
-    RangeRequest.KEY: _KEY,
-    RangeRequest.VERSION: _VERSION,
-    RangeRequest.CREATE: _CREATE,
-    RangeRequest.MOD: _MOD,
-    RangeRequest.VALUE: _VALUE,
+    RangeRequest.KEY: KV_KEY,
+    RangeRequest.VERSION: KV_VERSION,
+    RangeRequest.CREATE: KV_CREATE,
+    RangeRequest.MOD: KV_MOD,
+    RangeRequest.VALUE: KV_VALUE,
 }
 
 
@@ -98,11 +97,13 @@ def keeps(request: RangeRequest) -> Callable[[KV], bool] | None:
     if not has_filters(request):
         return None
     no_end = 1 << 63
-    mod = (request.min_mod_revision or -no_end, request.max_mod_revision or no_end)
-    create = (request.min_create_revision or -no_end, request.max_create_revision or no_end)
+    mod_min, mod_max = request.min_mod_revision or -no_end, request.max_mod_revision or no_end
+    create_min = request.min_create_revision or -no_end
+    create_max = request.max_create_revision or no_end
 
     def passes(kv: KV) -> bool:
-        return create[0] <= kv[2] <= create[1] and mod[0] <= kv[3] <= mod[1]
+        _, _, create_revision, mod_revision, _, _ = kv
+        return create_min <= create_revision <= create_max and mod_min <= mod_revision <= mod_max
 
     return passes
 
@@ -123,7 +124,8 @@ def arrange(request: RangeRequest, kvs: Sequence[KV]) -> tuple[Sequence[KV], boo
         kvs = [kv for kv in kvs if passes(kv)]
     order = sort_key(request)
     if order is not None:
-        kvs = sorted(kvs, key=order[0], reverse=order[1])
+        key, is_descending = order
+        kvs = sorted(kvs, key=key, reverse=is_descending)
     if 0 < request.limit < len(kvs):
         return kvs[: request.limit], True
     return kvs, False
@@ -134,14 +136,14 @@ def merged(request: RangeRequest, runs: Iterable[Sequence[KV]]) -> Iterator[KV]:
     order = sort_key(request)
     if order is None:
         return chain.from_iterable(runs)
-    return merge(*runs, key=order[0], reverse=order[1])
+    key, is_descending = order
+    return merge(*runs, key=key, reverse=is_descending)
 
 
 def add_kvs(kvs: Any, rows: Sequence[KV], *, keys_only: bool = False) -> None:
     """Append key-value tuples to `kvs`, a repeated protobuf field of KeyValue messages."""
-    add = kvs.add
     for key, value, create_revision, mod_revision, version, lease in rows:
-        add(
+        kvs.add(
             key=key,
             value=b"" if keys_only else value,
             create_revision=create_revision,

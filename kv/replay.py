@@ -29,15 +29,10 @@ from trouped.kv.store import (
     Latest,
     Lease,
     Progress,
+    Row,
     Store,
 )
 from trouped.kv.writer import HistoryWriter
-
-Row: TypeAlias = tuple[int, bytes, int, int, int, bytes]
-"""One change of a key: (row id, key, create revision, version, lease, value).
-
-The row id holds the mod revision (`kv.store.row_id`). A tombstone is (row id, key, 0, 0, 0, b"").
-"""
 
 Event: TypeAlias = tuple[int, int, Any, Any]
 """A change of a lease, user or role: (revision, EventKind, subject, value)."""
@@ -89,16 +84,16 @@ class Revisions:
     @property
     def last(self) -> int:
         """The store's revision after this batch."""
-        return self.rows[-1][0] >> SUB_BITS if self.rows else self.after
+        return self.rows[-1].revision if self.rows else self.after
 
     @property
     def changes_auth(self) -> bool:
         """Whether an `AuthState` must be loaded again after this batch."""
-        return any(event[1] >= EventKind.AUTH_SAVED for event in self.events)
+        return any(kind >= EventKind.AUTH_SAVED for _, kind, _, _ in self.events)
 
     def up_to(self, revision: int) -> Revisions:
         """Return the part of the batch that ends with the last state at `revision`."""
-        rows = [row for row in self.rows if row[0] >> SUB_BITS <= revision]
+        rows = [row for row in self.rows if row.revision <= revision]
         events = [event for event in self.events if event[0] <= revision]
         return Revisions(self.after, rows, events, self.compact_revision)
 
@@ -123,7 +118,7 @@ def decode_revisions(data: bytes) -> Revisions:
         raise ReplayError(f"{_UNDECODABLE}: {error!r}") from None
     if not is_typed:
         raise ReplayError(_WRONG_TYPE)
-    return Revisions(after, rows, events, compact_revision)
+    return Revisions(after, tuple(Row(*row) for row in rows), events, compact_revision)
 
 
 def decode_lazily(data: bytes) -> tuple[Revisions, Iterator[Row]]:
@@ -161,7 +156,7 @@ def _rows(data: bytes, start: int) -> Iterator[Row]:
             row = unpacker.unpack()
             if tuple(map(type, row)) != _ROW_TYPES:
                 raise ReplayError(_WRONG_TYPE)
-            yield row
+            yield Row(*row)
     except _DECODE_ERRORS as error:
         raise ReplayError(f"{_UNDECODABLE}: {error!r}") from None
 
@@ -211,9 +206,9 @@ def _write_rows(after: int, rows: Iterable[Row], store: Store, writer: HistoryWr
     """Check and write the rows that follow a revision, page by page. Return the last revision."""
     revision, following = after, -1
     for page in _pages(rows):
-        latest = store.latest({row[1] for row in page})
+        latest = store.latest({row.key for row in page})
         writer.write_recorded(_link(page, revision, following, latest), latest)
-        revision, following = page[-1][0] >> SUB_BITS, page[-1][0] + 1
+        revision, following = page[-1].revision, page[-1].id + 1
     return revision
 
 
@@ -221,7 +216,7 @@ def _pages(rows: Iterable[Row]) -> Iterator[list[Row]]:
     page, size = [], 0
     for row in rows:
         page.append(row)
-        size += ROW_BYTES + len(row[1]) + len(row[5])
+        size += ROW_BYTES + len(row.key) + len(row.value)
         if size > PAGE_BYTES:
             yield page
             page, size = [], 0
@@ -256,7 +251,7 @@ def _link(
                 f"{create_revision}, but the store has version {versions}, created at {created}"
             )
         latest[key] = (row, create_revision, version, lease)
-        history.append((row, key, previous, create_revision, version, lease, value))
+        history.append(HistoryRow(row, key, previous, create_revision, version, lease, value))
     return history
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
 
 from trouped.base.records import frozen, slotted
 from trouped.kv.auth.state import FRESH
@@ -28,7 +28,17 @@ SUB_MAX: Final = (1 << SUB_BITS) - 1
 REVISION_MAX: Final = (1 << (63 - SUB_BITS)) - 1
 
 KV: TypeAlias = tuple[bytes, bytes, int, int, int, int]
-"""key, value, create revision, mod revision, version, lease: mvccpb.KeyValue as a tuple."""
+"""key, value, create revision, mod revision, version, lease: mvccpb.KeyValue as a tuple.
+
+It stays the plain tuple that SQLite returns: named fields would cost a list about 0.4 µs per key,
+half as much as fetching it. Unpack it, or use the following positions.
+"""
+KV_KEY: Final = 0
+KV_VALUE: Final = 1
+KV_CREATE: Final = 2
+KV_MOD: Final = 3
+KV_VERSION: Final = 4
+KV_LEASE: Final = 5
 
 Latest: TypeAlias = tuple[int, int, int, int]
 """A key's newest history row: (row id, create revision, version, lease).
@@ -37,11 +47,41 @@ Version 0 marks a tombstone.
 """
 NO_ROW: Final[Latest] = (0, 0, 0, 0)
 
-HistoryRow: TypeAlias = tuple[int, bytes, int, int, int, int, bytes]
-"""One change of a key: (row id, key, previous row id, create revision, version, lease, value).
 
-The previous row id points to the key's preceding change, and is 0 if there is none.
-"""
+class HistoryRow(NamedTuple):
+    """One change of a key. The fields are the columns of the history table, in order."""
+
+    id: int
+    key: bytes
+    previous_id: int
+    """The id of the key's preceding change, or 0 if there is none."""
+    create_revision: int
+    version: int
+    """0 marks a tombstone, which has no create revision, lease or value."""
+    lease: int
+    value: bytes
+
+    @property
+    def revision(self) -> int:
+        """The revision of the change."""
+        return self.id >> SUB_BITS
+
+
+class Row(NamedTuple):
+    """A HistoryRow as backups and migrations carry it: without the link to the previous row."""
+
+    id: int
+    key: bytes
+    create_revision: int
+    version: int
+    lease: int
+    value: bytes
+
+    @property
+    def revision(self) -> int:
+        """The revision of the change."""
+        return self.id >> SUB_BITS
+
 
 Deferred: TypeAlias = tuple[int, int]
 """Stands for a large response (response_size.py): (revision after the request, revision before it).

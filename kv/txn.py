@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterator
-from functools import partial
 from typing import Any, Final, TypeAlias
 
 from trouped.etcdpb.rpc_pb2 import (
@@ -41,7 +40,17 @@ from trouped.kv.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FO
 from trouped.kv.pages import pages
 from trouped.kv.range import is_small, range_bounds, range_response
 from trouped.kv.response_size import SizeBudget
-from trouped.kv.store import KV, SUB_BITS, Reads, Result
+from trouped.kv.store import (
+    KV,
+    KV_CREATE,
+    KV_LEASE,
+    KV_MOD,
+    KV_VALUE,
+    KV_VERSION,
+    SUB_BITS,
+    Reads,
+    Result,
+)
 from trouped.kv.writer import HistoryWriter
 
 Step: TypeAlias = tuple[str, Any, ResponseOp]
@@ -53,11 +62,11 @@ _DELETE: Final = "request_delete_range"
 _VALUE: Final = Compare.VALUE
 _MISSING: Final[KV] = (b"", b"", 0, 0, 0, 0)
 _OPERANDS: Final = {
-    Compare.VALUE: (1, "value"),
-    Compare.CREATE: (2, "create_revision"),
-    Compare.MOD: (3, "mod_revision"),
-    Compare.VERSION: (4, "version"),
-    Compare.LEASE: (5, "lease"),
+    Compare.VALUE: (KV_VALUE, "value"),
+    Compare.CREATE: (KV_CREATE, "create_revision"),
+    Compare.MOD: (KV_MOD, "mod_revision"),
+    Compare.VERSION: (KV_VERSION, "version"),
+    Compare.LEASE: (KV_LEASE, "lease"),
 }
 """For each target of a compare, its position in a KV and its field in the Compare."""
 _RELATIONS: Final[dict[int, Callable[[Any, Any], bool]]] = {
@@ -129,7 +138,7 @@ def _holds_now(reads: Reads, compare: Compare) -> bool:
         end = range_bounds(compare.range_end)
         has_keys = False
         for page in pages(reads, compare.key, end, values=compare.target == _VALUE):
-            if not all(map(partial(holds, compare), page)):
+            if not all(holds(compare, kv) for kv in page):
                 return False
             has_keys = True
         return has_keys or holds_for_none(compare)

@@ -19,7 +19,7 @@ from typing import Final, Protocol
 
 from trouped.base.varint import varint
 from trouped.etcdpb.kv_pb2 import KeyValue
-from trouped.kv.store import SUB_BITS, HistoryRow
+from trouped.kv.store import HistoryRow
 
 PREV_KV: Final = 1
 NO_PUT: Final = 2
@@ -62,18 +62,17 @@ def watched_range(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
 
 def encode_pair(row: HistoryRow) -> bytes:
     """Encode a history row as a KeyValue with its length. A tombstone has only key and revision."""
-    identity, key, _, create_revision, version, lease, value = row
-    if version:
+    if row.version:
         kv = KeyValue(
-            key=key,
-            create_revision=create_revision,
-            mod_revision=identity >> SUB_BITS,
-            version=version,
-            value=value,
-            lease=lease,
+            key=row.key,
+            create_revision=row.create_revision,
+            mod_revision=row.revision,
+            version=row.version,
+            value=row.value,
+            lease=row.lease,
         )
     else:
-        kv = KeyValue(key=key, mod_revision=identity >> SUB_BITS)
+        kv = KeyValue(key=row.key, mod_revision=row.revision)
     body: bytes = kv.SerializeToString()
     return _length(len(body)) + body
 
@@ -93,7 +92,7 @@ class Event:
 
     def encoded(self, options: int) -> bytes:
         """Return the event as a field of WatchResponse; empty when the options filter it out."""
-        start, excluded_by = _PUT if self.row[4] else _DELETE
+        start, excluded_by = _PUT if self.row.version else _DELETE
         if options & excluded_by:
             return b""
         size = len(start) + len(self.pair)
@@ -322,7 +321,7 @@ class WatcherIndex:
         if self._open or self._ranges:
             return rows
         singles = self._singles
-        return [row for row in rows if row[1] in singles]
+        return [row for row in rows if row.key in singles]
 
     def match(self, key: bytes) -> list[Group]:
         """Return the groups that watch a key. The caller must not change the list."""

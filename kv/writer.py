@@ -21,7 +21,6 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from operator import itemgetter
 from struct import Struct
 from typing import Final, TypeAlias
 from zlib import crc32
@@ -29,7 +28,17 @@ from zlib import crc32
 from trouped.kv.counts import Counts
 from trouped.kv.errors import RevisionOverflowError
 from trouped.kv.pages import size_of
-from trouped.kv.store import KV, NO_ROW, REVISION_MAX, SUB_BITS, SUB_MAX, HistoryRow, Latest, Store
+from trouped.kv.store import (
+    KV,
+    KV_KEY,
+    NO_ROW,
+    REVISION_MAX,
+    SUB_BITS,
+    SUB_MAX,
+    HistoryRow,
+    Latest,
+    Store,
+)
 
 Change: TypeAlias = tuple[int, bytes, bytes | None, int]
 """A buffered change: (history row id, key, value, lease). A value of None is a delete."""
@@ -41,10 +50,7 @@ BUFFER_BYTES_MAX: Final = 2 << 20
 CHANGE_BYTES: Final = 256
 """What a change counts towards that size, beyond its key."""
 _HEAD: Final = Struct(">qqqqi")
-_HASHED: Final = _HEAD.pack
-_HEAD_BYTES: Final = _HEAD.size
 _ROW_MAX: Final = REVISION_MAX << SUB_BITS | SUB_MAX
-_KEY_OF_CHANGE: Final = itemgetter(1)
 
 
 class HistoryWriter:
@@ -175,8 +181,8 @@ class HistoryWriter:
         if 0 < bytes_max < size_of(stored, values=values):  # it may end before a changed key
             self.sync()
             return self._store.scan(key, end, revision, limit, values=values, bytes_max=bytes_max)
-        kvs = [kv for kv in stored if kv[0] not in self.values]
-        kvs += filter(None, map(self.get, changed))
+        kvs = [kv for kv in stored if kv[KV_KEY] not in self.values]
+        kvs += [kv for one in changed if (kv := self.get(one))]
         return sorted(kvs)[: limit or None]
 
     def count(self, key: bytes, end: bytes | None, revision: int = 0) -> int:
@@ -218,13 +224,14 @@ class HistoryWriter:
     def _link(self) -> None:
         """Turn the buffered changes into history rows, each linked to its key's previous row."""
         changes, known = self._changes, self._known
-        if changes[-1][0] > _ROW_MAX:
+        last_row, _, _, _ = changes[-1]
+        if last_row > _ROW_MAX:
             raise RevisionOverflowError(f"revision {REVISION_MAX} is the last one")
-        if unknown := set(map(_KEY_OF_CHANGE, changes)).difference(known):
+        if unknown := {key for _, key, _, _ in changes}.difference(known):
             known |= self._store.latest(unknown)
         hashed: list[bytes] = []
         puts = len(changes)
-        overhead_bytes = _HEAD_BYTES * puts  # what is hashed, but is not a put's key or value
+        overhead_bytes = _HEAD.size * puts  # what is hashed, but is not a put's key or value
         for row, key, value, lease in changes:
             previous, create_revision, version, _ = known.get(key, NO_ROW)
             if value is None:
@@ -237,8 +244,10 @@ class HistoryWriter:
             else:
                 create_revision, version = row >> SUB_BITS, 1
             known[key] = self._changed[key] = (row, create_revision, version, lease)
-            self._history.append((row, key, previous, create_revision, version, lease, value))
-            hashed += (_HASHED(row, create_revision, version, lease, len(key)), key, value)
+            self._history.append(
+                HistoryRow(row, key, previous, create_revision, version, lease, value)
+            )
+            hashed += (_HEAD.pack(row, create_revision, version, lease, len(key)), key, value)
         data = b"".join(hashed)
         self.hash = crc32(data, self.hash)
         self.counts.puts += puts
@@ -250,6 +259,6 @@ class HistoryWriter:
         assert not self.values
         hashed: list[bytes] = []
         for row, key, _, create_revision, version, lease, value in history:
-            hashed += (_HASHED(row, create_revision, version, lease, len(key)), key, value)
+            hashed += (_HEAD.pack(row, create_revision, version, lease, len(key)), key, value)
         self.hash = crc32(b"".join(hashed), self.hash)
         self._store.write(history, latest)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from enum import IntEnum
-from itertools import repeat
 from typing import Final
 
 INFINITY: Final = (1 << 64) - 1
@@ -34,7 +33,8 @@ def majority_committed_index(voters: Collection[int], acked: Mapping[int, int]) 
     """
     if not voters:
         return INFINITY
-    return sorted(map(acked.get, voters, repeat(0)))[(len(voters) - 1) // 2]
+    indexes = sorted([acked.get(voter, 0) for voter in voters])
+    return indexes[(len(voters) - 1) // 2]
 
 
 def majority_vote_result(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResult:

@@ -12,8 +12,6 @@ A Ready never repeats what an earlier one contained. Not thread-safe.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
-from typing import Final
 
 from trouped.raft import membership
 from trouped.raft.conf_change_codec import Change, encode
@@ -42,7 +40,6 @@ from trouped.raft.status import Status, status
 from trouped.raft.step import applied_to, step, tick
 
 __all__ = ["RawNode", "Ready"]
-_UNPLACED: Final = partial(Entry, 0, 0)  # the leader assigns the term and the index
 
 
 class RawNode:
@@ -89,7 +86,7 @@ class RawNode:
 
     def propose(self, datas: Sequence[bytes]) -> None:
         """Append one entry for each of `datas`, all or none. Raises ProposalDroppedError."""
-        entries = tuple(map(_UNPLACED, datas))
+        entries = tuple([Entry(0, 0, data) for data in datas])  # the leader assigns term and index
         step(self.raft, MsgProp(NONE, self.raft.id, 0, entries))
 
     def propose_conf_change(self, change: Change | None) -> None:

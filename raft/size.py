@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from operator import attrgetter
 from typing import Final
 
 from trouped.raft.state import Entry
 
 NO_LIMIT: Final = (1 << 64) - 1
 _HEADER_BYTES_MAX: Final = 35  # what `entry_size` adds to an entry's data at most
-_DATA: Final = attrgetter("data")
 
 
 def entry_size(entry: Entry) -> int:
@@ -31,7 +29,10 @@ def payload_size(entries: Sequence[Entry]) -> int:
 
     The limit on in-flight bytes is measured this way.
     """
-    return sum(map(len, map(_DATA, entries)))
+    size = 0
+    for entry in entries:
+        size += len(entry.data)
+    return size
 
 
 def limit_size(entries: tuple[Entry, ...], max_size: int) -> tuple[Entry, ...]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Set
-from operator import attrgetter
 from typing import Final
 
 from trouped.base.records import message
@@ -18,7 +17,6 @@ from trouped.raft.quorum import (
 from trouped.raft.state import ConfState
 
 NO_MEMBERS: Final[frozenset[int]] = frozenset()
-_MATCH: Final = attrgetter("match")
 
 
 @message
@@ -99,7 +97,7 @@ class Tracker:
         """Return the highest index that a quorum has acknowledged."""
         if self.singleton:
             return self.progress[self.singleton].match
-        matches = dict(zip(self.progress, map(_MATCH, self.progress.values()), strict=True))
+        matches = {member: progress.match for member, progress in self.progress.items()}
         config = self.config
         return joint_committed_index(config.voters, config.voters_outgoing, matches)
 

@@ -26,7 +26,7 @@ from trouped.actors.applier.maintenance import Maintenance
 from trouped.actors.applier.prune_hold import PruneHold
 from trouped.actors.applier.publisher import Publisher
 from trouped.actors.messages import Apply, Checkpointed, InstallSnapshot, Prune, Vacuum
-from trouped.actors.metrics.apply import ApplyTimes, shared_counts
+from trouped.actors.metrics.apply import ApplyTimes, load_counts, publish_counts
 from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor, handles, run
@@ -65,7 +65,6 @@ The limit bounds the work that is repeated if the applier is killed in the middl
 """
 HELD_BYTES_MAX: Final = 8 << 20
 """A transaction also ends once its requests and results take this much memory."""
-_NORMAL: Final = EntryType.NORMAL
 
 
 class Applier(Actor):
@@ -77,7 +76,7 @@ class Applier(Actor):
         super().__init__(context)
         self._waiting: list[Waiting] = []  # the entries after the applied index
         self._ops: list[bytes] = []  # the opcodes of each entry in the open transaction
-        self._counts = shared_counts(self.metrics)
+        self._counts = load_counts(self.metrics)
         self._applied_index = 0  # as of the last COMMIT
         self._store_class = JournaledStore if context.config.backup_url else SqliteStore
         self._shared = ApplierStateWriter(self.shm)
@@ -216,6 +215,7 @@ class Applier(Actor):
         progress, ops = machine.progress, b"".join(self._ops)
         del self._waiting[: progress.applied_index - self._applied_index]
         self._applied_index = progress.applied_index
+        publish_counts(self.metrics, self._counts)
         self._publisher.committed(machine, ops, answers, rows)
         if self._applied_index % SAMPLE_STEP == 0:
             self._sample_state()
@@ -241,10 +241,11 @@ class Applier(Actor):
         answers: dict[str, list[Outcome]] = {}
         for index, (term, kind, data) in enumerate(entries, self._applied_index + 1):
             publisher.unreported_bytes += len(data)
-            if kind == _NORMAL:
+            if kind == EntryType.NORMAL:
                 outcome = self._apply_entry(index, term, data)
-                if outcome[0] in publisher.sessions:
-                    answers.setdefault(publisher.sessions[outcome[0]], []).append(outcome)
+                session, _, _ = outcome
+                if gateway := publisher.sessions.get(session):
+                    answers.setdefault(gateway, []).append(outcome)
                     self._defers |= machine.has_deferred
             else:
                 failpoints.hit("beforeApplyOneConfChange")

@@ -7,7 +7,6 @@ write. Shared memory is therefore updated after COMMIT, and before any result is
 
 from __future__ import annotations
 
-from operator import itemgetter
 from typing import Any, Final
 
 from trouped.actors.applier.watch_feed import WatchFeed
@@ -24,8 +23,7 @@ from trouped.kv.store import HistoryRow
 
 UNREPORTED_BYTES_MAX: Final = 1 << 20
 """After applying this many bytes without an AppliedTo, send the raft node one at once."""
-_KEY_OPS: Final = bytes((Op.PUT, Op.DELETE_RANGE, Op.TXN))
-_RESULTS: Final = itemgetter(2)  # of one of an Applied message's batches
+_KEY_OPS: Final = frozenset((Op.PUT, Op.DELETE_RANGE, Op.TXN))
 
 
 class Publisher:
@@ -59,17 +57,17 @@ class Publisher:
         """
         index, revision = machine.progress.applied_index, machine.progress.revision
         previous, facts = self._revision, None
-        if ops.strip(_KEY_OPS):  # other requests may change any state, and watchers must read it
-            self.publish_state(machine)
-            rows, facts = [], machine.take_lease_facts()
-        else:
+        if _KEY_OPS.issuperset(ops):
             self._shared.revision = self._revision = revision
             self._shared.applied_index = index
+        else:  # other requests may change any state, and watchers must read it
+            self.publish_state(machine)
+            rows, facts = [], machine.take_lease_facts()
         for gateway, feed in self._gateways.items():
             if gateway in answers or feed.gateway.subscribed:
                 own, events = answers.get(gateway, []), feed.admit(rows, previous, revision)
                 applied = Applied(index, revision, own, 0, events, self._auth)
-                self._actor.send(gateway, applied, sum(map(len, map(_RESULTS, own))))
+                self._actor.send(gateway, applied, sum(len(results) for _, _, results in own))
         if facts:
             self._send_lease_facts(index, facts)
         # The raft node polls the applied index. It needs a message only if it may be waiting.

@@ -6,19 +6,16 @@ omitted while they could pile up in the mailbox of a slow or frozen gateway.
 
 from __future__ import annotations
 
-from itertools import chain
-from operator import itemgetter
 from typing import Final
 
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.kv.store import SUB_BITS, HistoryRow
+from trouped.kv.store import HistoryRow, row_id
 
 ROWS_MAX: Final = 512
 """A gateway delivers a larger commit in slices, which it reads from the database."""
 UNREAD_BYTES_MAX: Final = 1 << 20
 ROW_BYTES: Final = 64
 """The size of a row without its key and value."""
-_KEY_AND_VALUE: Final = itemgetter(1, 6)
 
 
 class WatchFeed:
@@ -35,9 +32,9 @@ class WatchFeed:
         The commit leads from the revision `previous` to `revision`, and `rows` are its last rows.
         """
         unread = self.gateway.unread_revision
-        if not unread or not 0 < len(rows) <= ROWS_MAX or rows[0][0] != (previous + 1) << SUB_BITS:
+        if not unread or not 0 < len(rows) <= ROWS_MAX or rows[0].id != row_id(previous + 1):
             return []
-        size = sum(map(len, chain(*map(_KEY_AND_VALUE, rows))), ROW_BYTES * len(rows))
+        size = sum(ROW_BYTES + len(row.key) + len(row.value) for row in rows)
         if unread <= self._sent_revision:
             size += self._unread_bytes
         if size > UNREAD_BYTES_MAX:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable
-from operator import attrgetter
 from threading import Lock
 from typing import Final
 
@@ -19,8 +18,6 @@ RECENT_MARKS: Final = 1024
 """The newest marks are never thinned out."""
 ARCHIVED_MS: Final = 86_400_000
 """Archived marks are kept too, in case the destination turns out to be a mount point."""
-_POSITION: Final = attrgetter("position")
-_TIME: Final = attrgetter("time_ms")
 
 
 class Marks:
@@ -42,12 +39,13 @@ class Marks:
         """Note that the archive ends at a position, and return the later marks."""
         with self._lock:
             archived = self._archived
-            cut = bisect_right(archived, position, key=_POSITION)
+            cut = bisect_right(archived, position, key=lambda mark: mark.position)
             marks = archived[cut:] + self._waiting
             del archived[cut:]
             if marks:
-                del archived[: bisect_right(archived, marks[0].time_ms - ARCHIVED_MS, key=_TIME)]
-            cut = bisect_right(marks, position, key=_POSITION)
+                oldest_ms = marks[0].time_ms - ARCHIVED_MS
+                del archived[: bisect_right(archived, oldest_ms, key=lambda mark: mark.time_ms)]
+            cut = bisect_right(marks, position, key=lambda mark: mark.position)
             self._archived, self._waiting = _bounded(archived, marks[:cut]), marks[cut:]
             return marks[cut:]
 

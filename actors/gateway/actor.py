@@ -38,6 +38,7 @@ from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.runtime.faults import REFUSED
 from trouped.actors.runtime.loop_actor import LoopActor
 from trouped.kv.errors import STOPPED
+from trouped.kv.store import HistoryRow
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import Handler
 from trouped.transport.local.streams import Welcome
@@ -198,7 +199,8 @@ class Gateway(LoopActor):
         if self._status.is_learner:  # it must serve as soon as it is promoted
             self._status.refresh(local.reader)
         serving.session.applied(message)
-        serving.hub.announce(message.revision, message.rows, message.auth)
+        rows = [HistoryRow._make(fields) for fields in message.rows]
+        serving.hub.announce(message.revision, rows, message.auth)
         if serving.subscription.v2 is not None:
             serving.subscription.v2.poll()
         if local.reads.parked:

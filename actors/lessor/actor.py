@@ -293,8 +293,7 @@ class LessorActor(Actor):
         if not leases:
             return []
         if kinds.count(LeaseKind.RENEW) == len(kinds):
-            renew = core.renew
-            seconds = [renew(lease_id, now) for lease_id in leases]
+            seconds = [core.renew(lease_id, now) for lease_id in leases]
         else:
             seconds = [
                 core.renew(lease_id, now)

@@ -6,12 +6,7 @@ timed, and each request is counted with an equal share. The histograms are updat
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from ctypes import Structure, c_uint64
-from functools import partial
-from itertools import groupby, repeat
-from operator import itemgetter, truediv
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from trouped.actors.metrics.histograms import doubling, timings
 from trouped.actors.metrics.layout import ApplierMetric, Histogram, Timings
@@ -24,7 +19,6 @@ if TYPE_CHECKING:
     from prometheus_client.core import Metric
 
 BOUNDS: Final = doubling(0.0001, 20)
-_bucket: Final = partial(bisect_left, BOUNDS)
 SLOTS: Final = 24
 NAMES: Final = {op: rpc.type_label for op, rpc in BY_OP.items()} | {
     Op.LEASE_CHECKPOINT: "LeaseCheckpoint",
@@ -33,29 +27,24 @@ NAMES: Final = {op: rpc.type_label for op, rpc in BY_OP.items()} | {
 }
 """etcd's label for each operation that it shares with trouped."""
 EXPIRY: Final = bytes.maketrans(bytes((Op.LEASE_EXPIRE,)), bytes((Op.LEASE_REVOKE,)))
-_COUNTED: Final[dict[int, str]] = {
-    ApplierMetric.PUTS: "puts",
-    ApplierMetric.PUT_BYTES: "put_bytes",
-    ApplierMetric.DELETES: "deletes",
-    ApplierMetric.TXNS: "txns",
-}
-_REQUESTS: Final = itemgetter(0, 1)
-_EXECUTED_NS: Final = itemgetter(2)
-_COMMITTED_NS: Final = itemgetter(3)
 
 
-class _SharedCounts(Structure):
-    """Has the attributes of Counts, with the numbers in the applier's slots of shared memory."""
-
-    _fields_ = tuple(
-        (_COUNTED.get(slot, f"other{slot}"), c_uint64) for slot in range(max(_COUNTED) + 1)
+def load_counts(metrics: memoryview) -> Counts:
+    """Return the counts in the applier's metrics, which a restarted applier continues."""
+    return Counts(
+        puts=metrics[ApplierMetric.PUTS],
+        put_bytes=metrics[ApplierMetric.PUT_BYTES],
+        deletes=metrics[ApplierMetric.DELETES],
+        txns=metrics[ApplierMetric.TXNS],
     )
-    refused = b""
 
 
-def shared_counts(metrics: memoryview) -> Counts:
-    """Return counters with which the state machine counts directly into the applier's metrics."""
-    return cast(Counts, _SharedCounts.from_buffer(metrics))
+def publish_counts(metrics: memoryview, counts: Counts) -> None:
+    """Copy the state machine's counts to the applier's metrics."""
+    metrics[ApplierMetric.PUTS] = counts.puts
+    metrics[ApplierMetric.PUT_BYTES] = counts.put_bytes
+    metrics[ApplierMetric.DELETES] = counts.deletes
+    metrics[ApplierMetric.TXNS] = counts.txns
 
 
 def apply_timings(shm: SharedTable) -> Timings:
@@ -78,22 +67,20 @@ class ApplyTimes:
 
     def count(self) -> None:
         """Add the collected times to the histograms in shared memory."""
-        transactions, self.transactions = sorted(self.transactions), []
-        if transactions:
-            self._commits.observe_all([*map(_COMMITTED_NS, transactions)])
-        for (ops, refused), alike in groupby(transactions, _REQUESTS):
-            shares = map(truediv, map(_EXECUTED_NS, alike), repeat(1e9 * max(1, len(ops))))
-            for _, group in groupby(shares, _bucket):
-                self._count_alike(ops.translate(EXPIRY), refused.translate(EXPIRY), list(group))
+        for ops, refused, executed_ns, committed_ns in self.transactions:
+            self._commits.observe(committed_ns)
+            self._count_requests(ops.translate(EXPIRY), refused.translate(EXPIRY), executed_ns)
+        self.transactions = []
 
-    def _count_alike(self, ops: bytes, refused: bytes, shares: list[float]) -> None:
-        """Count transactions that have the same requests, and whose shares are in one bucket."""
-        seconds = sum(shares) / len(shares)
-        for op in NAMES.keys() & set(ops):
+    def _count_requests(self, ops: bytes, refused: bytes, executed_ns: int) -> None:
+        for op in set(ops):
+            if op not in NAMES:
+                continue
+            share_seconds = executed_ns / len(ops) / 1e9
             failed = refused.count(op)
-            self._timings.observe(2 * op, seconds, (ops.count(op) - failed) * len(shares))
+            self._timings.observe(2 * op, share_seconds, ops.count(op) - failed)
             if failed:
-                self._timings.observe(2 * op + 1, seconds, failed * len(shares))
+                self._timings.observe(2 * op + 1, share_seconds, failed)
 
 
 def apply_family(shm: SharedTable) -> Metric:

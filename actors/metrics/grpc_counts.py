@@ -9,8 +9,6 @@ gateway continues from the stored counts, so no counter decreases while the memb
 from __future__ import annotations
 
 from collections.abc import Mapping
-from itertools import compress
-from operator import attrgetter
 from typing import Final
 
 from trouped.actors.metrics.layout import GatewayMetric
@@ -60,12 +58,15 @@ class CallCounts:
     def publish(self) -> None:
         """Copy this gateway's counts to shared memory. Takes microseconds."""
         methods = self._methods
-        expired = sum(map(attrgetter("expired"), methods))
+        expired = sum(method.expired for method in methods)
         self._shm_slots[self._expired] = self._expired_before + expired
-        for position, method in compress(enumerate(methods), map(attrgetter("started"), methods)):
+        for position, method in enumerate(methods):
+            if not method.started:
+                continue
             first = 1 + position * CODES
-            for code, count in compress(enumerate(method.handled), method.handled):
-                self._publish(first + code, count)
+            for code, count in enumerate(method.handled):
+                if count:
+                    self._publish(first + code, count)
             self._publish(first + STARTED, method.started)
             self._publish(first + RECEIVED, method.received)
             self._publish(first + SENT, method.sent)
@@ -89,7 +90,8 @@ class CallCounts:
             pair = self._own + 2 * len(self._count_slots)
             known = self._count_slots[key] = pair + 1, 0
             self._shm_slots[pair] = key
-        self._shm_slots[known[0]] = known[1] + count
+        slot, count_before = known
+        self._shm_slots[slot] = count_before + count
 
     def total(self) -> dict[Call, dict[int, int]]:
         """Return the member's counts for each method, by status code or STARTED, RECEIVED, SENT."""

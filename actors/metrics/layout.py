@@ -11,9 +11,7 @@ stay readable. Counters are reset when the member restarts, not when an actor do
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import Counter
 from collections.abc import Sequence
-from functools import partial
 from itertools import accumulate
 from math import inf
 from typing import Final
@@ -263,9 +261,8 @@ class Histogram:
 
     def observe_all(self, durations_ns: Sequence[int]) -> None:
         """Count many durations."""
-        for bucket, count in Counter(map(partial(bisect_left, _BUCKET_NS), durations_ns)).items():
-            self._slots[bucket] += count
-        self._slots[15] += sum(durations_ns)
+        for nanoseconds in durations_ns:
+            self.observe(nanoseconds)
 
     def read(self) -> tuple[list[int], float]:
         """Return the count of each bucket (not cumulative) and the sum in seconds."""

@@ -25,7 +25,8 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.state import FRESH, USERS_AND_ROLES
 from trouped.kv.errors import COMPACTED, Code
 from trouped.kv.migration.state import Phase, Verb
-from trouped.kv.replay import Event, EventKind, Revisions, Row, encode_revisions
+from trouped.kv.replay import Event, EventKind, Revisions, encode_revisions
+from trouped.kv.store import Row
 from trouped.net.client.calls import BUFFER_BYTES, Responses, parse
 from trouped.net.client.errors import CallError
 from trouped.policy.migration.changes import (

@@ -11,8 +11,7 @@ from typing import Final
 from trouped.actors.source.client import Source
 from trouped.actors.source.connection import SourceError
 from trouped.etcdpb.rpc_pb2 import SnapshotRequest, SnapshotResponse
-from trouped.kv.replay import Row
-from trouped.kv.store import SUB_BITS
+from trouped.kv.store import SUB_BITS, Row
 from trouped.net.client.calls import parse
 from trouped.storage.bolt.load import RESTORED_REVISION_MAX, check
 from trouped.storage.bolt.pages import BoltError
@@ -63,10 +62,10 @@ class History:
             row = decode_change(entry)
             if row is None:
                 self.blanks.append(decode_revision(entry[0])[0])
-            elif row[0] <= last:
-                raise BoltError(f"revision {row[0] >> SUB_BITS} is there twice")
+            elif row.id <= last:
+                raise BoltError(f"revision {row.revision} is there twice")
             else:
-                last = row[0]
+                last = row.id
                 yield row
         self.revision = max(self.revision, last >> SUB_BITS, *self.blanks)
         if self.revision > RESTORED_REVISION_MAX:

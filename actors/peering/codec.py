@@ -9,7 +9,7 @@ the fields that it does not know. The last field may be a *stamp*: the sender's 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import chain, count, repeat
+from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
@@ -63,12 +63,8 @@ _FORWARDED: Final = frozenset({MsgProp, MsgReadIndex, MsgTransferLeader})
 _WITHOUT_TERM: Final = frozenset({MsgProp, MsgReadIndex})
 _TYPES: Final[dict[str, type]] = {"int": int, "bool": bool, "bytes": bytes}
 _KINDS: Final = frozenset(int(kind) for kind in EntryType)
-_ONLY_INT: Final = frozenset({int})
-_ONLY_BYTES: Final = frozenset({bytes})
 _MALFORMED: Final = (ValueError, TypeError, LookupError, msgpack.UnpackException)
-_pack: Final[Callable[[tuple[Any, ...]], bytes]] = msgpack.Packer().pack
-_term, _kind, _data = attrgetter("term"), attrgetter("type"), attrgetter("data")
-_app_numbers: Final = attrgetter("to", "from_", "term", "log_term", "index", "commit")
+_PACKER: Final = msgpack.Packer()
 
 
 class PeerMessageError(ValueError):
@@ -90,20 +86,31 @@ def stamped_origin(data: bytes) -> Origin | None:
 
 def encode_peer(message: PeerMessage, *stamp: str) -> bytes:
     """Serialise a Raft message, with a stamp if one is given."""
+    data: bytes = _PACKER.pack(_fields_of(message) + stamp)
+    return data
+
+
+def _fields_of(message: PeerMessage) -> tuple[Any, ...]:
+    """Return a message's tag and its fields."""
     if type(message) is MsgApp:
-        return _pack((_APP, *_app_numbers(message), *columns(message.entries), *stamp))
+        position = message.log_term, message.index, message.commit
+        return _APP, message.to, message.from_, message.term, *position, *columns(message.entries)
     if type(message) is MsgProp:
-        numbers = message.to, message.from_, message.term
-        return _pack((_PROP, *numbers, *columns(message.entries), *stamp))
-    tag, fields_of = _ENCODERS[type(message)]
-    return _pack((tag, *fields_of(message), *stamp))
+        return _PROP, message.to, message.from_, message.term, *columns(message.entries)
+    if type(message) is MsgSnap:
+        return _SNAP, *_snap_fields(message)
+    tag, values_of = _ENCODERS[type(message)]
+    return tag, *values_of(message)
 
 
 def columns(entries: Sequence[Entry]) -> tuple[list[int], list[int], list[bytes]]:
     """Return the terms, types and data of entries as three parallel lists."""
-    if not entries:
-        return [], [], []
-    return [*map(_term, entries)], [*map(_kind, entries)], [*map(_data, entries)]
+    terms, kinds, datas = [], [], []
+    for entry in entries:
+        terms.append(entry.term)
+        kinds.append(entry.type)
+        datas.append(entry.data)
+    return terms, kinds, datas
 
 
 def _snap_fields(message: MsgSnap) -> tuple[Any, ...]:
@@ -149,14 +156,14 @@ _Decoder = Callable[[Any], PeerMessage]
 
 def _plain_decoder(cls: type) -> _Decoder:
     """Return the decoder of a class in _PLAIN, which checks the fields against its annotations."""
-    hints = {name: _TYPES[text] for name, text in cls.__annotations__.items()}
-    known, types, values_of = slice(1, 1 + len(hints)), [*hints.values()], attrgetter(*hints)
-    numbers_of = attrgetter(*[name for name, kind in hints.items() if kind is int])
+    types = {name: _TYPES[text] for name, text in cls.__annotations__.items()}
 
     def decode_plain(fields: Any) -> PeerMessage:
-        message: PeerMessage = cls(*fields[known])
-        if [*map(type, values_of(message))] != types or min(numbers_of(message)) < 0:
-            raise PeerMessageError(f"a field of {cls.__name__} is negative or of the wrong type")
+        message: PeerMessage = cls(*fields[1 : 1 + len(types)])
+        for name, kind in types.items():
+            value = getattr(message, name)
+            if type(value) is not kind or (isinstance(value, int) and value < 0):
+                raise PeerMessageError(f"{cls.__name__}.{name} is negative or of the wrong type")
         return message
 
     return decode_plain
@@ -164,15 +171,15 @@ def _plain_decoder(cls: type) -> _Decoder:
 
 def _decode_app(fields: Any) -> MsgApp:
     _, to, from_, term, log_term, index, commit, terms, kinds, datas = fields[:10]
-    _check(fields[1:7], terms, kinds, datas)
-    entries = (*map(Entry, terms, count(index + 1), datas, kinds),)
+    _check_numbers((to, from_, term, log_term, index, commit))
+    entries = _decode_entries(terms, kinds, datas, index + 1)
     return MsgApp(to, from_, term, log_term, index, entries, commit)
 
 
 def _decode_prop(fields: Any) -> MsgProp:
     _, to, from_, term, terms, kinds, datas = fields[:7]
-    _check(fields[1:4], terms, kinds, datas)
-    return MsgProp(to, from_, term, (*map(Entry, terms, repeat(0), datas, kinds),))
+    _check_numbers((to, from_, term))
+    return MsgProp(to, from_, term, _decode_entries(terms, kinds, datas, 0))
 
 
 def _read_prop(fields: Any) -> MsgProp:
@@ -180,37 +187,45 @@ def _read_prop(fields: Any) -> MsgProp:
     message = _decode_prop(fields)
     if not message.entries:
         raise PeerMessageError("a proposal has no entries")
-    for entry in filter(_kind, message.entries):  # EntryType.NORMAL is 0
-        decode(entry.type, entry.data)  # its error is a ValueError
+    for entry in message.entries:
+        if entry.type != EntryType.NORMAL:
+            decode(entry.type, entry.data)  # its error is a ValueError
     return message
 
 
 def _decode_snap(fields: Any) -> MsgSnap:
     _, to, from_, term, held, index, snapshot_term, conf = fields[:8]
-    types = [*map(type, (held, *conf[:5]))]
+    types = [type(value) for value in (held, *conf[:5])]
     if types != [bytes, tuple, tuple, tuple, tuple, bool]:
         raise PeerMessageError(f"a snapshot has fields of the types {types}")
-    _check((to, from_, term, index, snapshot_term, *chain(*conf[:4])))
+    _check_numbers((to, from_, term, index, snapshot_term, *chain(*conf[:4])))
     metadata = SnapshotMetadata(index, snapshot_term, ConfState(*conf[:5]))
     return MsgSnap(to, from_, term, Snapshot(held, metadata))
 
 
-def _check(numbers: Any, terms: Any = (), kinds: Any = (), datas: Any = ()) -> None:
-    """Check a message's indexes, terms and ids, and the parallel arrays of its entries."""
-    numbers += terms + kinds  # raises TypeError unless they are arrays
-    if not _ONLY_INT.issuperset(map(type, numbers)) or min(numbers) < 0:
-        raise PeerMessageError(f"{numbers[:16]!r:.200} are not all valid indexes, terms or ids")
-    if not (
-        len(terms) == len(kinds) == len(datas)
-        and _KINDS.issuperset(kinds)
-        and _ONLY_BYTES.issuperset(map(type, datas))
-    ):
-        raise PeerMessageError("an entry is incomplete, or has an unknown type or invalid data")
+def _check_numbers(numbers: Sequence[Any]) -> None:
+    for number in numbers:
+        if type(number) is not int or number < 0:
+            raise PeerMessageError("an index, term or id is negative or not an integer")
+
+
+def _decode_entries(terms: Any, kinds: Any, datas: Any, index: int) -> tuple[Entry, ...]:
+    """Check parallel arrays, and make entries from `index` on. With 0, none gets an index."""
+    if not (type(terms) is type(kinds) is type(datas) is tuple):
+        raise PeerMessageError("the entries are not arrays")
+    _check_numbers(terms + kinds)
+    entries = []
+    for term, kind, data in zip(terms, kinds, datas, strict=True):
+        if kind not in _KINDS or type(data) is not bytes:
+            raise PeerMessageError("an entry has an unknown type or invalid data")
+        entries.append(Entry(term, index, data, kind))
+        if index:
+            index += 1
+    return tuple(entries)
 
 
 _ENCODERS: Final[dict[type, tuple[int, Callable[[Any], tuple[Any, ...]]]]] = {
-    **{cls: (tag, attrgetter(*cls.__annotations__)) for tag, cls in _PLAIN.items()},
-    MsgSnap: (_SNAP, _snap_fields),
+    cls: (tag, attrgetter(*cls.__annotations__)) for tag, cls in _PLAIN.items()
 }
 _COMMON: Final[dict[int, _Decoder]] = {
     **{tag: _plain_decoder(cls) for tag, cls in _PLAIN.items()},

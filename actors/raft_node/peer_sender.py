@@ -53,22 +53,22 @@ class PeerSender:
         self.log = actor.log
         self._faults_enabled = actor.context.config.enable_faults
         self.received = receiver.direct
-        self._record = actor.observer.peer_sent
 
     def send(self, messages: Sequence[PeerMessage]) -> None:
         """Send one or more messages. A peer whose messages are dropped is reported to Raft."""
         if self._faults_enabled:
-            leads = not _LEADER_MESSAGES.isdisjoint(map(type, messages))
+            leads = any(type(message) in _LEADER_MESSAGES for message in messages)
             failpoints.hit("raftBeforeLeaderSend" if leads else "raftBeforeFollowerSend")
         connections, stamp, rest = self._connections, self._origins.stamp, []
         for message in messages:
             member, lane, payload = message.to, LANES[type(message)], encode_peer(message, stamp)
             if connections is not None and connections.send(member, lane, payload):
-                self._record(member, lane, payload)
+                self._actor.observer.peer_sent(member, lane, payload)
             else:
                 rest.append((member, lane, payload))
         if rest:
-            self._relay(PeerMessages(*map(list, zip(*rest, strict=True))))
+            members, lanes, payloads = zip(*rest, strict=True)
+            self._relay(PeerMessages(list(members), list(lanes), list(payloads)))
 
     def _relay(self, batch: PeerMessages) -> None:
         if not self._send_to_transport(batch, len(batch.to)):

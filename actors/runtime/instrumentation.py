@@ -13,8 +13,6 @@ Nothing is done per request.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
-from operator import attrgetter
 from time import monotonic_ns
 from typing import Any, Final
 
@@ -25,7 +23,7 @@ from trouped.transport.local.mailbox import Flush
 from trouped.transport.local.streams import Correlations, Links
 from trouped.transport.shm import latency
 from trouped.transport.shm.latency import Latency
-from trouped.transport.shm.recorder import Kind
+from trouped.transport.shm.recorder import Kind, event_header
 from trouped.transport.shm.table import Cell, SharedTable
 
 FLUSH_TAG: Final = 250
@@ -48,12 +46,6 @@ _FLUSH: Final = Flush()
 _APPLIED: Final = codec.tags[messages.Applied]
 _PEER_RECEIVED: Final = codec.tags[messages.PeerReceived]
 _PEER_MESSAGES: Final = codec.tags[messages.PeerMessages]
-# Plain ints: each use of an enum member would add a tenth to the cost per message.
-_TAG: Final = int(Cell.TAG)
-_SINCE_NS: Final = int(Cell.SINCE_NS)
-_BATCHES: Final = int(Cell.BATCHES)
-_OPERATIONS: Final = int(Cell.OPERATIONS)
-_FLUSH_NS: Final = int(Latency.FLUSH_NS)
 
 
 def _sender(message: messages.PeerReceived) -> int:
@@ -63,17 +55,20 @@ def _sender(message: messages.PeerReceived) -> int:
 
 def _applied(message: messages.Applied) -> int:
     """Return the ID of the first request that an Applied answers, or 0 if it answers none."""
-    return message.batches[0][1] if message.batches else 0
+    if not message.batches:
+        return 0
+    _, first_id, _ = message.batches[0]
+    return int(first_id)
 
 
 CORRELATIONS: Final[Correlations] = {
-    messages.Propose: attrgetter("first_id"),
-    messages.ReadIndex: attrgetter("id"),
-    messages.ReadStates: attrgetter("id"),
-    messages.Apply: attrgetter("first_index"),
+    messages.Propose: lambda message: message.first_id,
+    messages.ReadIndex: lambda message: message.id,
+    messages.ReadStates: lambda message: message.id,
+    messages.Apply: lambda message: message.first_index,
     messages.Applied: _applied,
-    messages.AppliedTo: attrgetter("index"),
-    messages.Durable: attrgetter("applied_index"),
+    messages.AppliedTo: lambda message: message.index,
+    messages.Durable: lambda message: message.applied_index,
     messages.PeerReceived: _sender,
 }
 """For each message class, the function that returns its correlation number."""
@@ -92,21 +87,17 @@ class Observer:
         self._links = links
         self._handlers = handlers
         self._cells = shm.slots[shm.block(name) :]
-        self._cells[_OPERATIONS] = 0
+        self._cells[Cell.OPERATIONS] = 0
         self._totals = shm.slots[shm.latency(name) :]
-        self._add = partial(latency.add, shm, name)
+        self._shm = shm
+        self._name = name
         self._waits: list[int] = []
         self._works: list[int] = []
         self._flushes: list[int] = []
         self._publish_at_ns = 0
         self._position = own = shm.position(name)
-        transport = shm.position("transport") if "transport" in shm.names else own
-        recorder = links.recorder
-        self._received = recorder.messages(Kind.IN)
-        self._from_peer = recorder.events(Kind.IN, _PEER_RECEIVED, transport, own)
-        self._to_peer = recorder.events(Kind.OUT, _PEER_MESSAGES, own, transport)
-        self._flushed = recorder.events(Kind.LOCAL, FLUSH_TAG, own, own, 0, 0, 0)
-        self._local = recorder.events(Kind.LOCAL)
+        self._transport = shm.position("transport") if "transport" in shm.names else own
+        self._recorder = links.recorder
         self._has_batch = False  # whether a message has been handled since the last Flush
         self.taps = Taps(links, own)
         self.fault: Callable[[int], None] | None = None
@@ -119,10 +110,9 @@ class Observer:
             return
         message, tag, sent_ns = accepted
         cells = self._cells
-        cells[_SINCE_NS] = began = monotonic_ns()
-        cells[_TAG] = tag
-        record = next(self._received)
-        record(frame, began, 0)
+        cells[Cell.SINCE_NS] = began = monotonic_ns()
+        cells[Cell.TAG] = tag
+        record = self._recorder.add(Kind.IN, frame, began)
         self._waits.append(began - sent_ns)
         if self.taps.open:
             sender, _, items, _, sequence, size = self._links.inspect(frame)
@@ -131,10 +121,10 @@ class Observer:
             self.fault(tag)
         self._handlers[tag](message)
         ended = monotonic_ns()
-        record(frame, began, ended)
+        self._recorder.finish(record, ended)
         self._works.append(ended - began)
         self._has_batch = True
-        cells[_TAG] = 0
+        cells[Cell.TAG] = 0
 
     def peer_received(
         self,
@@ -150,11 +140,18 @@ class Observer:
         waited in the mailbox, so it has no waiting time.
         """
         cells = self._cells
-        cells[_SINCE_NS] = began = monotonic_ns()
-        cells[_TAG] = _PEER_RECEIVED
+        cells[Cell.SINCE_NS] = began = monotonic_ns()
+        cells[Cell.TAG] = _PEER_RECEIVED
         count = len(payloads)
-        record = next(self._from_peer)
-        record(sender, count, size, 0, began, 0)
+        header = event_header(
+            _PEER_RECEIVED,
+            self._transport,
+            self._position,
+            correlation=sender,
+            items=count,
+            size=size,
+        )
+        record = self._recorder.add(Kind.IN, header, began)
         if self.taps.open:
             message = messages.PeerReceived([sender] * count, [lane] * count, payloads)
             self.taps.received("transport", message, count, began, 0, size, 0)
@@ -162,23 +159,27 @@ class Observer:
             self.fault(_PEER_RECEIVED)
         handler(sender, payloads)
         ended = monotonic_ns()
-        record(sender, count, size, 0, began, ended)
+        self._recorder.finish(record, ended)
         self._works.append(ended - began)
         self._has_batch = True
-        cells[_TAG] = 0
+        cells[Cell.TAG] = 0
 
     def peer_sent(self, member: int, lane: int, payload: bytes) -> None:
         """Record a payload that was sent on a direct connection. Tools show a PeerMessages."""
-        next(self._to_peer)(member, 1, len(payload), 0, monotonic_ns(), 0)
+        own, size = self._position, len(payload)
+        header = event_header(
+            _PEER_MESSAGES, own, self._transport, correlation=member, items=1, size=size
+        )
+        self._recorder.add(Kind.OUT, header, monotonic_ns())
         if self.taps.open:
             message = messages.PeerMessages([member], [lane], [payload])
-            self.taps.sent("transport", message, 1, monotonic_ns(), 0, len(payload))
+            self.taps.sent("transport", message, 1, monotonic_ns(), 0, size)
 
     def handle_local(self, handler: Callable[[Any], None], message: Any, tag: int) -> None:
         """Handle a message that did not come from another actor, such as a Tick."""
         cells = self._cells
-        cells[_SINCE_NS] = began = monotonic_ns()
-        cells[_TAG] = tag
+        cells[Cell.SINCE_NS] = began = monotonic_ns()
+        cells[Cell.TAG] = tag
         if self.fault is not None:
             self.fault(tag)
         handler(message)
@@ -187,33 +188,33 @@ class Observer:
         if work >= NOTED_NS:
             self.note(tag, began, work)
         cells[Cell.LOCAL] += 1
-        cells[_TAG] = 0
+        cells[Cell.TAG] = 0
 
     def handle_flush(self, handler: Callable[[Flush], None]) -> None:
         """End a batch by calling the handler of Flush."""
         cells = self._cells
-        cells[_SINCE_NS] = began = monotonic_ns()
-        cells[_TAG] = FLUSH_TAG
+        cells[Cell.SINCE_NS] = began = monotonic_ns()
+        cells[Cell.TAG] = FLUSH_TAG
         if self.fault is not None:
             self.fault(FLUSH_TAG)
         handler(_FLUSH)
         self.flushed(began)
-        cells[_TAG] = 0
+        cells[Cell.TAG] = 0
 
     def flushed(self, began: int) -> None:
         """Record the end of a Flush that started at `began` (CLOCK_MONOTONIC in ns)."""
         ended = monotonic_ns()
         cells = self._cells
-        cells[_BATCHES] += 1
+        cells[Cell.BATCHES] += 1
         if self._has_batch:
             self._has_batch = False
             self._flushes.append(ended - began)
-            next(self._flushed)(cells[_OPERATIONS], began, ended)
+            self.note(FLUSH_TAG, began, ended - began)
         else:
-            self._totals[_FLUSH_NS] += ended - began
+            self._totals[Latency.FLUSH_NS] += ended - began
             if ended - began >= NOTED_NS:
-                next(self._flushed)(cells[_OPERATIONS], began, ended)
-        cells[_OPERATIONS] = 0
+                self.note(FLUSH_TAG, began, ended - began)
+        cells[Cell.OPERATIONS] = 0
         if ended >= self._publish_at_ns:
             self.publish()
 
@@ -221,11 +222,11 @@ class Observer:
         """Add the durations since the last call to the histograms in shared memory."""
         self._publish_at_ns = monotonic_ns() + PUBLISH_NS
         if self._works:
-            self._add(Latency.WAIT, self._waits)
-            self._add(Latency.WORK, self._works)
+            latency.add(self._shm, self._name, Latency.WAIT, self._waits)
+            latency.add(self._shm, self._name, Latency.WORK, self._works)
             self._waits, self._works = [], []
         if self._flushes:
-            self._add(Latency.FLUSH, self._flushes)
+            latency.add(self._shm, self._name, Latency.FLUSH, self._flushes)
             self._flushes = []
 
     def found(self, correlation: int, items: int) -> None:
@@ -234,9 +235,11 @@ class Observer:
         The record stands in for the applier's Applied message, which may never arrive.
         """
         now, own = monotonic_ns(), self._position
-        next(self._local)(_APPLIED, own, own, correlation, items, 0, 0, now, now)
+        header = event_header(_APPLIED, own, own, correlation=correlation, items=items)
+        self._recorder.add(Kind.LOCAL, header, now, now)
 
     def note(self, tag: int, began: int, work: int) -> None:
         """Record work that no incoming message triggered, such as a sync."""
-        own, operations = self._position, self._cells[_OPERATIONS]
-        next(self._local)(tag, own, own, 0, 0, 0, operations, began, began + work)
+        own = self._position
+        header = event_header(tag, own, own, operations=self._cells[Cell.OPERATIONS])
+        self._recorder.add(Kind.LOCAL, header, began, began + work)

@@ -14,9 +14,8 @@ creates the matching `Writer` subclass. tests/unit/actors/shared/test_rules.py e
 
 from __future__ import annotations
 
-from ctypes import Structure, c_uint64
 from enum import Enum
-from typing import TYPE_CHECKING, ClassVar, Self, overload
+from typing import ClassVar, overload
 
 from trouped.transport.shm.table import Cell, SharedTable
 
@@ -30,13 +29,7 @@ class Ordering(Enum):
     RESTART = "loaded only by the writer's successor, which starts after the writer has exited"
 
 
-class _Cells(Structure):
-    """The slots of an actor's block. ctypes loads and stores them without running Python code."""
-
-    _fields_ = tuple((f"cell{cell}", c_uint64) for cell in range(Cell.METRICS))
-
-
-class Slot(property):
+class Slot:
     """Declares one 64-bit value in shared memory as an attribute of a `SharedState` class.
 
     It also documents who reads the value, and what happens if a reader sees a stale one.
@@ -55,44 +48,32 @@ class Slot(property):
         self.ordering = ordering
         self.if_stale = if_stale
         self.why_shared = why_shared
-        field = getattr(_Cells, f"cell{self.cell}")
-        super().__init__(field.__get__, field.__set__)
 
     def __set_name__(self, state: type[SharedState], name: str) -> None:
         self.owner = state.owner
 
-    if TYPE_CHECKING:
+    @overload
+    def __get__(self, state: None, owner: type) -> Slot: ...
+    @overload
+    def __get__(self, state: SharedState, owner: type) -> int: ...
+    def __get__(self, state: SharedState | None, owner: type) -> Slot | int:
+        return self if state is None else state.cells[self.cell]
 
-        @overload  # type: ignore[override]
-        def __get__(self, state: None, owner: type, /) -> Slot: ...
-        @overload
-        def __get__(self, state: SharedState, owner: type, /) -> int: ...
-        def __get__(self, state: SharedState | None, owner: type, /) -> Slot | int: ...
-        def __set__(self, state: Writer, value: int, /) -> None: ...
+    def __set__(self, state: Writer, value: int) -> None:
+        state.cells[self.cell] = value
 
 
-class SharedState(_Cells):
+class SharedState:
     """A read-only view of the 64-bit values that one actor publishes in shared memory."""
 
     owner: ClassVar[str]
     """The name of the actor that writes these values, or its kind if there are several."""
-
-    def __new__(cls, shm: SharedTable, name: str = "") -> Self:
-        """Lay the view over the actor's block."""
-        return cls.from_buffer(shm.buffer, 8 * shm.block(name or cls.owner))
 
     def __init__(self, shm: SharedTable, name: str = "") -> None:
         """`name` selects the actor if there are several of its kind."""
         first = shm.block(name or self.owner)
         cells = shm.slots[first : first + Cell.METRICS]
         self.cells = cells if isinstance(self, Writer) else cells.toreadonly()
-
-    if not TYPE_CHECKING:  # type checkers would then accept any attribute
-
-        def __setattr__(self, name: str, value: object) -> None:
-            if isinstance(getattr(type(self), name, None), Slot):
-                raise TypeError(f"{type(self).__name__} is read-only; cannot set {name}")
-            super().__setattr__(name, value)
 
     @classmethod
     def slots(cls) -> dict[str, Slot]:
@@ -103,9 +84,6 @@ class SharedState(_Cells):
 
 class Writer(SharedState):
     """Mixin that makes a view of shared memory writable. Only the owning actor may use it."""
-
-    if not TYPE_CHECKING:
-        __setattr__ = object.__setattr__
 
 
 def cell_of(value: Slot | int) -> int:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from itertools import chain
-from operator import attrgetter
 from typing import Final
 
 from trouped.etcdpb.rpc_pb2 import (
@@ -35,8 +34,6 @@ from trouped.kv.lease_ops import TTL_MAX
 
 READS_MUCH: Final = "reads much"
 _FEW_OPS: Final = 8
-_RANGE_END: Final = attrgetter("range_end")
-_KEY: Final = attrgetter("key")
 _SORT_ORDERS: Final = frozenset(RangeRequest.SortOrder.values())
 _SORT_TARGETS: Final = frozenset(RangeRequest.SortTarget.values())
 
@@ -94,9 +91,12 @@ def _check_operations(request: TxnRequest, max_ops: int) -> set[str]:
     used = max(len(compares), len(success), len(failure))
     if used > max_ops:
         raise EtcdError(TOO_MANY_OPS)
-    if not all(map(_KEY, compares)):
-        raise EtcdError(EMPTY_KEY)
-    kinds: set[str] = {READS_MUCH} if any(map(_RANGE_END, compares)) else set()
+    kinds: set[str] = set()
+    for compare in compares:
+        if not compare.key:
+            raise EtcdError(EMPTY_KEY)
+        if compare.range_end:
+            kinds.add(READS_MUCH)
     for operation in chain(success, failure):
         kind = operation.WhichOneof("request")
         if kind == "request_put":

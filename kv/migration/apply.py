@@ -27,13 +27,13 @@ from trouped.kv.replay import (
     decode_lazily,
     replay,
 )
-from trouped.kv.store import NO_ROW
+from trouped.kv.store import NO_ROW, HistoryRow, Row
 
 if TYPE_CHECKING:
     from trouped.kv.auth.management import AuthManager
     from trouped.kv.lease_ops import Leases
-    from trouped.kv.replay import Event, Row
-    from trouped.kv.store import HistoryRow, State, Store
+    from trouped.kv.replay import Event
+    from trouped.kv.store import State, Store
     from trouped.kv.writer import HistoryWriter
 
 
@@ -80,7 +80,7 @@ class Migration:
             case Verb.BEGIN_COPY, _:
                 self._store.clear_keys()
             case Verb.COPY, (rows,):
-                self._copy(rows)
+                self._copy([Row(*row) for row in rows])
             case Verb.END_COPY, (revision, compact_revision, blanks):
                 progress.revision, progress.compact_revision = revision, compact_revision
                 self._store.add_blanks(blanks)
@@ -98,12 +98,12 @@ class Migration:
 
     def _copy(self, rows: Sequence[Row]) -> None:
         """Write rows of a snapshot. Unlike a replay, they have gaps where it was compacted."""
-        latest = self._store.latest({row[1] for row in rows})
+        latest = self._store.latest({row.key for row in rows})
         history: list[HistoryRow] = []
         for row, key, create_revision, version, lease, value in rows:
-            previous = latest.get(key, NO_ROW)[0]
+            previous, _, _, _ = latest.get(key, NO_ROW)
             latest[key] = (row, create_revision, version, lease)
-            history.append((row, key, previous, create_revision, version, lease, value))
+            history.append(HistoryRow(row, key, previous, create_revision, version, lease, value))
         self._writer.write_recorded(history, latest)
 
     def _is_early(self, event: Event) -> bool:

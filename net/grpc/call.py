@@ -437,19 +437,18 @@ def send_pieces(http2: Http2Connection, stream_id: int, message: Payload) -> Non
     The engine copies what it queues. A deque is emptied meanwhile, so that a large message is not
     in memory twice. Raises Http2Error if the stream has ended.
     """
-    send_data = http2.send_data
     if isinstance(message, bytes):
         size = len(message)
         if size <= _JOIN_BYTES_MAX:
-            send_data(stream_id, PREFIX.pack(0, size) + message)
+            http2.send_data(stream_id, PREFIX.pack(0, size) + message)
             return
         message = (message,)
     else:
         size = sum(len(piece) for piece in message)
-    send_data(stream_id, PREFIX.pack(0, size))
+    http2.send_data(stream_id, PREFIX.pack(0, size))
     pieces = message if isinstance(message, deque) else deque(message)
     while pieces:
-        send_data(stream_id, pieces.popleft())
+        http2.send_data(stream_id, pieces.popleft())
 
 
 def status_trailers(code: int, text: str) -> tuple[Header, ...]:

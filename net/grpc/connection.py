@@ -546,15 +546,14 @@ class GrpcConnection:
         checking `writable`, and are not exempt.
         """
         bound = self.limits.connection_queue_bytes
-        queued_body_size = self.http2.queued_body_size
-        if queued_body_size() <= bound // 2:
+        if self.http2.queued_body_size() <= bound // 2:
             return 0  # too little to affect any limit
         most = self.limits.stream_queue_bytes * 3 // 2
         counted = 0
         for stream_id, call in self._paced.items():
             try:
                 if not call.closed:
-                    counted += min(most, queued_body_size(stream_id))
+                    counted += min(most, self.http2.queued_body_size(stream_id))
             except Http2Error:
                 continue
         return min(counted, PACED_QUEUES_MAX * bound)

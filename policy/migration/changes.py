@@ -7,8 +7,8 @@ from typing import Final
 
 from trouped.etcdpb.kv_pb2 import Event as WatchEvent
 from trouped.kv.auth.state import FRESH
-from trouped.kv.replay import Event, EventKind, Row
-from trouped.kv.store import SUB_BITS, row_id
+from trouped.kv.replay import Event, EventKind
+from trouped.kv.store import SUB_BITS, Row, row_id
 
 BATCH_BYTES: Final = 256 << 10
 """The size at which a batch of rows is full. One Raft entry holds one batch."""
@@ -27,9 +27,9 @@ def rows_of(events: Iterable[WatchEvent], after: int) -> Iterator[Row]:
             continue
         row = row + 1 if row >> SUB_BITS == revision else row_id(revision)
         if event.type == WatchEvent.DELETE:
-            yield row, kv.key, 0, 0, 0, b""
+            yield Row(row, kv.key, 0, 0, 0, b"")
         else:
-            yield row, kv.key, kv.create_revision, kv.version, kv.lease, kv.value
+            yield Row(row, kv.key, kv.create_revision, kv.version, kv.lease, kv.value)
 
 
 def batches(rows: Iterable[Row], *, whole_revisions: bool) -> Iterator[list[Row]]:
@@ -37,11 +37,11 @@ def batches(rows: Iterable[Row], *, whole_revisions: bool) -> Iterator[list[Row]
     batch: list[Row] = []
     size = 0
     for row in rows:
-        if size >= BATCH_BYTES and not (whole_revisions and row[0] == batch[-1][0] + 1):
+        if size >= BATCH_BYTES and not (whole_revisions and row.id == batch[-1].id + 1):
             yield batch
             batch, size = [], 0
         batch.append(row)
-        size += len(row[1]) + len(row[5]) + _ROW_BYTES
+        size += len(row.key) + len(row.value) + _ROW_BYTES
     if batch:
         yield batch
 
@@ -52,11 +52,11 @@ def possibly_new_leases(rows: Sequence[Row], first_key: Callable[[int], bytes | 
     A revocation deletes all keys of a lease, so a lease that keeps a key is still the same one.
     `first_key(lease)` returns a key that the lease had before the rows.
     """
-    leases = {lease for _, _, _, _, lease, _ in rows if lease}
+    leases = {row.lease for row in rows if row.lease}
     kept = {key: lease for lease in leases if (key := first_key(lease))}
-    for _, key, _, _, lease, _ in rows:
-        if kept.get(key, lease) != lease:
-            del kept[key]
+    for row in rows:
+        if kept.get(row.key, row.lease) != row.lease:
+            del kept[row.key]
     return leases.difference(kept.values())
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
-from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 from zlib import crc32
@@ -13,8 +12,8 @@ from zlib import crc32
 import msgpack
 
 from trouped.kv.migration.state import MigrationState
-from trouped.kv.replay import Event, Revisions, Row
-from trouped.kv.store import SUB_BITS, row_id
+from trouped.kv.replay import Event, Revisions
+from trouped.kv.store import Row, row_id
 from trouped.storage.archive.journal import has_session_positions, journal_start
 from trouped.storage.archive.segment import SEGMENT_BYTES_MAX, Batch, Header, Position
 from trouped.storage.db.database import open_current
@@ -141,7 +140,7 @@ class View:
         if self.journal_start is None or self.journal_start > start:
             raise GapError("the member has no record of the changes to leases and users")
         rows, obstacle = self._rows(start.revision)
-        revision = rows[-1][0] >> SUB_BITS if rows else start.revision
+        revision = rows[-1].revision if rows else start.revision
         end = (
             self.position if revision == self.position.revision else Position(revision, LAST_INDEX)
         )
@@ -166,11 +165,12 @@ class View:
             f"{_COLUMNS} WHERE id >= ? ORDER BY id", (row_id(after + 1),)
         )
         with closing(cursor):
-            for row in cursor:
-                if row[0] >> SUB_BITS != revision:
+            for columns in cursor:
+                row = Row._make(columns)
+                if row.revision != revision:
                     if size >= SEGMENT_BYTES:
                         return rows, ""
-                    if row[0] != row_id(revision + 1):
+                    if row.id != row_id(revision + 1):
                         break
                     whole, revision = len(rows), revision + 1
                 elif whole and size > 2 * SEGMENT_BYTES:  # a large revision gets its own segment
@@ -178,18 +178,17 @@ class View:
                 elif size > REVISION_BYTES_MAX:
                     return [], f"revision {revision} is too large for a segment"
                 rows.append(row)
-                size += len(row[1]) + len(row[5]) + _ROW_BYTES
+                size += len(row.key) + len(row.value) + _ROW_BYTES
         is_complete = revision == self.position.revision
         return rows, "" if is_complete else "the revision was raised without a change"
 
     def _batch(self, rows: list[Row], events: list[Any], start: Position, end: Mark) -> Batch:
         low, high = (
-            bisect_left(rows, row_id(position.revision + 1), key=itemgetter(0))
+            bisect_left(rows, row_id(position.revision + 1), key=lambda row: row.id)
             for position in (start, end.position)
         )
         first, last = (
-            bisect_right(events, position, key=itemgetter(0, 1))
-            for position in (start, end.position)
+            bisect_right(events, position, key=_position_of) for position in (start, end.position)
         )
         own = events[first:last]
         revisions = Revisions(start.revision, rows[low:high], _decoded(own), self.compact_revision)
@@ -198,3 +197,8 @@ class View:
 
 def _decoded(events: Sequence[Any]) -> list[Event]:
     return [(revision, *msgpack.unpackb(event)) for revision, _, event in events]
+
+
+def _position_of(event: tuple[int, int, bytes]) -> Position:
+    revision, index, _ = event
+    return Position(revision, index)

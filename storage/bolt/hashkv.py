@@ -56,8 +56,8 @@ def _live_rows(file: BoltFile, revision: int) -> set[int]:
             change = decode_change(entry)
             if change is None:  # etcd treats a blank revision as a key with an empty name
                 found[b""] = row
-            elif change[3]:
-                found[change[1]] = row
+            elif change.version:
+                found[change.key] = row
             else:
-                found.pop(change[1], None)
+                found.pop(change.key, None)
     return set(found.values())

@@ -15,7 +15,16 @@ import msgpack
 
 from trouped.etcdpb.auth_pb2 import Role, User
 from trouped.kv.auth.state import ROLE_ROW, USER_ROW
-from trouped.kv.store import NO_ROW, REVISION_MAX, SUB_BITS, HistoryRow, Latest, Progress, row_id
+from trouped.kv.store import (
+    NO_ROW,
+    REVISION_MAX,
+    SUB_BITS,
+    HistoryRow,
+    Latest,
+    Progress,
+    Row,
+    row_id,
+)
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import (
@@ -27,7 +36,6 @@ from trouped.storage.bolt.records import (
     COUNTER_MAX,
     KEY,
     META,
-    Change,
     Entry,
     compact_revision,
     decode_alarms,
@@ -62,7 +70,7 @@ def sample_lengths(file: BoltFile) -> list[Lengths]:
     Each row counts as its key's newest, because finding out would take a pass over the file.
     """
     changes = map(decode_change, file.sample(KEY, _SAMPLE_LEAVES))
-    return [(len(change[1]), len(change[5]), True) for change in changes if change is not None]
+    return [(len(change.key), len(change.value), True) for change in changes if change is not None]
 
 
 def load(
@@ -144,7 +152,7 @@ def _batches(file: BoltFile) -> Iterator[list[Entry]]:
         yield batch
 
 
-def _decode(batch: list[Entry], previous: bytes, blanks: list[int]) -> list[Change]:
+def _decode(batch: list[Entry], previous: bytes, blanks: list[int]) -> list[Row]:
     """Decode the entries that follow the entry with the key `previous`; collect the blanks."""
     changes = []
     last = row_id(*decode_revision(previous)) if previous else -1
@@ -155,19 +163,19 @@ def _decode(batch: list[Entry], previous: bytes, blanks: list[int]) -> list[Chan
             row = row_id(blanks[-1])
         else:
             changes.append(change)
-            row = change[0]
+            row = change.id
         if row <= last:  # bbolt keys are unique, but two may differ only in the tombstone mark
             raise BoltError(f"snapshot file corrupted: revision {row >> SUB_BITS} is there twice")
         last = row
     return changes
 
 
-def _write(store: SqliteStore, changes: list[Change]) -> None:
-    known = store.latest({change[1] for change in changes}) if changes else {}
+def _write(store: SqliteStore, changes: list[Row]) -> None:
+    known = store.latest({change.key for change in changes}) if changes else {}
     history: list[HistoryRow] = []
     latest: dict[bytes, Latest] = {}
     for row, key, create_revision, version, lease, value in changes:
-        previous = known.get(key, NO_ROW)[0]
+        previous, _, _, _ = known.get(key, NO_ROW)
         latest[key] = known[key] = (row, create_revision, version, lease)
-        history.append((row, key, previous, create_revision, version, lease, value))
+        history.append(HistoryRow(row, key, previous, create_revision, version, lease, value))
     store.write(history, latest)

@@ -19,7 +19,7 @@ from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.etcdpb.lease_pb2 import Lease as LeaseRecord
 from trouped.etcdpb.rpc_pb2 import AlarmMember, AlarmType
 from trouped.kv.lease_ops import TTL_MAX
-from trouped.kv.store import REVISION_MAX, SUB_BITS, SUB_MAX, Lease, row_id
+from trouped.kv.store import REVISION_MAX, SUB_BITS, SUB_MAX, Lease, Row, row_id
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 
@@ -41,25 +41,22 @@ COUNTER_MAX: Final = 1 << 61
 
 M = TypeVar("M", bound=Message)
 Entry: TypeAlias = tuple[bytes, bytes]
-Change: TypeAlias = tuple[int, bytes, int, int, int, bytes]
-"""Row id, key, create revision, version (0: deleted), lease, value."""
 
 _REVISION: Final = Struct(">QcQ")
-_REVISION_OF = _REVISION.pack
 _LEASE_ID: Final = Struct(">q")
 _TOMBSTONE: Final = b"t"
 
 
 def revision_key(revision: int, sub: int = 0) -> bytes:
     """Encode a revision as a key of etcd's `key` bucket."""
-    return _REVISION_OF(revision, b"_", sub)
+    return _REVISION.pack(revision, b"_", sub)
 
 
-def encode_change(change: Change) -> Entry:
+def encode_change(change: Row) -> Entry:
     """Encode a history row as an entry of etcd's `key` bucket."""
     row, key, create_revision, version, lease, value = change
     revision = row >> SUB_BITS
-    revision_bytes = _REVISION_OF(revision, b"_", row & SUB_MAX)
+    revision_bytes = _REVISION.pack(revision, b"_", row & SUB_MAX)
     if not version:
         return revision_bytes + _TOMBSTONE, KeyValue(key=key).SerializeToString()
     return revision_bytes, KeyValue(
@@ -85,7 +82,7 @@ def decode_revision(revision_bytes: bytes) -> tuple[int, int]:
     return revision, sub
 
 
-def decode_change(entry: Entry) -> Change | None:
+def decode_change(entry: Entry) -> Row | None:
     """Decode an entry of etcd's `key` bucket into a change of one key. Raises BoltError.
 
     Returns None for an entry with an empty value, which marks a revision that changes no key.
@@ -98,12 +95,12 @@ def decode_change(entry: Entry) -> Change | None:
         return None
     found = _parse(KeyValue, value)
     if found.key and revision_bytes[_REVISION.size :] == _TOMBSTONE:
-        return row, found.key, 0, 0, 0, b""
+        return Row(row, found.key, 0, 0, 0, b"")
     if not found.key or found.version < 1:
         raise BoltError(f"snapshot file corrupted: revision {row >> SUB_BITS} changes no key")
     if found.version > COUNTER_MAX:
         raise BoltError(f"snapshot file corrupted: version {found.version} is out of range")
-    return row, found.key, found.create_revision, found.version, found.lease, found.value
+    return Row(row, found.key, found.create_revision, found.version, found.lease, found.value)
 
 
 def encode_lease(lease: Lease) -> Entry:

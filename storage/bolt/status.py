@@ -42,8 +42,10 @@ def status_of(file: BoltFile) -> Status:
                 change = decode_change(row)
                 if change is None:  # etcd treats a blank revision as a key with an empty name
                     living.add(b"")
+                elif change.version:
+                    living.add(change.key)
                 else:
-                    (living.add if change[3] else living.discard)(change[1])
+                    living.discard(change.key)
             revision = decode_revision(rows[-1][0])[0] if rows else 0
     if KEY not in file.buckets:
         raise BoltError("not a snapshot of etcd: it has no bucket 'key'")

@@ -16,7 +16,6 @@ ROWS: Final = (32, 8, 7, 6, 5, 4, 3, 2, 1)
 
 There are only a few sizes, because each size needs its own prepared and cached statement.
 """
-_flatten: Final = chain.from_iterable
 
 
 class BulkInsert:
@@ -39,10 +38,10 @@ class BulkInsert:
         After an error some rows may have been inserted, so the caller must roll back.
         """
         if statement := self._statements.get(len(rows)):
-            execute(statement, [*_flatten(rows)])
+            execute(statement, list(chain.from_iterable(rows)))
             return
         start = 0
         for count, statement in self._statements.items():
             while start + count <= len(rows):
-                execute(statement, [*_flatten(rows[start : start + count])])
+                execute(statement, list(chain.from_iterable(rows[start : start + count])))
                 start += count

@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from operator import add, attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -53,9 +52,6 @@ _NAMED_ROWS: Final = "SELECT name, value FROM meta WHERE name >= ? AND name < ? 
 _PROGRESS: Final = (
     "UPDATE progress SET applied_index = ?, applied_term = ?, revision = ?, "
     "compact_revision = ?, hash = ? WHERE one = 1"
-)
-_PROGRESS_ROW: Final = attrgetter(
-    "applied_index", "applied_term", "revision", "compact_revision", "hash"
 )
 
 
@@ -237,7 +233,14 @@ class SqliteStore(SessionTable):
 
     def save_progress(self, progress: Progress) -> None:
         """Implement `Store.save_progress`."""
-        self.execute(_PROGRESS, _PROGRESS_ROW(progress))
+        row = (
+            progress.applied_index,
+            progress.applied_term,
+            progress.revision,
+            progress.compact_revision,
+            progress.hash,
+        )
+        self.execute(_PROGRESS, row)
 
     def write(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
         """Append rows to the history table, and point the key table at each key's newest row.
@@ -245,8 +248,7 @@ class SqliteStore(SessionTable):
         The key table is updated first, and in key order, for cache locality: the caller has just
         looked up these keys with `Store.latest`, so their B-tree pages are still cached.
         """
-        key_rows = map(add, zip(latest), latest.values())  # (key, *latest[key]) for each key
-        _UPSERT_KEY.run(self.execute, sorted(key_rows))
+        _UPSERT_KEY.run(self.execute, [(key, *latest[key]) for key in sorted(latest)])
         _INSERT_HISTORY.run(self.execute, history)
 
     def discard_after(self, revision: int) -> None:

@@ -85,12 +85,13 @@ class EventReader(ReopeningReader):
             size = rest = 0
             end = row_id((revision if to is None else min(to, revision)) + 1)
             cursor = execute(_ROWS, (first_row, end, rows_max + 1))
-            for row in cursor:
+            for columns in cursor:
+                row = HistoryRow._make(columns)
                 if rows and (size > bytes_max or len(rows) == rows_max):
-                    rest = row[0]
+                    rest = row.id
                     break
                 rows.append(row)
-                size += len(row[1]) + len(row[6])
+                size += len(row.key) + len(row.value)
             cursor.close()
         finally:
             execute("COMMIT")
@@ -98,4 +99,6 @@ class EventReader(ReopeningReader):
 
     def rows_by_id(self, ids: Collection[int]) -> dict[int, HistoryRow]:
         """Return history rows by id, omitting those that were pruned."""
-        return {row[0]: row for row in self._queries.execute(_SOME, (row_array(ids),)).fetchall()}
+        found = self._queries.execute(_SOME, (row_array(ids),)).fetchall()
+        rows = [HistoryRow._make(columns) for columns in found]
+        return {row.id: row for row in rows}

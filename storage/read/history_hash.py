@@ -10,13 +10,13 @@ computation restarts.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
-from typing import Any, Final
+from typing import Final
 
 import google_crc32c
 import msgpack
 
-from trouped.kv.store import SUB_BITS, row_id
-from trouped.storage.bolt.records import KEY, Change, encode_change, revision_key
+from trouped.kv.store import Row, row_id
+from trouped.storage.bolt.records import KEY, encode_change, revision_key
 from trouped.storage.db.row_search import RowSearch
 from trouped.storage.db.schema import BLANKS
 from trouped.storage.db.zero_tails import VALUE
@@ -62,23 +62,23 @@ class HistoryHash(SlicedHash):
         last_row = 0
         while rows := self._rows(last_row):
             pieces: list[bytes] = []
-            for *change, newest in rows:
-                row, key, _, version, *_ = change
-                while blanks and row_id(blanks[0]) < row:
+            for row, newest in rows:
+                key = row.key
+                while blanks and row_id(blanks[0]) < row.id:
                     pieces += _blank(blanks.pop(0), last_blank, compact)
-                if row >> SUB_BITS <= compact and version and newest >= bound:
+                if row.revision <= compact and row.version and newest >= bound:
                     if key not in kept:
                         if len(kept) == KEYS_KEPT:
                             kept.clear()
                         kept[key] = yield from self._row_at(kept_at, key, newest, compact)
                     newest = kept[key]
-                if row >> SUB_BITS > compact or (version and newest == row):
-                    pieces += encode_change(_change(change))
+                if row.revision > compact or (row.version and newest == row.id):
+                    pieces += encode_change(row)
                 yield
                 if compact != self.compact_revision:
                     return
             crc = google_crc32c.extend(crc, b"".join(pieces))
-            last_row = rows[-1][0]
+            last_row = row.id
         for blank in blanks:
             crc = google_crc32c.extend(crc, b"".join(_blank(blank, last_blank, compact)))
         self.hash = crc
@@ -96,14 +96,15 @@ class HistoryHash(SlicedHash):
             yield
         return search.rows[key]
 
-    def _rows(self, last_row: int) -> list[Any]:
-        """Return the next batch of history rows after a row id."""
-        rows: list[Any] = []
+    def _rows(self, last_row: int) -> list[tuple[Row, int]]:
+        """Return the next batch of history rows after a row id, each with its key's newest id."""
+        rows: list[tuple[Row, int]] = []
         size = 0
         cursor = self.queries.execute(_ROWS, (last_row, row_id(self.at + 1)))
-        for row in cursor:
-            rows.append(row)
-            size += len(row[1]) + len(row[5])
+        for *columns, newest in cursor:
+            row = Row._make(columns)
+            rows.append((row, newest))
+            size += len(row.key) + len(row.value)
             if len(rows) == ROWS_MAX or size >= BYTES_MAX:
                 break
         cursor.close()
@@ -121,7 +122,3 @@ def _blank(revision: int, last: int, compact: int) -> list[bytes]:
     etcd treats that kind of revision as a change to a key with an empty name.
     """
     return [revision_key(revision)] if revision > compact or revision == last else []
-
-
-def _change(row: list[object]) -> Change:
-    return tuple(row)  # type: ignore[return-value]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Sequence
 from itertools import islice
-from operator import itemgetter
 from typing import Final
 
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
@@ -83,7 +82,10 @@ class RangePieces:
         runs_bytes = self.held_bytes
         kvs = self._merged(runs)
         if request.keys_only:
-            kvs = ((kv[0], b"", *kv[2:]) for kv in kvs)
+            kvs = (
+                (key, b"", created, modified, version, lease)
+                for key, _, created, modified, version, lease in kvs
+            )
         while self._add(encode_kvs(islice(kvs, MERGE_KEYS), BATCH_BYTES)[0]):
             yield
         self.held_bytes -= runs_bytes
@@ -152,5 +154,4 @@ class RangePieces:
 
 
 def _memory_of(kvs: Sequence[KV]) -> int:
-    keys, values = map(itemgetter(0), kvs), map(itemgetter(1), kvs)
-    return sum(map(len, keys)) + sum(map(len, values)) + PAIR_BYTES * len(kvs)
+    return sum(PAIR_BYTES + len(key) + len(value) for key, value, _, _, _, _ in kvs)

@@ -13,7 +13,6 @@ Short reads use a `View`, which is one read transaction. Rules:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -24,7 +23,7 @@ from trouped.kv.auth.state import TOKEN_ROW, USERS_AND_ROLES
 from trouped.kv.cluster import Member, Past
 from trouped.kv.encoding import encode_kvs
 from trouped.kv.migration.state import MigrationState
-from trouped.kv.range import is_small, range_response
+from trouped.kv.range import has_filters, is_small, range_response
 from trouped.kv.response_size import SizeBudget
 from trouped.kv.store import SUB_BITS, Deferred, Lease, Result, row_id
 from trouped.kv.txn import read_txn
@@ -76,18 +75,18 @@ _PROGRESS: Final = (
     "(SELECT value FROM meta WHERE name = 'auth') FROM progress"
 )
 _SIZES: Final = "SELECT page_count, freelist_count FROM pragma_page_count, pragma_freelist_count"
-_OPTIONS: Final = attrgetter(
-    "revision",
-    "count_only",
-    "keys_only",
-    "sort_order",
-    "sort_target",
-    "min_mod_revision",
-    "max_mod_revision",
-    "min_create_revision",
-    "max_create_revision",
-)
-"""The fields that make a Range more than a read of the newest pairs in key order."""
+
+
+def _has_options(request: RangeRequest) -> bool:
+    """Return whether a Range is more than a read of the newest pairs in key order."""
+    return bool(
+        request.revision
+        or request.count_only
+        or request.keys_only
+        or request.sort_order
+        or request.sort_target
+        or has_filters(request)
+    )
 
 
 class View:
@@ -130,7 +129,7 @@ class View:
 
         Meant for requests that pass `is_small`; a larger one blocks until it is done.
         """
-        if request.range_end or any(_OPTIONS(request)):
+        if request.range_end or _has_options(request):
             return range_response(
                 self._queries, request, self.revision, self.compact_revision
             ).SerializeToString()
@@ -156,7 +155,7 @@ class View:
         It takes half the time of a scan. A range this short would not use the piece cache either.
         """
         key, end = request.key, request.range_end
-        if end <= key or 0 < request.limit < KEYS_MIN or any(_OPTIONS(request)):
+        if end <= key or 0 < request.limit < KEYS_MIN or _has_options(request):
             return None
         if self._execute(EDGE, (key, end, KEYS_MIN - 1)).get is not None:
             return None

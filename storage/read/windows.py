@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Any, Final, Protocol, TypeVar
 
 from trouped.kv.range import LIMIT_MAX
-from trouped.kv.store import KV, row_id
+from trouped.kv.store import KV, KV_KEY, KV_VALUE, row_id
 from trouped.storage.db.queries import Queries, bindings, rows_statement, scan_statement
 from trouped.storage.db.row_search import RowSearch, row_array
 
@@ -135,10 +135,10 @@ def list_kvs(kvs: Iterable[KV], bytes_max: int) -> tuple[list[KV], int, bytes, b
     batch: list[KV] = []
     for kv in kvs:
         batch.append(kv)
-        bytes_max -= len(kv[0]) + len(kv[1])
+        bytes_max -= len(kv[KV_KEY]) + len(kv[KV_VALUE])
         if bytes_max < 0:
             break
-    return batch, len(batch), batch[-1][0] if batch else b"", bytes_max < 0
+    return batch, len(batch), batch[-1][KV_KEY] if batch else b"", bytes_max < 0
 
 
 def count_window(source: Source, key: bytes, stop: bytes) -> Generator[None, None, int]:

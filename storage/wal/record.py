@@ -33,7 +33,6 @@ import struct
 import zlib
 from collections.abc import Callable, Sequence
 from enum import IntEnum
-from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -136,8 +135,10 @@ class Batch(NamedTuple):
 
 
 _pack: Final[Callable[[object], bytes]] = msgpack.Packer().pack
-_state_fields: Final = attrgetter("term", "vote", "commit")
-_entry_fields: Final = attrgetter("term", "type", "data")
+
+
+def _state_fields(state: HardState) -> tuple[int, int, int]:
+    return state.term, state.vote, state.commit
 
 
 def encode_batch(entries: Sequence[Entry], hard_state: HardState | None) -> Body:
@@ -149,13 +150,18 @@ def encode_batch(entries: Sequence[Entry], hard_state: HardState | None) -> Body
         return RecordType.BATCH, flags, entry.index, 1, content
     if not entries:
         return RecordType.BATCH, flags, 0, 0, _pack((state, 0, 0, []))
-    terms, types, datas = zip(*map(_entry_fields, entries), strict=True)
-    count = len(datas)
-    if terms[0] == terms[-1]:  # terms never decrease along the Raft log
-        terms = terms[0]
-    if types.count(types[0]) == count:
-        types = types[0]
-    return RecordType.BATCH, flags, entries[0].index, count, _pack((state, terms, types, datas))
+    first, count = entries[0], len(entries)
+    terms = [entry.term for entry in entries]
+    types = [entry.type for entry in entries]
+    content = _pack(
+        (
+            state,
+            first.term if terms.count(first.term) == count else terms,
+            first.type if types.count(first.type) == count else types,
+            [entry.data for entry in entries],
+        )
+    )
+    return RecordType.BATCH, flags, first.index, count, content
 
 
 def decode_batch(first: int, body: memoryview) -> Batch:
@@ -313,40 +319,35 @@ class SegmentReader:
         or corruption. Raises WalCorruptError if a valid record does not name its predecessor's CRC.
         """
         found: list[Record] = []
-        note, new = found.append, tuple.__new__
-        unpack, crc32, header_bytes = HEADER.unpack_from, zlib.crc32, HEADER_BYTES
         size, own_seed = self._files.size(self._descriptor), self._seed
         chunk, base, offset = memoryview(b""), 0, self.offset
         number, before, durable = self.sequence, self.previous, self.durable
         while number != until:
             position = offset - base
-            start = position + header_bytes
+            start = position + HEADER_BYTES
             if start > len(chunk):
                 chunk, base = self._chunk(0, offset), offset
-                position, start = 0, header_bytes
-                if len(chunk) < header_bytes:
+                position, start = 0, HEADER_BYTES
+                if len(chunk) < HEADER_BYTES:
                     break
             crc, magic, seed, previous, length, kind, flags, sequence, first, count, doubted = (
-                unpack(chunk, position)
+                HEADER.unpack_from(chunk, position)
             )
             if magic != MAGIC or seed != own_seed or sequence != number:
                 break
             end = start + length
             if end > len(chunk):
-                if offset + header_bytes + length > size:
+                if offset + HEADER_BYTES + length > size:
                     break
                 chunk, base = self._chunk(end - position, offset), offset
-                position, start = 0, header_bytes
-                end = header_bytes + length
-            if crc32(chunk[position + _COVERED : end]) != crc:
+                position, start = 0, HEADER_BYTES
+                end = HEADER_BYTES + length
+            if zlib.crc32(chunk[position + _COVERED : end]) != crc:
                 break
             if previous != before:
                 raise WalCorruptError(self._path, offset, "broken chain of records")
-            note(
-                new(
-                    Record,
-                    (kind, flags, number, previous, first, count, offset, chunk, start, end),
-                )
+            found.append(
+                Record(kind, flags, number, previous, first, count, offset, chunk, start, end)
             )
             if number - doubted > durable:
                 durable = number - doubted

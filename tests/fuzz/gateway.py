@@ -100,7 +100,8 @@ class Gateway(Backend):
         query = "SELECT id, key, prev, create_revision, version, lease, value FROM history"
         first = row_id(self.revision + 1)
         (applied,) = self.database.entries(encode_batch(0, 0, 0, bytes([op]), [request]))
-        rows = self.database.store.execute(f"{query} WHERE id >= {first} ORDER BY id").fetchall()
+        found = self.database.store.execute(f"{query} WHERE id >= {first} ORDER BY id")
+        rows = [HistoryRow(*columns) for columns in found]
         revision, auth = self.revision, self.database.machine.auth
         for row in rows:
             self._record(row)

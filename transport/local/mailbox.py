@@ -25,9 +25,8 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Callable
-from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import zmq
 from pykka._envelope import Envelope
@@ -71,8 +70,6 @@ class Mailbox:
     ) -> None:
         self._links = links
         self._deliver = deliver
-        self._receive = partial(links.socket.recv, zmq.NOBLOCK)
-        self._events: Callable[[], Any] = partial(links.socket.get, zmq.EVENTS)
         self._frames: deque[bytes] = deque()
         self._local: deque[Envelope[Any]] = deque()
         self._tick_seconds = tick_seconds
@@ -92,12 +89,11 @@ class Mailbox:
 
     def run(self, handle: Callable[[Envelope[Any]], bool], flush: Callable[[], None]) -> None:
         """Run the loop until `handle`, which is given local messages and Ticks, returns False."""
-        poll, callback_of, monotonic = self._epoll.poll, self.callbacks.get, time.monotonic
-        while monotonic() < self._due or self._run_due(handle):
+        while time.monotonic() < self._due or self._run_due(handle):
             flush()
-            pause = self._due - monotonic()
-            for descriptor, _ in poll(pause if pause > 0.0 else 0.0):
-                callback_of(descriptor, _unwatched)()
+            pause = self._due - time.monotonic()
+            for descriptor, _ in self._epoll.poll(pause if pause > 0.0 else 0.0):
+                self.callbacks.get(descriptor, _unwatched)()
 
     def watch(
         self,
@@ -163,12 +159,14 @@ class Mailbox:
         """Deliver the frames that are waiting. All are read first, so that `peek` can show them."""
         frames = self._frames
         try:
-            frames.append(self._receive())
-            while self._events() & _READABLE:  # much cheaper than catching zmq.Again
+            frames.append(self._links.socket.recv(zmq.NOBLOCK))
+            while (
+                cast(int, self._links.socket.get(zmq.EVENTS)) & _READABLE
+            ):  # much cheaper than catching zmq.Again
                 if len(frames) == BATCH_MAX:
                     self._continue_later(self._socket)
                     break
-                frames.append(self._receive())
+                frames.append(self._links.socket.recv(zmq.NOBLOCK))
         except zmq.Again:
             pass  # the descriptor also signals events other than a frame, such as a new connection
         while frames:

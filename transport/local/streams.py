@@ -54,12 +54,6 @@ _ROUTING: Final = Struct("<BB9xI6xQQQ")
 assert _ROUTING.size == _HEADER.size
 _FIELDS: Final = slice(_HEADER.size, None)
 _DATAGRAM: Final = 0
-# Plain integers for the hot path, where an enum lookup would cost more than the update itself.
-_SENT: Final = int(Edge.SENT)
-_SENT_BYTES: Final = int(Edge.SENT_BYTES)
-_SENT_ITEMS: Final = int(Edge.SENT_ITEMS)
-_HANDLED: Final = int(Edge.HANDLED)
-_HANDLED_ITEMS: Final = int(Edge.HANDLED_ITEMS)
 HELLO_SECONDS_MIN: Final = 0.004
 HELLO_SECONDS_MAX: Final = 0.2
 HELLO_NEW_STREAM_AFTER: Final = 8
@@ -167,13 +161,11 @@ class Links:
         self.needs_tick: Callable[[float], None] = lambda when: None
         """Called with a time at which `tick` must run, whenever `next_hello` may have changed."""
         self.faults: EdgeFaults | None = None
-        self._sent = self.recorder.messages(Kind.OUT)
-        self._dropped = self.recorder.messages(Kind.DROPPED)
         self._shm = shm
         self._name = name
         self._incarnation = incarnation
         self._run_dir = run_dir
-        self._pack = Packer().pack
+        self._packer = Packer()
         self._classes = codec.classes
         self._encodings = {
             cls: (tag, codec.getters[cls], (correlations or {}).get(cls, lambda _: 0))
@@ -241,7 +233,7 @@ class Links:
             counters[Edge.DROPPED] += 1
             return False
         tag, fields, correlation = self._encodings[type(body)]
-        data = self._pack(fields(body))
+        data = self._packer.pack(fields(body))
         size = len(data)
         now = time.monotonic_ns()
         sequence = out.sequence
@@ -266,12 +258,12 @@ class Links:
         except zmq.Again:
             out.dropped += 1
             counters[Edge.DROPPED] += 1
-            next(self._dropped)(header, now, 0)
+            self.recorder.add(Kind.DROPPED, header, now)
             return False
-        next(self._sent)(header, now, 0)
-        counters[_SENT] = sent
-        counters[_SENT_BYTES] += size
-        counters[_SENT_ITEMS] += items
+        self.recorder.add(Kind.OUT, header, now)
+        counters[Edge.SENT] = sent
+        counters[Edge.SENT_BYTES] += size
+        counters[Edge.SENT_ITEMS] += items
         if self.on_sent is not None:
             self.on_sent(receiver, body, items, now, sequence, size)
         return True
@@ -307,15 +299,15 @@ class Links:
         if stream != state.stream:
             return None
         counters = state.counters
-        if sequence != counters[_HANDLED]:
+        if sequence != counters[Edge.HANDLED]:
             counters[Edge.GAPS] += 1
             self._open_incoming(self._shm.names[sender])
             return None
         if not sequence:  # the Welcome
             state.answered = True
             state.incarnation = body.incarnation
-        counters[_HANDLED] = sequence + 1
-        counters[_HANDLED_ITEMS] += items
+        counters[Edge.HANDLED] = sequence + 1
+        counters[Edge.HANDLED_ITEMS] += items
         return body, tag, sent_ns
 
     def inspect(self, frame: bytes) -> tuple[str, Any, int, int, int, int]:
@@ -369,7 +361,7 @@ class Links:
         tag, fields, _ = self._encodings[Hello]
         header = _ROUTING.pack(tag, self._position, 0, time.monotonic_ns(), 0, _DATAGRAM)
         try:
-            out.transmit(header + self._pack(fields(hello)))
+            out.transmit(header + self._packer.pack(fields(hello)))
         except zmq.Again:
             out.counters[Edge.DROPPED] += 1
 

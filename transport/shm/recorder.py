@@ -4,10 +4,10 @@ Records are binary, have a fixed size and contain no payload. Only the actor's o
 them. Any process may read them while the actor is busy, stuck or dead, even after SIGKILL.
 
 A record is a message's header, copied as it travels between the actors, and the times at which the
-work on the message began and ended. Writing one takes a single call into C. Durations and all else
-that can be derived are computed when the records are read.
+work on the message began and ended. Durations and all else that can be derived are computed
+when the records are read.
 
-A received message is recorded when its handler starts, and again, in the same place, when the
+A received message is recorded when its handler starts, and the record is finished when the
 handler returns. An unfinished record therefore shows what a dead actor was handling. The actor's
 own Flush (end of batch) and Tick (timer) messages are recorded only after they have been handled,
 and only if they were slow or ended a batch that had messages.
@@ -18,10 +18,7 @@ not among the latest 256 (RECORDS). A torn record is still possible, but harmles
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
 from enum import IntEnum
-from functools import partial
-from itertools import count, cycle, repeat
 from struct import Struct
 from typing import Final
 
@@ -32,15 +29,14 @@ HEADER: Final = Struct("<BBBQIIHQQ")
 """A message's tag, sender, receiver, correlation, items, size, operations, send time, sequence."""
 _RECORD: Final = Struct("<QHB BBBQIIHQQ QQ")
 """A record's number, incarnation and kind; a header; and the times of the beginning and the end."""
+_NUMBER, _KIND, _BEGAN, _ENDED = 0, 2, -2, -1
+"""Positions in an unpacked _RECORD. Readers discard most records, before they build a Record."""
 _OF_MESSAGE: Final = Struct(f"<QHB {HEADER.size}s QQ")
 """A record whose header is already packed."""
-_OF_EVENT: Final = Struct("<QHB BBBQIIH16x QQ")
-"""A record without a send time and a sequence number."""
-assert _RECORD.size == _OF_MESSAGE.size == _OF_EVENT.size == RECORD_BYTES
+assert _RECORD.size == _OF_MESSAGE.size == RECORD_BYTES
 _U16: Final = (1 << 16) - 1
 
-Writers = Iterator[Callable[..., None]]
-"""Each `next` reserves a record and returns a function that writes it, or writes it again."""
+_LAST_FIELD: Final = Struct("<Q")
 
 
 class Kind(IntEnum):
@@ -87,28 +83,37 @@ class Recorder:
     def __init__(self, shm: SharedTable, name: str, incarnation: int) -> None:
         self._buffer = shm.buffer
         self._incarnation = incarnation & _U16
-        newest, first = newest_number(shm, name), 8 * shm.recorder(name)
-        self._numbers = count(newest + 1)
-        self._offsets = cycle(
-            [first + (newest + n) % RECORDS * RECORD_BYTES for n in range(RECORDS)]
+        self._first = 8 * shm.recorder(name)
+        self._newest = newest_number(shm, name)
+
+    def add(self, kind: Kind, header: bytes, began: int, ended: int = 0) -> int:
+        """Write a record, and return its number. `header` may also be the whole frame."""
+        offset = self._first + self._newest % RECORDS * RECORD_BYTES
+        self._newest += 1
+        _OF_MESSAGE.pack_into(
+            self._buffer, offset, self._newest, self._incarnation, kind, header, began, ended
         )
+        return self._newest
 
-    def messages(self, kind: Kind) -> Writers:
-        """Return writers that take (header or frame, began, ended). An end of 0 means none."""
-        return self._writers(_OF_MESSAGE, kind)
+    def finish(self, number: int, ended: int) -> None:
+        """Add the time of its end to a record, unless the record has been overwritten."""
+        if number > self._newest - RECORDS:
+            offset = self._first + (number - 1) % RECORDS * RECORD_BYTES
+            _LAST_FIELD.pack_into(self._buffer, offset + RECORD_BYTES - _LAST_FIELD.size, ended)
 
-    def events(self, kind: Kind, *constants: int) -> Writers:
-        """Return writers for what has no header, because it did not come through a mailbox.
 
-        An event's values are (tag, sender, receiver, correlation, items, size, operations, began,
-        ended). `constants` are the first few of them, and each writer takes the others.
-        """
-        return self._writers(_OF_EVENT, kind, *constants)
-
-    def _writers(self, layout: Struct, kind: Kind, *constants: int) -> Writers:
-        place = repeat(self._buffer), self._offsets, self._numbers
-        values = map(repeat, (self._incarnation, int(kind), *constants))
-        return map(partial, repeat(layout.pack_into), *place, *values)
+def event_header(
+    tag: int,
+    sender: int,
+    receiver: int,
+    *,
+    correlation: int = 0,
+    items: int = 0,
+    size: int = 0,
+    operations: int = 0,
+) -> bytes:
+    """Return a header for what has none, because it did not come through a mailbox."""
+    return HEADER.pack(tag, sender, receiver, correlation, items, size, operations, 0, 0)
 
 
 def records(shm: SharedTable, name: str, since_ns: int = 0) -> list[Record]:
@@ -117,12 +122,16 @@ def records(shm: SharedTable, name: str, since_ns: int = 0) -> list[Record]:
     Records of work that had ended before `since_ns` are omitted.
     """
     stored = _stored(shm, name, newest_number(shm, name) - RECORDS)
-    return [Record(*_fields(one)) for one in stored if one[-2] >= since_ns or one[-1] >= since_ns]
+    return [
+        Record(*_fields(one))
+        for one in stored
+        if one[_BEGAN] >= since_ns or one[_ENDED] >= since_ns
+    ]
 
 
 def fields_since(shm: SharedTable, name: str, number: int) -> list[tuple[int, ...]]:
     """Return the fields of the records after `number`, oldest first; at most RECORDS."""
-    return [*map(_fields, _stored(shm, name, number))]
+    return [_fields(one) for one in _stored(shm, name, number)]
 
 
 def newest_number(shm: SharedTable, name: str) -> int:
@@ -135,7 +144,7 @@ def oldest_ns(shm: SharedTable, name: str) -> int:
     """Return the time of an actor's oldest record, or 0 if none has been overwritten yet."""
     newest = newest_number(shm, name)
     offset = 8 * shm.recorder(name) + newest % RECORDS * RECORD_BYTES
-    return int(_RECORD.unpack_from(shm.buffer, offset)[-2]) if newest > RECORDS else 0
+    return int(_RECORD.unpack_from(shm.buffer, offset)[_BEGAN]) if newest > RECORDS else 0
 
 
 def _stored(shm: SharedTable, name: str, after: int) -> list[tuple[int, ...]]:
@@ -146,7 +155,11 @@ def _stored(shm: SharedTable, name: str, after: int) -> list[tuple[int, ...]]:
     first = 8 * shm.recorder(name)
     raw = bytes(shm.buffer[first : first + RECORDS * RECORD_BYTES])
     return sorted(
-        [one for one in _RECORD.iter_unpack(raw) if one[0] > after and one[2] and one[-2]]
+        [
+            one
+            for one in _RECORD.iter_unpack(raw)
+            if one[_NUMBER] > after and one[_KIND] and one[_BEGAN]
+        ]
     )
 
 

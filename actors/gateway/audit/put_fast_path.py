@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from json.encoder import encode_basestring_ascii as quoted
-from typing import Any, Final
+from typing import Any
 
 from trouped.actors.gateway.audit.lines import KEY_BYTES_MAX, TEXT_CHARACTERS_MAX
 from trouped.actors.gateway.audit.log import AuditLog
 from trouped.etcdpb.rpc_pb2 import PutRequest, PutResponse, ResponseHeader
 from trouped.net.grpc.call import Call, Payload
-
-_parse_request: Final = PutRequest.FromString
 
 
 class PutFastPath:
@@ -40,7 +38,7 @@ class PutFastPath:
     def replied(self, call: Call, response: Any) -> None:
         """Record a Put that was answered with `response`."""
         is_plain = response[self._low + 1 :] == self._tail or self._learn(response)
-        key = _parse_request(call.request_bytes or b"").key
+        key = PutRequest.FromString(call.request_bytes or b"").key
         if not (is_plain and type(call) is Call and key.isascii() and len(key) <= KEY_BYTES_MAX):
             self._general(call, response)
             return

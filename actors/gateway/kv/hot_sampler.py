@@ -15,9 +15,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable
-from itertools import chain, compress, repeat
 from math import log
-from operator import attrgetter, not_
 from typing import Any, Final, Protocol
 
 from google.protobuf.message import DecodeError
@@ -37,7 +35,6 @@ PENDING_BYTES_MAX: Final = 32 << 10
 """Bounds the memory that a method's uncounted samples hold, and the time to count them at once."""
 CALL_BYTES: Final = 256
 """About the memory of a sample's call."""
-_KEY: Final = attrgetter("key")
 _Calls = tuple[list[Call], int, bool]
 """Sampled calls, the number of calls that each stands for, and whether they write."""
 
@@ -147,16 +144,27 @@ class HotSampler:
         rpc, calls = pace.rpc, pace.calls
         requests = _parsed(rpc.signature.request, pace.requests)
         if rpc.keys is Keys.TXN:
-            written, read = zip(*map(txn_keys, requests), strict=True)
-            count = self._add(pace, chain(*written), compress(calls, written), writes=True)
-            count += self._add(
-                pace, chain(*read), compress(calls, map(not_, written)), writes=False
-            )
+            count = self._add_txns(pace, requests)
         else:
-            count = self._add(
-                pace, filter(None, map(_KEY, requests)), calls, writes=bool(rpc.writes)
-            )
+            keys = [key for request in requests if (key := request.key)]
+            count = self._add(pace, keys, calls, writes=bool(rpc.writes))
         pace.counted(max(count, len(calls)))
+
+    def _add_txns(self, pace: _Pace, requests: list[Any]) -> int:
+        """Count the keys of txns, and return their number. A txn that writes no key is a read."""
+        written: list[bytes] = []
+        read: list[bytes] = []
+        writers, readers = [], []
+        for call, request in zip(pace.calls, requests, strict=True):
+            keys_written, keys_read = txn_keys(request)
+            written += keys_written
+            read += keys_read
+            if keys_written:
+                writers.append(call)
+            else:
+                readers.append(call)
+        count = self._add(pace, written, writers, writes=True)
+        return count + self._add(pace, read, readers, writes=False)
 
     def _add(
         self, pace: _Pace, keys: Iterable[bytes], calls: Iterable[Call], *, writes: bool
@@ -195,9 +203,9 @@ class HotSampler:
             self._adapted_at = now
 
     def _count_clients(self, calls: list[Call], weight: int, *, writes: bool) -> None:
-        users = map(self._user, calls) if self._guard.on else repeat("")
-        peers = map(attrgetter("peer"), calls)
-        for (user, peer), count in Counter(zip(users, peers, strict=False)).items():
+        has_users = self._guard.on
+        clients = Counter((self._user(call) if has_users else "", call.peer) for call in calls)
+        for (user, peer), count in clients.items():
             host, _, port = peer.rpartition(":")
             client = user, host if port.isdigit() else peer
             self._counts.add_request(client, weight, count, writes=writes)
@@ -218,7 +226,7 @@ class HotSampler:
 def _parsed(message_type: Any, requests: list[bytes]) -> list[Any]:
     """Parse requests. A malformed one becomes an empty message; its handler tells the client."""
     try:
-        return list(map(message_type.FromString, requests))
+        return [message_type.FromString(request) for request in requests]
     except DecodeError:
         if len(requests) == 1:
             return [message_type()]

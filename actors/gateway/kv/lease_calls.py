@@ -143,9 +143,8 @@ class LeaseCalls:
     def answered(self, ids: list[int], seconds: list[int]) -> None:
         """Deliver the lessor's responses. Duplicates are ignored."""
         settled: dict[LeaseAnswer[Any], None] = {}
-        pop = self._in_flight.pop
         for number, left in zip(ids, seconds, strict=True):
-            request = pop(number, None)
+            request = self._in_flight.pop(number, None)
             if request is None:
                 continue
             if left >= 0:

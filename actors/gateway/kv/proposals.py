@@ -230,10 +230,14 @@ class Proposals:
         return taken
 
     def _propose_batch(self, taken: list[_Queued], now: float) -> None:
-        wanted = [each for each in taken if not each[2].closed]
-        if not wanted:
+        opcodes, requests, answers = [], [], []
+        for op, request, answer, _ in taken:
+            if not answer.closed:
+                opcodes.append(op)
+                requests.append(request)
+                answers.append(answer)
+        if not answers:
             return
-        opcodes, requests, answers, _ = zip(*wanted)  # noqa: B905
         ops, first_id, count = bytes(opcodes), self._next_id, len(answers)
         mark = self._mark_sent = self.mark
         payload = encode_batch(self.session, mark, first_id, ops, requests, self._callers(answers))
@@ -313,10 +317,12 @@ class Proposals:
                     needs_requests = True
             elif result is None:
                 answer.fail(ANSWERED_ALREADY)
-            elif type(result[1]) is int:
-                needs_requests = True
             else:
-                self._deliver(answer, result[0], result[1])
+                revision, body = result
+                if type(body) is int:  # a Deferred
+                    needs_requests = True
+                else:
+                    self._deliver(answer, revision, body)
         if needs_requests:
             self._pass_on_requests(batch, results)
 
@@ -330,8 +336,10 @@ class Proposals:
                 continue
             if result == _AUTH_CHANGED and self._retry_after_auth_change is not None:
                 self._retry_after_auth_change(op, request, answer)
-            elif isinstance(result, list | tuple) and type(result[1]) is int:
-                self.deliver_deferred(op, request, answer, (result[0], result[1]))
+            elif isinstance(result, list | tuple):
+                after, before = result
+                if type(before) is int:
+                    self.deliver_deferred(op, request, answer, (after, before))
 
     def unanswered(self) -> Iterator[tuple[int, int]]:
         """Yield (first id, count) for every batch in flight."""
@@ -371,9 +379,12 @@ class Proposals:
 
     def _expire_queued(self, start: int, end: int, now: float) -> None:
         """Fail the requests that have timed out in a slice of the queue that is ordered by age."""
-        young = bisect_right(
-            self._queue, now, start, end, key=lambda each: each[3].at + self._timeout
-        )
+
+        def deadline(queued: _Queued) -> float:
+            _, _, _, arrival = queued
+            return arrival.at + self._timeout
+
+        young = bisect_right(self._queue, now, start, end, key=deadline)
         for _, _, answer, arrival in self._take(start, young):
             self._time_out((answer,), arrival.at)
 

@@ -123,13 +123,13 @@ class HistoryScan:
         rest, self._rest = self._rest, 0
         revision = rest >> SUB_BITS
         self.end, self.complete = revision - 1, False
-        is_done = rows[0][0] >> SUB_BITS < revision
+        is_done = rows[0].revision < revision
         if is_done:
             rest = row_id(revision)
         else:
             self._split_revision, self._split_row = revision, rest
         for group in self._touched:
-            while group.events and group.events[-1].row[0] >= rest:
+            while group.events and group.events[-1].row.id >= rest:
                 group.events.pop()
         return is_done
 
@@ -164,7 +164,7 @@ class HistoryScan:
 
     def take(self, rows: list[HistoryRow]) -> bool:
         """Like a first `step`, on `rows`: all rows from the cursor on, none of them compacted."""
-        self.newest = self.end = rows[-1][0] >> SUB_BITS
+        self.newest = self.end = rows[-1].revision
         self.complete = True
         self.cursors += self._join(self.end)
         self._collect(rows, 0)
@@ -177,11 +177,11 @@ class HistoryScan:
         to that revision, they are kept instead, and the result is False: the next step reads more
         of it.
         """
-        if rows[0][0] >> SUB_BITS == following:
+        if rows[0].revision == following:
             self._split_revision = following
-            self._split_row = rows[-1][0] + 1
+            self._split_row = rows[-1].id + 1
             return False
-        while rows[-1][0] >> SUB_BITS == following:
+        while rows[-1].revision == following:
             rows.pop()
         self.end = following - 1
         return True
@@ -197,8 +197,8 @@ class HistoryScan:
         wanted: dict[Event, None] = {}  # the events that need their previous pair
         taken = size = last = 0
         for row in rows:
-            key = row[1]
-            revision = row[0] >> SUB_BITS
+            key = row.key
+            revision = row.revision
             if revision != last:
                 if last and not self._split_revision and self._is_enough(taken, size):
                     self.end = revision - 1
@@ -215,7 +215,7 @@ class HistoryScan:
                         taken += 1
                     group.events.append(event)
                     touched[group] = None
-                    size += group.size * (len(key) + len(row[6]))
+                    size += group.size * (len(key) + len(row.value))
                     if group.wants_previous:
                         wanted[event] = None
         if wanted:

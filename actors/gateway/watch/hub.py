@@ -35,7 +35,7 @@ from trouped.actors.gateway.watch.future_watchers import FutureWatchers
 from trouped.actors.gateway.watch.history_scan import SLICE_ROWS, HistoryScan, WatchCursor
 from trouped.actors.gateway.watch.previous_pairs import PreviousPairs
 from trouped.actors.runtime import failpoints
-from trouped.kv.store import SUB_BITS, HistoryRow
+from trouped.kv.store import HistoryRow, row_id
 from trouped.kv.watch import Sink, Watcher
 from trouped.storage.read.events import EventReader
 
@@ -278,9 +278,9 @@ class WatchHub:
         if not self._all:
             return
         announced = self._announced
-        following = (announced[-1][0] >> SUB_BITS) + 1 if announced else self._synced.next
+        following = announced[-1].revision + 1 if announced else self._synced.next
         # After a change to users or roles, only a read of the database can authorize the watchers.
-        if rows and rows[0][0] == following << SUB_BITS and auth == self._auth:
+        if rows and rows[0].id == row_id(following) and auth == self._auth:
             if announced or not self.has_news:
                 announced += rows
             self.has_news = True
@@ -379,7 +379,7 @@ class WatchHub:
             if not synced.index and not self._skip():
                 return True
             scan = HistoryScan(synced, self._waiting.pop_through, self._previous_pairs, live=True)
-        if announced and announced[0][0] == synced.next << SUB_BITS:
+        if announced and announced[0].id == row_id(synced.next):
             self._check_users()
             is_done = scan.take(announced)
             self._newest = max(self._newest, scan.newest)

@@ -50,21 +50,21 @@ class PreviousPairs:
         pairs = self._pairs
         missing: list[Event] = []
         for event in events:
-            row, _, previous, created, version, _, _ = event.row
-            revision = row >> SUB_BITS
+            row = event.row
+            revision, previous = row.revision, row.previous_id
             if revision <= compact_revision:
                 continue
-            if version and created == revision:
+            if row.version and row.create_revision == revision:
                 previous = 0
             if previous >> SUB_BITS == revision:  # the key changed twice in this revision
                 missing.append(event)
             elif previous in pairs:
                 event.previous_pair = pairs.pop(previous)
                 self._bytes -= len(event.previous_pair) + ENTRY_BYTES
-            elif previous and version != 1:  # version 1 follows a tombstone
+            elif previous and row.version != 1:  # version 1 follows a tombstone
                 missing.append(event)
-            if version and row not in pairs:
-                pairs[row] = event.pair
+            if row.version and row.id not in pairs:
+                pairs[row.id] = event.pair
                 self._bytes += len(event.pair) + ENTRY_BYTES
         while self._bytes > BYTES_MAX:
             self._bytes -= len(pairs.popitem(last=False)[1]) + ENTRY_BYTES
@@ -74,7 +74,7 @@ class PreviousPairs:
         size = 0
         for first in range(0, len(events), READ_ROWS):
             if size > READ_BYTES_MAX:
-                return events[first].row[0]
+                return events[first].row.id
             batch = events[first : first + READ_ROWS]
             self._read(batch)
             size += sum([len(event.previous_pair) for event in batch])
@@ -82,11 +82,11 @@ class PreviousPairs:
 
     def _read(self, events: list[Event]) -> None:
         """Read previous pairs from the database. One is absent if it has been compacted since."""
-        found = self._reader.rows_by_id({event.row[2] for event in events})
+        found = self._reader.rows_by_id({event.row.previous_id for event in events})
         for event in events:
-            revision = event.row[0] >> SUB_BITS
-            row = found.get(event.row[2])
-            while row is not None and row[0] >> SUB_BITS == revision:
-                row = self._reader.rows_by_id([row[2]]).get(row[2])
-            if row is not None and row[4]:
+            revision = event.row.revision
+            row = found.get(event.row.previous_id)
+            while row is not None and row.revision == revision:
+                row = self._reader.rows_by_id([row.previous_id]).get(row.previous_id)
+            if row is not None and row.version:
                 event.previous_pair = encode_pair(row)

@@ -9,7 +9,6 @@ so the follower sends a periodic one whose sole purpose is to show that it has s
 from __future__ import annotations
 
 from collections.abc import Iterable
-from operator import attrgetter
 from typing import Final
 
 from trouped.actors.shared.gateway_state import gateway_states
@@ -20,7 +19,6 @@ from trouped.transport.shm.table import SharedTable
 SUBSCRIPTION_SECONDS: Final = 1.0
 """How long after a ReadIndex request the leader keeps a follower up to date."""
 CONTEXT: Final = b"clients"  # marks a ReadIndex that only signals the presence of watchers
-_SUBSCRIBED: Final = attrgetter("subscribed")
 
 
 class ClientActivity:
@@ -49,7 +47,7 @@ class ClientActivity:
 
     def has_subscribers(self) -> bool:
         """Return whether a gateway has clients that need every change without delay."""
-        return any(map(_SUBSCRIBED, self._gateways))
+        return any(gateway.subscribed for gateway in self._gateways)
 
     def signal_due(self, now: float) -> bool:
         """Return whether it is time to tell the leader again that this member has subscribers."""

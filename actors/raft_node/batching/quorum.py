@@ -65,7 +65,7 @@ class FastQuorum:
             for voter, timing in self._timings.items()
         }
         self._ranking = sorted(seconds, key=lambda voter: (seconds[voter], voter))
-        slowest = max(map(seconds.__getitem__, self._ranking[: self._needed]), default=0.0)
+        slowest = max((seconds[peer] for peer in self._ranking[: self._needed]), default=0.0)
         self._fast_enough = {voter for voter in seconds if seconds[voter] <= TOLERANCE * slowest}
 
     def complete(self, contacted: list[int], available: Container[int]) -> None:

@@ -136,8 +136,8 @@ def ended(**changes: Any) -> ExitRecord:
 
 def test_a_report_holds_recorder_mailbox_and_current_message(tmp_path: Path) -> None:
     fake = FakeMember(tmp_path)
-    record = next(Recorder(fake.shm, "applier", 3).messages(Kind.IN))
-    record(HEADER.pack(6, 2, 1, 70, 1, 40, 0, 0, 7), time.monotonic_ns(), 0)
+    header = HEADER.pack(6, 2, 1, 70, 1, 40, 0, 0, 7)
+    Recorder(fake.shm, "applier", 3).add(Kind.IN, header, time.monotonic_ns())
     fake.shm.slots[fake.shm.edge("raft-node", "applier") + 1] = 4
     fake.shm.set("applier", Cell.TAG, 6)
     fake.shm.set("applier", Cell.SINCE_NS, time.monotonic_ns())

@@ -11,7 +11,7 @@ from trouped.actors.gateway.watch.hub import WatchHub
 from trouped.etcdpb.kv_pb2 import Event
 from trouped.etcdpb.rpc_pb2 import WatchResponse
 from trouped.kv.auth.state import FRESH
-from trouped.kv.store import SUB_BITS, HistoryRow, row_id
+from trouped.kv.store import HistoryRow, row_id
 from trouped.kv.watch import Watcher, watched_range
 from trouped.storage.read.events import Slice
 
@@ -43,13 +43,13 @@ class History:
             key = name.encode()
             identity = row_id(self.revision_now, sub)
             before = self._newest.get(key)
-            previous = before[0] if before else 0
-            version = before[4] if before else 0
+            previous = before.id if before else 0
+            version = before.version if before else 0
             if value is None:
-                row = (identity, key, previous, 0, 0, 0, b"")
+                row = HistoryRow(identity, key, previous, 0, 0, 0, b"")
             else:
-                created = before[3] if before and version else self.revision_now
-                row = (identity, key, previous, created, version + 1, 0, value)
+                created = before.create_revision if before and version else self.revision_now
+                row = HistoryRow(identity, key, previous, created, version + 1, 0, value)
             self.rows.append(row)
             self._newest[key] = row
         return self.revision_now
@@ -62,8 +62,10 @@ class History:
             self.rows = [
                 row
                 for row in self.rows
-                if row[0] >= row_id(revision)
-                or not any(o[2] == row[0] and o[0] < row_id(revision + 1) for o in self.rows)
+                if row.id >= row_id(revision)
+                or not any(
+                    o.previous_id == row.id and o.id < row_id(revision + 1) for o in self.rows
+                )
             ]
 
     def revision(self) -> int:
@@ -76,8 +78,8 @@ class History:
     def read(self, first_row: int, to: int | None, rows_max: int, bytes_max: int) -> Slice:
         limit = min(rows_max, self.slice_rows)
         end = row_id((self.revision_now if to is None else to) + 1)
-        found = [row for row in self.rows if first_row <= row[0] < end]
-        rest = found[limit][0] if len(found) > limit else 0
+        found = [row for row in self.rows if first_row <= row.id < end]
+        rest = found[limit].id if len(found) > limit else 0
         self.auth = self.stored_auth
         self.slices += 1
         self.rows_read += len(found[:limit])
@@ -86,7 +88,7 @@ class History:
 
     def rows_by_id(self, ids: Collection[int]) -> dict[int, HistoryRow]:
         self.lookups += 1
-        return {row[0]: row for row in self.rows if row[0] in set(ids)}
+        return {row.id: row for row in self.rows if row.id in set(ids)}
 
     def commit(self, **changes: bytes | None) -> tuple[int, list[HistoryRow], int]:
         """Write one revision, and return what the applier would announce about it."""
@@ -225,4 +227,4 @@ def decoded(events: list[bytes]) -> list[Event]:
 
 def revisions(rows: list[HistoryRow]) -> list[int]:
     """Return the revision of each row."""
-    return [row[0] >> SUB_BITS for row in rows]
+    return [row.revision for row in rows]

@@ -8,7 +8,7 @@ from tests.support.observe.fake_member import FakeMember
 from trouped.actors.messages import Applied, Apply, PeerReceived, Propose, ReadIndex, ReadStates
 from trouped.actors.wire import WIRE
 from trouped.observe.explain import explain
-from trouped.transport.shm.recorder import HEADER, Kind, Recorder
+from trouped.transport.shm.recorder import HEADER, Kind, Recorder, event_header
 from trouped.transport.shm.table import Edge
 
 MS = 1_000_000
@@ -61,7 +61,9 @@ class RecordWriter:
     def local(self, name: str, tag: int, at: float, work: float, operations: int = 0) -> None:
         at_ns, work_ns = self.began + round(at * MS), round(work * MS)
         ended = at_ns + work_ns if work_ns else 0
-        next(self.rings[name].events(Kind.LOCAL))(tag, 1, 1, 0, 0, 0, operations, at_ns, ended)
+        self.rings[name].add(
+            Kind.LOCAL, event_header(tag, 1, 1, operations=operations), at_ns, ended
+        )
 
     def _note(
         self,
@@ -84,7 +86,7 @@ class RecordWriter:
             *route, number, items, 50, operations, began - round(wait * MS), sequence
         )
         ended = began + round(work * MS) if work else 0
-        next(self.rings[name].messages(direction))(header, began, ended)
+        self.rings[name].add(direction, header, began, ended)
 
     def explained(self) -> dict[str, object]:
         found = explain(self.fake.view())["slowest"]

@@ -12,14 +12,14 @@ from trouped.kv.replay import (
     encode_revisions,
     replay,
 )
-from trouped.kv.store import Progress, row_id
+from trouped.kv.store import Progress, Row, row_id
 from trouped.kv.writer import HistoryWriter
 
 ROWS = (
-    (row_id(2), b"a", 2, 1, 7, b"1"),
-    (row_id(2, 1), b"b", 2, 1, 0, b"2"),
-    (row_id(3), b"b", 2, 2, 7, b"3"),
-    (row_id(4), b"a", 0, 0, 0, b""),
+    Row(row_id(2), b"a", 2, 1, 7, b"1"),
+    Row(row_id(2, 1), b"b", 2, 1, 0, b"2"),
+    Row(row_id(3), b"b", 2, 2, 7, b"3"),
+    Row(row_id(4), b"a", 0, 0, 0, b""),
 )
 EVENTS = (
     (1, EventKind.LEASE_GRANTED, 7, 60),
@@ -70,7 +70,7 @@ def test_part_of_a_batch_omits_later_rows_events_and_compactions():
         Revisions(1, ROWS[:2] + ROWS[3:]),
         Revisions(1, ROWS[:1] + ROWS[2:]),
         Revisions(1, ROWS + ROWS[3:]),
-        Revisions(1, [(row_id(2), b"a", 0, 0, 0, b"")]),
+        Revisions(1, [Row(row_id(2), b"a", 0, 0, 0, b"")]),
         Revisions(1, ROWS, [(1, EventKind.AUTH_SAVED, "conf_state", b"")]),
         Revisions(1, ROWS, [(1, EventKind.LEASE_GRANTED, 0, 5)]),
     ],

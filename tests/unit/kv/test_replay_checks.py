@@ -13,11 +13,11 @@ from trouped.kv.replay import (
     decode_revisions,
     replay,
 )
-from trouped.kv.store import REVISION_MAX, Lease, Progress, row_id
+from trouped.kv.store import REVISION_MAX, Lease, Progress, Row, row_id
 from trouped.kv.writer import HistoryWriter
 
 GRANTED, REVOKED, SAVED, DELETED, STATE = EventKind
-FIRST = (row_id(3), b"new", 3, 1, 0, b"v")
+FIRST = Row(row_id(3), b"new", 3, 1, 0, b"v")
 
 
 class Replica(MemoryStore):
@@ -73,7 +73,7 @@ class Replica(MemoryStore):
 def test_a_row_must_follow_from_its_keys_previous_row(change, follows, monkeypatch):
     monkeypatch.setattr("trouped.kv.replay.PAGE_BYTES", 1)
     key, created, version, *_ = change
-    rows = [FIRST, (row_id(3, 1), *change)]
+    rows = [FIRST, Row(row_id(3, 1), *change)]
     reason = (
         f"revision 3 gives a key version {version}, created at revision {created}, but the store "
         f"has version {'1, created at 2' if key == b'old' else '0, created at 0'}"
@@ -88,18 +88,18 @@ def test_revisions_must_be_consecutive_up_to_the_last_one():
     for after in (1, 3):
         assert replica.error(after) == f"the batch follows revision {after}, but the store is at 2"
     assert replica.error(2, [FIRST, FIRST]) == "expected revision 4, but found 3"
-    assert replica.error(2, [(1, b"k", 2, 1, 0, b"")]) == "expected revision 3, but found 0"
+    assert replica.error(2, [Row(1, b"k", 2, 1, 0, b"")]) == "expected revision 3, but found 0"
 
     replica.progress.revision = last - 1
-    assert not replica.error(last - 1, [(row_id(last), b"a", last, 1, 0, b"")])
-    assert replica.error(last, [(row_id(last + 1), b"b", last + 1, 1, 0, b"")])
+    assert not replica.error(last - 1, [Row(row_id(last), b"a", last, 1, 0, b"")])
+    assert replica.error(last, [Row(row_id(last + 1), b"b", last + 1, 1, 0, b"")])
 
 
 @pytest.mark.parametrize(("page_bytes", "writes"), [(199, [1, 2, 2, 2, 1]), (200, [1, 3, 3, 1])])
 def test_rows_are_written_in_pages_that_may_split_a_revision(page_bytes, writes, monkeypatch):
     monkeypatch.setattr("trouped.kv.replay.PAGE_BYTES", page_bytes)
     replica, places = Replica(), [(3, 0), (4, 0), (5, 0), (5, 1), (6, 0), (6, 1), (6, 2)]
-    rows = [(row_id(*place), b"old", 2, n, 0, bytes(33)) for n, place in enumerate(places, 2)]
+    rows = [Row(row_id(*place), b"old", 2, n, 0, bytes(33)) for n, place in enumerate(places, 2)]
 
     replica.replay(2, rows)
 
@@ -144,7 +144,7 @@ def test_the_lessor_learns_of_grants_and_of_the_revocations_of_known_leases():
 
 
 def test_events_are_dated_within_their_batch_and_never_backwards():
-    replica, rows = Replica(), [FIRST, (row_id(4), b"new", 3, 2, 0, b"")]
+    replica, rows = Replica(), [FIRST, Row(row_id(4), b"new", 3, 2, 0, b"")]
 
     replica.replay(2, rows, [(revision, STATE, 0, n) for n, revision in enumerate((0, 3, 2, 9))])
 

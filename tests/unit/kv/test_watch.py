@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from trouped.etcdpb.kv_pb2 import Event as EventMessage
 from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.etcdpb.rpc_pb2 import WatchResponse
-from trouped.kv.store import row_id
+from trouped.kv.store import HistoryRow, row_id
 from trouped.kv.watch import (
     NO_DELETE,
     NO_PUT,
@@ -118,8 +118,8 @@ def test_deeply_nested_ranges_do_not_overflow_the_stack() -> None:
 
 
 def test_a_put_carries_the_pair_and_a_delete_only_key_and_revision() -> None:
-    put = Event((row_id(7, 3), b"k", row_id(5), 4, 2, 99, b"value"))
-    delete = Event((row_id(8), b"k", row_id(7, 3), 0, 0, 0, b""))
+    put = Event(HistoryRow(row_id(7, 3), b"k", row_id(5), 4, 2, 99, b"value"))
+    delete = Event(HistoryRow(row_id(8), b"k", row_id(7, 3), 0, 0, 0, b""))
 
     pair = KeyValue(
         key=b"k", create_revision=4, mod_revision=7, version=2, value=b"value", lease=99
@@ -131,8 +131,8 @@ def test_a_put_carries_the_pair_and_a_delete_only_key_and_revision() -> None:
 
 
 def test_prev_kv_is_sent_only_on_request() -> None:
-    event = Event((row_id(8), b"k", row_id(7), 0, 0, 0, b""))
-    event.previous_pair = encode_pair((row_id(7), b"k", 0, 7, 1, 0, b"x" * 300))
+    event = Event(HistoryRow(row_id(8), b"k", row_id(7), 0, 0, 0, b""))
+    event.previous_pair = encode_pair(HistoryRow(row_id(7), b"k", 0, 7, 1, 0, b"x" * 300))
 
     before = KeyValue(key=b"k", create_revision=7, mod_revision=7, version=1, value=b"x" * 300)
     assert message(event.encoded(PREV_KV)).prev_kv == before
@@ -141,8 +141,8 @@ def test_prev_kv_is_sent_only_on_request() -> None:
 
 def test_filters_leave_out_what_they_name() -> None:
     events = [
-        Event((row_id(7), b"k", 0, 7, 1, 0, b"v")),
-        Event((row_id(8), b"k", row_id(7), 0, 0, 0, b"")),
+        Event(HistoryRow(row_id(7), b"k", 0, 7, 1, 0, b"v")),
+        Event(HistoryRow(row_id(8), b"k", row_id(7), 0, 0, 0, b"")),
     ]
 
     def types(options: int) -> list[int]:

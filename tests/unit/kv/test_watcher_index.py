@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from trouped.kv import watch
+from trouped.kv.store import HistoryRow
 from trouped.kv.watch import NO_PUT, PREV_KV, Watcher, WatcherIndex, fragments
 
 KEYS = [bytes([number]) for number in range(1, 61)]
@@ -81,7 +82,7 @@ def test_only_short_results_are_cached(count, is_cached):
 
 @pytest.mark.parametrize(("end", "count"), [(b"a\0", 1), (b"b", 2), (None, 2)])
 def test_rows_are_filtered_in_advance_only_if_no_range_is_watched(end, count):
-    index, rows = WatcherIndex(), [(1, key, 0, 2, 1, 0, b"") for key in (b"a", b"x")]
+    index, rows = WatcherIndex(), [HistoryRow(1, key, 0, 2, 1, 0, b"") for key in (b"a", b"x")]
     index.add(Watcher(None, 0, (b"a", end)))
 
     assert index.candidates(rows) == rows[:count]

@@ -14,7 +14,7 @@ from trouped.actors.messages import Applied, Apply, PeerReceived, Propose, ReadI
 from trouped.actors.runtime.instrumentation import SYNC_TAG
 from trouped.kv.operations import Operation
 from trouped.observe.explain import explain
-from trouped.transport.shm.recorder import Kind
+from trouped.transport.shm.recorder import Kind, event_header
 from trouped.transport.shm.table import Cell, Edge
 
 
@@ -259,8 +259,8 @@ def found(trace: RecordWriter, at: float, number: int) -> None:
     """Record that the gateway read a result from the database."""
     own = trace.fake.shm.position("gateway-0")
     at_ns = trace.began + round(at * MS)
-    record = next(trace.rings["gateway-0"].events(Kind.LOCAL))
-    record(TAGS[Applied], own, own, number, 1, 0, 0, at_ns, at_ns)
+    header = event_header(TAGS[Applied], own, own, correlation=number, items=1)
+    trace.rings["gateway-0"].add(Kind.LOCAL, header, at_ns, at_ns)
 
 
 def test_an_answer_that_was_found_in_the_database_ends_a_request(trace: RecordWriter) -> None:

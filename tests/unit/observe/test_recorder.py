@@ -36,7 +36,7 @@ def pair(fake: FakeMember) -> tuple[FakeActor, FakeActor]:
 
 
 def note(ring: Recorder, sequence: int = 0) -> None:
-    next(ring.messages(Kind.IN))(HEADER.pack(6, 2, 1, 0, 1, 1, 0, 0, sequence), 10, 20)
+    ring.add(Kind.IN, HEADER.pack(6, 2, 1, 0, 1, 1, 0, 0, sequence), 10, 20)
 
 
 def test_a_message_is_recorded_at_both_ends(
@@ -84,6 +84,19 @@ def test_the_recorder_holds_no_payload(fake: FakeMember, pair: tuple[FakeActor, 
     raft_node.handle()
 
     assert b"pa55word" not in (fake.run_dir / "board").read_bytes()
+
+
+@pytest.mark.parametrize("later", [0, RECORDS - 1, RECORDS])
+def test_finishing_a_record_changes_no_other(fake: FakeMember, later: int) -> None:
+    ring = Recorder(fake.shm, "applier", 1)
+    number = ring.add(Kind.IN, bytes(HEADER.size), 10)
+    for _ in range(later):
+        ring.add(Kind.OUT, bytes(HEADER.size), 20)
+
+    ring.finish(number, 50)
+
+    finished = {one.number: one.work_ns for one in records(fake.shm, "applier") if one.work_ns}
+    assert finished == ({number: 40} if later < RECORDS else {})
 
 
 def test_oldest_records_are_overwritten(fake: FakeMember) -> None:

@@ -5,7 +5,7 @@ import pytest
 from trouped.etcdpb.kv_pb2 import Event
 from trouped.kv.auth.state import FRESH
 from trouped.kv.replay import EventKind
-from trouped.kv.store import row_id
+from trouped.kv.store import Row, row_id
 from trouped.policy.migration.changes import (
     END_ALL_TOKENS,
     auth_events,
@@ -25,7 +25,7 @@ from trouped.policy.migration.changes import (
     ],
 )
 def test_only_a_lease_that_keeps_a_key_is_known_to_be_the_same(changes, expected):
-    rows = [(0, key, 0, 0, lease, b"") for key, lease in changes]
+    rows = [Row(0, key, 0, 0, lease, b"") for key, lease in changes]
     assert possibly_new_leases(rows, {1: b"held"}.get) == expected
 
 
@@ -36,7 +36,7 @@ def test_events_become_rows_that_are_numbered_within_their_revision():
 
     assert list(rows_of(events, after=4)) == [
         *((row_id(5, sub), b"k", 2, 3, 7, b"v") for sub in range(3)),
-        (row_id(6), b"k", 0, 0, 0, b""),
+        Row(row_id(6), b"k", 0, 0, 0, b""),
     ]
 
 
@@ -46,7 +46,7 @@ def test_events_become_rows_that_are_numbered_within_their_revision():
 )
 def test_a_batch_is_full_at_256_kib(excess, whole_revisions, lengths):
     ids = [*(row_id(2, sub) for sub in range(4)), row_id(3), row_id(4)]
-    rows = [(one, b"key", 2, 1, 0, bytes(256 * 1024 - 35 + excess)) for one in ids]
+    rows = [Row(one, b"key", 2, 1, 0, bytes(256 * 1024 - 35 + excess)) for one in ids]
 
     assert [len(batch) for batch in batches(rows, whole_revisions=whole_revisions)] == lengths
     assert list(batches([], whole_revisions=whole_revisions)) == []

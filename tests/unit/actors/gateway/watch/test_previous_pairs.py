@@ -50,9 +50,9 @@ def test_two_changes_in_one_revision_have_the_same_previous_pair(
     history: History, pairs: PreviousPairs, version: int, expected: bytes | None
 ) -> None:
     history.rows = [
-        (row_id(2), b"a", 0, 2, version, 0, b"old"),
-        (row_id(3), b"a", row_id(2), 2, version + 1, 0, b"first"),
-        (row_id(3, 1), b"a", row_id(3), 2, version + 2, 0, b"second"),
+        HistoryRow(row_id(2), b"a", 0, 2, version, 0, b"old"),
+        HistoryRow(row_id(3), b"a", row_id(2), 2, version + 1, 0, b"first"),
+        HistoryRow(row_id(3, 1), b"a", row_id(3), 2, version + 2, 0, b"second"),
     ]
 
     assert previous_values(pairs, history.rows[1:]) == [expected, expected]
@@ -62,10 +62,10 @@ def test_a_key_that_one_revision_deletes_and_creates_has_its_previous_pair_once(
     history: History, pairs: PreviousPairs
 ) -> None:
     history.rows = [
-        (row_id(2), b"a", 0, 2, 1, 0, b"old"),
-        (row_id(3), b"a", row_id(2), 0, 0, 0, b""),
-        (row_id(3, 1), b"a", row_id(3), 3, 1, 0, b"new"),
-        (row_id(4), b"a", row_id(3, 1), 3, 2, 0, b"newer"),
+        HistoryRow(row_id(2), b"a", 0, 2, 1, 0, b"old"),
+        HistoryRow(row_id(3), b"a", row_id(2), 0, 0, 0, b""),
+        HistoryRow(row_id(3, 1), b"a", row_id(3), 3, 1, 0, b"new"),
+        HistoryRow(row_id(4), b"a", row_id(3, 1), 3, 2, 0, b"newer"),
     ]
 
     assert previous_values(pairs, history.rows) == [None, b"old", None, b"new"]
