@@ -9,12 +9,16 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from trouped.base.records import frozen, replaced
 from trouped.observe import edges, peers, top
 from trouped.observe.health.members import Member
 from trouped.observe.health.model import diagnose_member
+from trouped.observe.health.schema import (
+    MemberFigures,
+    RaftStatus,
+)
 from trouped.observe.member_view import (
     FROZEN,
     EdgeSample,
@@ -129,7 +133,8 @@ class Figures:
         if _has_vitals(view):
             figures["vitals"] = vitals(self._view)
         # The page of release 0.3 shows these. Later ones replace them (health/model.py).
-        own = Member(figures | {"id": "", "name": "", "problem": "", "role": ""})
+        identity = {"id": "", "name": "", "problem": "", "role": ""}
+        own = Member(cast(MemberFigures, figures | identity))
         return figures | {"troubles": [finding.brief for finding in diagnose_member(own)]}
 
     def _ask_supervisor(self, before: _Counters, now: _Counters) -> dict[str, Any]:
@@ -178,7 +183,7 @@ class Figures:
             )
         return rows
 
-    def _raft(self, view: MemberView, raft_node: Sample, taken: float) -> dict[str, Any]:
+    def _raft(self, view: MemberView, raft_node: Sample, taken: float) -> RaftStatus:
         """Return the member's Raft status. On a leader, `lag` has each other member's lag.
 
         The lag is the number of committed entries that the member has not acknowledged. The leader

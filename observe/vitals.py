@@ -20,6 +20,9 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any, Final
 
+from trouped.observe.health.schema import (
+    MemberVitals,
+)
 from trouped.observe.member_view import MemberView
 from trouped.observe.peek import ask_all
 
@@ -49,7 +52,7 @@ def vitals(view: MemberView) -> dict[str, Any]:
     return found
 
 
-def _of_gateways(reports: list[dict[str, Any]]) -> dict[str, Any]:
+def _of_gateways(reports: list[dict[str, Any]]) -> MemberVitals:
     ended: Counter[tuple[str, str]] = Counter()
     totals: Counter[str] = Counter()
     clients: Counter[tuple[str, str]] = Counter()
@@ -61,8 +64,9 @@ def _of_gateways(reports: list[dict[str, Any]]) -> dict[str, Any]:
             clients[user, address] += per_second
     slow = [report["slow_watchers"] for report in reports if report["slow_watchers"]]
     freshest = min(reports, key=lambda report: report["age_seconds"])
+    database: MemberVitals = freshest["database"]
     return {
-        **freshest["database"],
+        **database,
         "requests": {
             "seconds": round(max(report["seconds"] for report in reports), 1),
             "total": totals.total(),

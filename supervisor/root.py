@@ -218,7 +218,7 @@ class RootActor(pykka.ThreadingActor):
                 "tree": lambda _: self.tree(),
                 "events": lambda _: {"events": list(self._events)},
                 "history": lambda request: self._load_history.since(request["seconds"]),
-                "vitals": lambda _: self._vitals.read(),
+                "vitals": lambda _: dict(self._vitals.read()),
                 "settings": lambda _: self._vitals.settings(),
                 "stats": lambda _: self.stats(),
                 "fault": self._faults.order,

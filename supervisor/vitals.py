@@ -11,7 +11,7 @@ import platform
 import time
 from collections import deque
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from trouped.actors.metrics.layout import ApplierMetric, ArchiverMetric, Histogram, RaftMetric
 from trouped.actors.shared.applier_state import NO_INODES, ApplierState
@@ -26,6 +26,14 @@ from trouped.transport.shm.table import Cell, SharedTable, State
 
 if TYPE_CHECKING:
     from trouped.net.tls.expiry import Expiries
+    from trouped.observe.health.schema import (
+        Backup,
+        Certificate,
+        CgroupLimits,
+        Disk,
+        InjectedFault,
+        MemberVitals,
+    )
 
 WINDOW_SECONDS: Final = 10
 CGROUP_SECONDS: Final = 5
@@ -88,7 +96,7 @@ class SupervisorVitals:
         indexes = [peer.applied_index for peer in self._transport.peers()]
         return _Sample(now, max([self._raft.committed_index, *indexes]), sum(counts), seconds)
 
-    def read(self) -> dict[str, Any]:
+    def read(self) -> MemberVitals:
         """Return the vitals."""
         if not self._is_member:
             return {}
@@ -128,7 +136,7 @@ class SupervisorVitals:
         python = f"{platform.python_implementation()} {platform.python_version()}"
         return {"system": system, "python": python, "cores": self._config.cores, "flags": flags}
 
-    def _disk(self, first: _Sample, last: _Sample) -> dict[str, Any]:
+    def _disk(self, first: _Sample, last: _Sample) -> Disk:
         return {
             "is_full": bool(self._raft.no_space or self._applier.no_space),
             "lacks_inodes": self._applier.no_space == NO_INODES,
@@ -140,7 +148,7 @@ class SupervisorVitals:
             "sync_seconds": round(last.sync_seconds - first.sync_seconds, 3),
         }
 
-    def _limits(self, now: float) -> dict[str, Any]:
+    def _limits(self, now: float) -> CgroupLimits:
         usage = self._cgroup.read()
         since, before = next(iter(list(self._usages)), (now, usage))
         if before.cpu_limit_cores != usage.cpu_limit_cores:  # the counters may be another cgroup's
@@ -154,7 +162,7 @@ class SupervisorVitals:
             "throttled_periods": usage.cpu_throttled_periods - before.cpu_throttled_periods,
         }
 
-    def _backup(self) -> dict[str, Any] | None:
+    def _backup(self) -> Backup | None:
         def age_seconds(slot: int) -> float | None:
             time_ms = self._metric("archiver", slot) if self._raft.is_leader else 0
             return max(0.0, round(time.time() - time_ms / 1000, 1)) if time_ms else None
@@ -168,7 +176,7 @@ class SupervisorVitals:
             "snapshot_interval_seconds": self._config.backup_snapshot_interval_seconds,
         }
 
-    def _certificates(self) -> list[dict[str, Any]]:
+    def _certificates(self) -> list[Certificate]:
         config = self._config
         has_client_tls = any(
             kind != "plaintext"
@@ -181,9 +189,9 @@ class SupervisorVitals:
         from trouped.net.tls.expiry import Expiries
 
         self._expiries = self._expiries or Expiries(config, has_client_tls=has_client_tls)
-        return self._expiries.read(time.time())
+        return cast("list[Certificate]", self._expiries.read(time.time()))
 
-    def _shared_flags(self) -> dict[str, Any]:
+    def _shared_flags(self) -> dict[str, str | float]:
         """Return the flags that must agree between members. Of a path, only its presence counts."""
         config = self._config
         history = f"{config.auto_compaction_seconds:g}s" if config.auto_compaction_seconds else ""
@@ -204,7 +212,7 @@ class SupervisorVitals:
             "audit-log": "set" if config.audit_log else "unset",
         }
 
-    def _faults(self) -> list[dict[str, Any]]:
+    def _faults(self) -> list[InjectedFault]:
         """Return the injected faults without their options, which may name keys."""
         if not self._config.enable_faults:
             return []
@@ -215,8 +223,15 @@ class SupervisorVitals:
             faults = active(MemberView(self._run_dir, self._shm))
         except ObserveError as error:
             raise RuntimeError(str(error)) from None  # which the control server reports
-        fields = ("verb", "target", "hits", "seconds_left")
-        return [{field: fault[field] for field in fields} for fault in faults]
+        return [
+            {
+                "verb": fault["verb"],
+                "target": fault["target"],
+                "hits": fault["hits"],
+                "seconds_left": fault["seconds_left"],
+            }
+            for fault in faults
+        ]
 
     def _metric(self, actor: str, slot: int) -> int:
         return self._shm.get(actor, Cell.METRICS + slot)

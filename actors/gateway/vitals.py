@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from trouped.actors.gateway.kv.hot_sampler import HotSampler
 from trouped.actors.gateway.watch.hub import WatchHub
@@ -17,6 +17,9 @@ from trouped.api.v3.maintenance import alarm_name
 from trouped.kv.errors import Code
 from trouped.kv.migration.state import ENDED, OVERTAKEN, MigrationState
 from trouped.net.grpc.connection import Method
+
+if TYPE_CHECKING:
+    from trouped.observe.health.schema import MemberVitals, Migration
 
 WINDOW_SECONDS: Final = 10
 GROWTH_SECONDS: Final = 60
@@ -64,27 +67,28 @@ class GatewayVitals:
         status, samples = self._status, list(self._samples)
         since, size = self._sizes[0]
         growth = (status.db_in_use_bytes - size) / max(1.0, now - since)
+        database: MemberVitals = {
+            "space": {
+                "db_bytes": status.db_bytes,
+                "in_use_bytes": status.db_in_use_bytes,
+                "quota_bytes": status.quota_bytes,
+                "growth_bytes_per_second": round(growth),
+            },
+            "alarms": [
+                {"member": f"{member:x}", "type": alarm_name(kind)}
+                for member, kind in status.alarms
+            ],
+            "learners": [f"{member:x}" for member in status.learners],
+            "unstarted": [f"{member:x}" for member in status.unstarted],
+            "migration": _migration(status.migration),
+        }
         return {
             "age_seconds": now - samples[-1].taken,
             "calls": _calls(samples[0], self._take(now)),
             "seconds": now - samples[0].taken,
             "clients": self._hot.recent_clients(),
             "slow_watchers": self._slow_watchers(samples, now),
-            "database": {
-                "space": {
-                    "db_bytes": status.db_bytes,
-                    "in_use_bytes": status.db_in_use_bytes,
-                    "quota_bytes": status.quota_bytes,
-                    "growth_bytes_per_second": round(growth),
-                },
-                "alarms": [
-                    {"member": f"{member:x}", "type": alarm_name(kind)}
-                    for member, kind in status.alarms
-                ],
-                "learners": [f"{member:x}" for member in status.learners],
-                "unstarted": [f"{member:x}" for member in status.unstarted],
-                "migration": _migration(status.migration),
-            },
+            "database": database,
         }
 
     def _slow_watchers(self, samples: list[_Sample], now: float) -> dict[str, Any] | None:
@@ -113,7 +117,7 @@ def _calls(first: _Sample, last: _Sample) -> list[tuple[str, str, int]]:
     return found
 
 
-def _migration(state: MigrationState) -> dict[str, Any] | None:
+def _migration(state: MigrationState) -> Migration | None:
     if not state.is_copy:
         return None
     is_final = state.problem.startswith((ENDED, OVERTAKEN))

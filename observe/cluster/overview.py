@@ -8,6 +8,9 @@ from typing import Any, Final
 
 from trouped.observe.cluster.members import SLOW_ANSWER_SECONDS, MemberAnswer, Members
 from trouped.observe.health.model import judged
+from trouped.observe.health.schema import (
+    Clock,
+)
 
 BUNDLE_HISTORY_SECONDS: Final = 3600
 _MERGED: Final = ("id", "name", "problem", "role", "lag")
@@ -87,7 +90,7 @@ def history(members: Members, seconds: float) -> list[dict[str, Any]]:
     return [_identity(one) | (one.found or {}) for one in answers]
 
 
-def _clock(answer: MemberAnswer) -> dict[str, float] | None:
+def _clock(answer: MemberAnswer) -> Clock | None:
     """Return how far a member's wall clock is ahead of the local one, if it reports that clock.
 
     `epoch_ns` is the wall clock minus the monotonic one, so the age of the figures does not matter.

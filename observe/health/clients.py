@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
@@ -69,7 +69,7 @@ def check(member: Member) -> Iterator[Finding]:
 
 def check_cluster(cluster: Cluster) -> Iterator[Finding]:
     """Yield a finding if one of several clients sends most requests."""
-    rates: Counter[tuple[str, str]] = Counter()
+    rates: dict[tuple[str, str], float] = defaultdict(float)
     through: dict[tuple[str, str], set[str]] = {}
     for member in cluster.answering:
         for client in member.vitals.get("clients", ()):
@@ -78,8 +78,9 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
             through.setdefault(key, set()).add(member.name)
     if len(rates) < 2:
         return
-    (((user, address), rate),) = rates.most_common(1)
-    if rate >= max(DOMINANT_PER_SECOND, DOMINANT_SHARE * rates.total()):
+    user, address = max(rates, key=lambda client: rates[client])
+    rate, total = rates[user, address], sum(rates.values())
+    if rate >= max(DOMINANT_PER_SECOND, DOMINANT_SHARE * total):
         first, *others = through[user, address]
         yield Finding(
             Kind.CLIENT_DOMINATES,
@@ -88,6 +89,6 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
             brief="one client dominates",
             effect="Other clients may be slowed",
             cause=f"{f'user {user}' if user else 'the client'} at {address} sends {rate:.0f} "
-            f"requests a second, {rate / rates.total():.0%} of all",
+            f"requests a second, {rate / total:.0%} of all",
             remedy="If that is not intended, `troupectl hot` shows its keys.",
         )

@@ -35,7 +35,7 @@ def check_cluster(cluster: Cluster, causes: Sequence[Finding]) -> Iterator[Findi
 def _has_waited(member: Member) -> bool:
     """Return whether a member has had no leader for longer than an election takes."""
     limit = LEADERLESS_ELECTION_TIMEOUTS * member.election_seconds
-    waited: float = member.vitals.get("leaderless_seconds", 0)
+    waited = member.vitals.get("leaderless_seconds", 0)
     return waited >= limit and (member.is_settled or waited >= SETTLING_SECONDS)
 
 
@@ -79,7 +79,7 @@ def _doubt(cluster: Cluster) -> str:
 def _why_undecided(cluster: Cluster, failed: dict[str, str]) -> tuple[str, str]:
     """Return why enough voters have not elected a leader, and the remedy."""
     working = [member for member in cluster.voters if member.name not in failed]
-    starting = [one.name for one in working if one.raft.get("role") == "starting"]
+    starting = [one.name for one in working if not one.problem and one.raft["role"] == "starting"]
     if len(working) - len(starting) < cluster.quorum:
         why = f"because {listed(starting)} {'is' if len(starting) == 1 else 'are'} still starting"
         return why, "Wait while the Raft log is replayed. If that does not end, check the disk."

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Final
+
+from trouped.observe.health.schema import (
+    Link,
+    MemberFigures,
+    MemberVitals,
+    RaftStatus,
+    StateComparison,
+)
 
 SETTLING_SECONDS: Final = 10.0
 """For how long a member that has started may lack peers or a leader without cause for alarm."""
@@ -13,18 +21,20 @@ SETTLING_SECONDS: Final = 10.0
 class Member:
     """One member's figures. Those of a member that did not answer are empty."""
 
-    def __init__(self, figures: dict[str, Any]) -> None:
+    def __init__(self, figures: MemberFigures) -> None:
         self.figures = figures
-        self.id: str = figures["id"]
-        self.name: str = figures["name"]
-        self.problem: str = figures["problem"]
+        self.id = figures["id"]
+        self.name = figures["name"]
+        self.problem = figures["problem"]
         """Why the figures are missing, or ""."""
-        self.is_leader: bool = figures["role"] == "leader"
-        self.raft: dict[str, Any] = figures.get("raft", {})
-        self.vitals: dict[str, Any] = figures.get("vitals", {})
-        self.actors: dict[str, dict[str, Any]] = {
-            actor["name"]: actor for actor in figures.get("actors", ())
-        }
+        self.is_leader = figures["role"] == "leader"
+        self.vitals: MemberVitals = figures.get("vitals", {})
+        self.actors = {actor["name"]: actor for actor in figures.get("actors", ())}
+
+    @property
+    def raft(self) -> RaftStatus:
+        """The Raft status, which only a member that has answered has."""
+        return self.figures["raft"]
 
     @property
     def is_stopping(self) -> bool:
@@ -35,7 +45,7 @@ class Member:
     @property
     def is_settled(self) -> bool:
         """Whether the member has had time to find its peers, and is not shutting down."""
-        uptime: float = self.vitals.get("uptime_seconds", SETTLING_SECONDS)
+        uptime = self.vitals.get("uptime_seconds", SETTLING_SECONDS)
         return uptime >= SETTLING_SECONDS and not self.is_stopping
 
     @property
@@ -51,22 +61,26 @@ class Member:
         return float(self.vitals.get("flags", {}).get("election-timeout", 1000)) / 1000
 
     @property
-    def links(self) -> dict[str, dict[str, Any]]:
+    def links(self) -> dict[str, Link]:
         """The member's view of its links, by peer ID. Only a running transport has one."""
-        if self.actors.get("transport", {}).get("state") != "running" or self.is_stopping:
+        transport = self.actors.get("transport")
+        if not transport or transport["state"] != "running" or self.is_stopping:
             return {}
         details = self.vitals.get("links", {})
-        return {peer["id"]: peer | details.get(peer["id"], {}) for peer in self.figures["peers"]}
+        return {
+            peer["id"]: {**peer, **details.get(peer["id"], {})} for peer in self.figures["peers"]
+        }
 
-    def comparison_with(self, peer: Member) -> dict[str, int]:
+    def comparison_with(self, peer: Member) -> StateComparison:
         """Return what the member knows about a peer's state hash; empty if it does not compare."""
-        return self.links.get(peer.id, {}).get("state_hash") or {}
+        link = self.links.get(peer.id)
+        return (link.get("state_hash") or {}) if link else {}
 
 
 class Cluster:
     """All members, and what only several of them can tell."""
 
-    def __init__(self, members: Iterable[dict[str, Any]]) -> None:
+    def __init__(self, members: Iterable[MemberFigures]) -> None:
         self.members = [Member(figures) for figures in members]
         # Findings refer to members by name, and those restarted without --name are all "default".
         uses = Counter(member.name for member in self.members)
@@ -77,7 +91,7 @@ class Cluster:
         # A member that is behind may lack an alarm or a membership change, or still have one.
         informed = [member for member in self.answering if "alarms" in member.vitals]
         latest = max(informed, key=lambda member: member.raft["applied_index"], default=None)
-        self.replicated: dict[str, Any] = latest.vitals if latest else {}
+        self.replicated: MemberVitals = latest.vitals if latest else {}
         """The vitals from which to read alarms, learners, unstarted members and the migration."""
         learners = self.replicated.get("learners", ())
         self.voters = [member for member in self.members if member.id not in learners]
@@ -90,7 +104,9 @@ class Cluster:
     def is_alive(self, member: Member) -> bool:
         """Return whether a member has sent its figures, or answers the pings of one that has."""
         return not member.problem or any(
-            other.links.get(member.id, {}).get("state") == "active" for other in self.answering
+            link["state"] == "active"
+            for other in self.answering
+            if (link := other.links.get(member.id))
         )
 
     def outvoted_at(self, member: Member) -> int:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from operator import attrgetter
 from typing import Any, Final
 
 from trouped.observe.health import (
@@ -28,7 +27,11 @@ def diagnose(cluster: Cluster) -> list[Finding]:
     for rules in (divergence, storage, network, clients, configuration):
         found += rules.check_cluster(cluster)
     found += list(consensus.check_cluster(cluster, found))
-    return sorted(found, key=attrgetter("rank"))
+    return _ranked(found)
+
+
+def _ranked(findings: list[Finding]) -> list[Finding]:
+    return sorted(findings, key=lambda finding: finding.rank)
 
 
 def diagnose_member(member: Member) -> Iterator[Finding]:
@@ -56,7 +59,7 @@ def judged(overview: dict[str, Any], more: Sequence[Finding] = ()) -> dict[str, 
     """
     cluster = Cluster(overview["members"])
     members = cluster.members
-    findings = sorted([*(diagnose(cluster) if members else ()), *more], key=attrgetter("rank"))
+    findings = _ranked([*(diagnose(cluster) if members else ()), *more])
     disabled = {finding.member for finding in findings if finding.disables}
     return overview | {
         "verdict": _verdict(findings, len(members)),
@@ -83,6 +86,6 @@ def _condition(name: str, findings: list[Finding]) -> dict[str, Any]:
         if finding.kind in shared and (finding.kind is not Kind.NO_LEADER or not finding.member)
     ]
     return {
-        "severity": min(own, key=attrgetter("rank")).severity.value if own else OK,
+        "severity": _ranked(own)[0].severity.value if own else OK,
         "troubles": list(dict.fromkeys(finding.brief for finding in own)),
     }

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import combinations
 from statistics import median_low
-from typing import Any, Final
+from typing import Final
 
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member, listed
+from trouped.observe.health.schema import (
+    Link,
+)
 from trouped.observe.units import seconds
 from trouped.transport.peers.debug_relay import OLDER_RELEASE
 
@@ -72,7 +75,7 @@ def _missing(cluster: Cluster, member: Member) -> Iterator[Finding]:
 def _silence(member: Member, observers: list[Member]) -> str:
     links = [observer.links[member.id] for observer in observers]
     text = f"{member.name} does not answer {listed([observer.name for observer in observers])}"
-    seen = [link["last_seen_seconds"] for link in links if link.get("last_seen_seconds")]
+    seen = [ago for link in links if (ago := link.get("last_seen_seconds"))]
     text += f", and was last heard {seconds(min(seen))} ago" if seen else ""
     return text + next((f" ({link['error']})" for link in links if link.get("error")), "")
 
@@ -85,7 +88,7 @@ def _suspect_first(
     return one, other
 
 
-def _views(one: Member, other: Member) -> list[dict[str, Any]]:
+def _views(one: Member, other: Member) -> list[Link]:
     """Return what each end of a link reports about it, as far as it reports."""
     return [view for view in (one.links.get(other.id), other.links.get(one.id)) if view]
 
@@ -97,7 +100,8 @@ def _is_broken(one: Member, other: Member) -> bool:
 
 
 def _hears(listener: Member, speaker: Member, within_seconds: float = HEARD_SECONDS) -> bool:
-    heard = listener.links.get(speaker.id, {}).get("last_seen_seconds")
+    link = listener.links.get(speaker.id)
+    heard = link.get("last_seen_seconds") if link else None
     return heard is not None and heard < within_seconds
 
 
@@ -128,7 +132,7 @@ def _broken_link(one: Member, other: Member) -> Iterator[Finding]:
 def _delay(one: Member, other: Member) -> float:
     """Return a working link's round-trip time in seconds if it is too long, and otherwise 0."""
     active = [view for view in _views(one, other) if view["state"] == "active"]
-    delay: float = min((view.get("round_trip_min_us") or 0 for view in active), default=0) / 1e6
+    delay = min((view.get("round_trip_min_us") or 0 for view in active), default=0) / 1e6
     limit = SLOW_ELECTION_SHARE * max(end.election_seconds for end in (one, other))
     return delay if delay > limit else 0.0
 

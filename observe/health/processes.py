@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Member
+from trouped.observe.health.schema import (
+    ActorFigures,
+    SupervisorEvent,
+)
 from trouped.observe.units import counted, seconds, size
 
 HUNG_SECONDS: Final = 2.0
@@ -100,14 +104,14 @@ def _outage(member: Member, actor: str, kind: Kind, *texts: str) -> Finding:
     )
 
 
-def _stall(member: Member, actor: dict[str, Any]) -> Finding | None:
+def _stall(member: Member, actor: ActorFigures) -> Finding | None:
     name = actor["name"]
     if actor["state"] == "frozen":
         cause = f"{member.name}'s {name} (pid {actor['pid']}) is frozen by a signal"
         remedy = f"Run `kill -CONT {actor['pid']}` there, or wait for the watchdog to restart it."
         return _outage(member, name, Kind.ACTOR_FROZEN, f"{name} frozen", cause, remedy)
     # The start of a sync stays in shared memory until the next raft node has replayed its log.
-    is_current = actor["state"] == "running" or _was_stuck(member, name)
+    is_current = actor["state"] == "running" or _watchdog_kill(member, name) is not None
     if name == "raft-node" and is_current and member.raft.get("sync_seconds", 0) >= HUNG_SECONDS:
         cause = f"{member.name}'s Raft log sync has taken {seconds(member.raft['sync_seconds'])}"
         remedy = "Check its disk with `dmesg` and `iostat -x 1`. Stop the member if the disk hangs."
@@ -117,7 +121,7 @@ def _stall(member: Member, actor: dict[str, Any]) -> Finding | None:
     return _not_back(member, actor) or _stuck(member, actor)
 
 
-def _not_back(member: Member, actor: dict[str, Any]) -> Finding | None:
+def _not_back(member: Member, actor: ActorFigures) -> Finding | None:
     """Check whether a restart takes long. The watchdog allows a minute for it."""
     name = actor["name"]
     if actor["state"] not in ("starting", "backoff") or not (exited := _last_exit(member, name)):
@@ -131,7 +135,7 @@ def _not_back(member: Member, actor: dict[str, Any]) -> Finding | None:
     return _outage(member, name, Kind.ACTOR_STUCK, f"{name} down", cause, remedy)
 
 
-def _stuck(member: Member, actor: dict[str, Any]) -> Finding | None:
+def _stuck(member: Member, actor: ActorFigures) -> Finding | None:
     """Check whether an actor is caught in one message, or takes none from its mailbox."""
     name, waited = actor["name"], actor["oldest_seconds"]
     if name == "applier":  # under load, the senders' recorders soon lose the oldest message
@@ -148,33 +152,39 @@ def _stuck(member: Member, actor: dict[str, Any]) -> Finding | None:
     return _outage(member, name, Kind.ACTOR_STUCK, f"{name} stuck", cause, remedy)
 
 
-def _last_exit(member: Member, actor: str) -> dict[str, Any]:
-    """Return the actor's last `exited` event, with `stuck` if the watchdog has killed it."""
-    events = [event for event in member.figures["events"] if event["actor"] == actor]
-    exited: dict[str, Any] = next((one for one in reversed(events) if one["event"] == "exited"), {})
-    for event in events:
-        if event["event"] == "stuck" and event["incarnation"] == exited.get("incarnation"):
-            return exited | {"stuck": event}
-    return exited
+def _last_exit(member: Member, actor: str) -> SupervisorEvent | None:
+    """Return the actor's last `exited` event."""
+    exits = _events(member, actor, "exited")
+    return exits[-1] if exits else None
 
 
-def _was_stuck(member: Member, actor: str) -> bool:
-    return "stuck" in _last_exit(member, actor)
+def _watchdog_kill(member: Member, actor: str) -> SupervisorEvent | None:
+    """Return the `stuck` event that led to the actor's last exit, if there is one."""
+    if exited := _last_exit(member, actor):
+        for event in _events(member, actor, "stuck"):
+            if event["incarnation"] == exited["incarnation"]:
+                return event
+    return None
 
 
-def _restarts(member: Member, actor: dict[str, Any]) -> Finding:
+def _events(member: Member, actor: str, kind: str) -> list[SupervisorEvent]:
+    events = member.figures["events"]
+    return [event for event in events if event["actor"] == actor and event["event"] == kind]
+
+
+def _restarts(member: Member, actor: ActorFigures) -> Finding:
     name, exited = actor["name"], _last_exit(member, actor["name"])
     count = "once" if actor["used"] == 1 else f"{actor['used']} times"
     count += f" in the last {actor['period']:g} s"
     kind, brief, why = Kind.ACTOR_RESTARTED, f"{name} restarted", actor["last_exit"]
     remedy = "`troupectl crash show` has the details."
-    if exited.get("out_of_memory"):
+    if exited and exited.get("out_of_memory"):
         kind, brief, remedy = Kind.OUT_OF_MEMORY, "out of memory", _MORE_MEMORY
-    elif stuck := exited.get("stuck"):
+    elif stuck := _watchdog_kill(member, name):
         where = "frozen or stuck" if stuck["doing"] == "nothing" else f"stuck in {stuck['doing']}"
         why = f"it was {where} for {seconds(stuck['seconds'])}"
     cause = f"{member.name}'s {name} was restarted {count}: {why}"
-    if actor["used"] >= CRASH_LOOP_EXITS:
+    if (actor["used"] or 0) >= CRASH_LOOP_EXITS:
         return _outage(member, name, kind, brief, cause, remedy)
     effect = f"Requests through {member.name} may have paused or failed"
     return Finding(kind, Severity.WARNING, member.name, brief, effect, cause, remedy)
@@ -192,7 +202,7 @@ def _other_kills(member: Member) -> Iterator[Finding]:
             return
 
 
-def _backlog(member: Member, actor: dict[str, Any]) -> Finding:
+def _backlog(member: Member, actor: ActorFigures) -> Finding:
     name = actor["name"]
     return Finding(
         Kind.ACTOR_BACKLOG,

@@ -8,6 +8,9 @@ from typing import Final
 
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member
+from trouped.observe.health.schema import (
+    Backup,
+)
 from trouped.observe.units import counted, seconds, size
 
 SLOW_SYNC_SECONDS: Final = 0.05
@@ -30,8 +33,8 @@ def check(member: Member) -> Iterator[Finding]:
         yield from _disk(member)
     if "space" in member.vitals:
         yield from _limits(member)
-    if member.vitals.get("backup") and member.is_settled:
-        yield from _backup(member)
+    if (backup := member.vitals.get("backup")) and member.is_settled:
+        yield from _backup(member.name, backup)
 
 
 def check_cluster(cluster: Cluster) -> Iterator[Finding]:
@@ -159,8 +162,7 @@ def _when_full(member: Member, limit_bytes: int) -> str:
     return f"in about {seconds(max(1, round(left)))}, at the last minute's rate"
 
 
-def _backup(member: Member) -> Iterator[Finding]:
-    name, backup = member.name, member.vitals["backup"]
+def _backup(name: str, backup: Backup) -> Iterator[Finding]:
     lag, age = backup["lag_seconds"] or 0, backup["snapshot_age_seconds"] or 0
     allowed = max(STALE_SECONDS, STALE_INTERVALS * backup["interval_seconds"])
     severity = Severity.CRITICAL if lag >= allowed + ABANDONED_SECONDS else Severity.WARNING

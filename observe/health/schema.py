@@ -1,0 +1,258 @@
+"""The types of the figures that the health model reads.
+
+The figures travel as JSON between members of different releases, and the status page shows them.
+They therefore stay dictionaries, and may have more fields than are declared here. A field is
+optional if an older release or a silent process leaves it out.
+"""
+
+from typing import NotRequired, Required, TypedDict
+
+
+class RaftStatus(TypedDict):
+    """A member's view of Raft. `sync_seconds` is the age of an unfinished sync."""
+
+    role: str
+    leader: str
+    term: int
+    commit_index: int
+    applied_index: int
+    revision: int
+    lag: dict[str, int]
+    sync_seconds: NotRequired[float]
+
+
+class ActorFigures(TypedDict):
+    """One actor. `used` counts its restarts in the last `period` seconds, if that is known."""
+
+    name: str
+    state: str
+    process_state: NotRequired[str]
+    pid: int
+    restarts: int
+    used: int | None
+    period: float
+    last_exit: str | None
+    mailbox_depth: int
+    oldest_seconds: float
+    handled_per_second: int
+    doing: str
+    doing_seconds: float
+
+
+class SupervisorEvent(TypedDict):
+    """Something that happened to a process. The optional fields depend on `event`."""
+
+    ts: float
+    event: str
+    actor: str
+    incarnation: int
+    reason: NotRequired[str]
+    out_of_memory: NotRequired[bool]
+    doing: NotRequired[str]
+    seconds: NotRequired[float]
+
+
+class StateComparison(TypedDict, total=False):
+    """What a member knows about a peer's state hash. The numbers are Raft indexes."""
+
+    compared_at: int
+    differs: bool
+    outvoted_at: int
+
+
+class LinkDetails(TypedDict, total=False):
+    """What only the transport knows about a link."""
+
+    last_seen_seconds: float | None
+    round_trip_min_us: float | None
+    error: str | None
+    state_hash: StateComparison | None
+
+
+class Link(LinkDetails):
+    """A member's view of its link to a peer."""
+
+    id: str
+    name: str
+    state: str
+
+
+class Clock(TypedDict):
+    """How far a member's wall clock is ahead of that of the member that asked."""
+
+    ahead_seconds: float
+    error_seconds: float
+
+
+class Elections(TypedDict):
+    """The leader changes of the last `seconds`."""
+
+    count: int
+    seconds: int
+
+
+class Disk(TypedDict):
+    """The free space, and the Raft log's syncs of the last `seconds`."""
+
+    is_full: bool
+    lacks_inodes: NotRequired[bool]
+    is_log_blocked: bool
+    available_bytes: int
+    room_bytes: int
+    seconds: float
+    syncs: int
+    sync_seconds: float
+
+
+class CgroupLimits(TypedDict):
+    """The container's limits, and its scheduling periods of the last `seconds`."""
+
+    memory_limit_bytes: int
+    memory_used_bytes: int
+    cpu_limit_cores: float
+    seconds: float
+    periods: int
+    throttled_periods: int
+
+
+class Backup(TypedDict):
+    """The continuous backup. Only the leader knows the ages, and only the archiver the texts."""
+
+    lag_seconds: float | None
+    snapshot_age_seconds: float | None
+    interval_seconds: float
+    snapshot_interval_seconds: float
+    failure: NotRequired[str]
+    error: NotRequired[str]
+    waiting_for: NotRequired[str]
+
+
+class Certificate(TypedDict):
+    """A certificate in use. `error` says why its replacement on disk is unusable."""
+
+    flag: str
+    path: str
+    seconds_left: float | None
+    error: str
+
+
+class InjectedFault(TypedDict):
+    """An active fault."""
+
+    verb: str
+    target: str
+    hits: int
+    seconds_left: float | None
+
+
+class FailedCalls(TypedDict):
+    """The `count` calls of a method that ended with `code`, out of `of` calls."""
+
+    method: str
+    code: str
+    count: int
+    of: int
+
+
+class Requests(TypedDict):
+    """The unary calls that ended in the last `seconds`."""
+
+    seconds: float
+    total: int
+    failed: list[FailedCalls]
+
+
+class ClientRate(TypedDict):
+    """One of the busiest clients."""
+
+    user: str
+    address: str
+    per_second: float
+
+
+class SlowWatchers(TypedDict):
+    """The number of slow watchers, and by how many revisions and seconds the slowest lags."""
+
+    count: int
+    behind: int
+    seconds: float
+    why: str
+    client: NotRequired[str]
+
+
+class Space(TypedDict):
+    """The database's size and quota."""
+
+    db_bytes: int
+    in_use_bytes: int
+    quota_bytes: int
+    growth_bytes_per_second: int
+
+
+class Alarm(TypedDict):
+    """A raised alarm, with the ID of its member."""
+
+    member: str
+    type: str
+
+
+class Migration(TypedDict):
+    """The state of a copy. `is_final` means that its problem will not pass."""
+
+    is_loading: bool
+    problem: str
+    is_final: bool
+
+
+class Joiner(TypedDict):
+    """A process that has waited `seconds` to be admitted."""
+
+    name: str
+    seconds: float
+    reason: str
+
+
+class MemberVitals(TypedDict, total=False):
+    """What observe/vitals.py collects. A part is missing if its process did not answer in time."""
+
+    uptime_seconds: float
+    is_ready: bool
+    is_stopping: bool
+    leaderless_seconds: float
+    elections: Elections
+    behind_seconds: float
+    raft_heard: list[str]
+    disk: Disk
+    cgroup: CgroupLimits
+    backup: Backup | None
+    certificates: list[Certificate]
+    flags: dict[str, str | float]
+    faults: list[InjectedFault]
+    requests: Requests
+    clients: list[ClientRate]
+    slow_watchers: SlowWatchers | None
+    space: Space
+    alarms: list[Alarm]
+    learners: list[str]
+    unstarted: list[str]
+    migration: Migration | None
+    links: dict[str, LinkDetails]
+    joiners: list[Joiner]
+
+
+class MemberFigures(TypedDict, total=False):
+    """One member of an overview. One that has a `problem` has sent no figures of its own."""
+
+    id: Required[str]
+    name: Required[str]
+    problem: Required[str]
+    role: Required[str]
+    clock: Clock | None
+    version: str
+    time: float
+    supervisor_process: str
+    raft: RaftStatus
+    actors: list[ActorFigures]
+    peers: list[Link]
+    events: list[SupervisorEvent]
+    vitals: MemberVitals
