@@ -17,8 +17,10 @@ direct connection, which happens in these cases:
   encryption), or the peer has a unix:// URL.
 - The peer's pings have not yet advertised direct connections. A peer that runs an older trouped
   release may never advertise them.
+- The direct connection has broken, and has not been dialled again yet.
 - An https:// peer is being reached in plaintext, as a fallback from TLS.
-- Network faults are being injected.
+
+Injected network faults change no route: they apply to the direct connections too.
 
 A *link* is all that a member keeps for one peer: three ZeroMQ connections and their state
 (peer.py). A *lane* is a class of traffic, such as Raft appends or snapshot chunks (lanes.py).
