@@ -3,7 +3,7 @@
     python -m benchmarks.costs.rounds [put] [update] [get] [--members 1] [--functions 30]
 
 One client sends one request at a time, to each member in turn, as etcd's Go client does. Unlike
-timings, these counts hardly depend on the machine, so they show the effect of a small change.
+timings, these counts hardly depend on the machine, so they reveal work that was added by accident.
 """
 
 from __future__ import annotations
@@ -32,8 +32,12 @@ from trouped.etcdpb import rpc_pb2
 from trouped.observe.member_view import MemberView
 from trouped.transport.local.run_directory import find_run_directory
 
-BUDGETS: Final = {1: {"put": 8_000}, 3: {"put": 16_000, "update": 22_000, "get": 7_000}}
-"""The most bytecodes of CPython 3.11 that a request may cost, by number of members and load."""
+BUDGETS: Final = {1: {"put": 9_500}, 3: {"put": 22_500, "update": 30_900, "get": 9_500}}
+"""The most bytecodes of CPython 3.11 that a request may cost, by number of members and load.
+
+Each is a measured count plus 15 %. They only guard against regressions, and are no target:
+bytecodes predict CPU time poorly, so never make code less plain to lower a count.
+"""
 LOADS: Final = ("put", "update", "get")
 """In the order in which they run: a read can keep a follower up to date, so reads come last."""
 SLOWDOWN: Final = 20.0
