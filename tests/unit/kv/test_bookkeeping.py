@@ -239,4 +239,6 @@ def test_only_the_requests_of_a_batch_are_looked_up(mark, answers):
     sessions = Sessions(MemoryStore(), {7: session})
     sessions.unsaved[7].append((1, range(11, 20)))
 
-    assert sessions.seen(session, decode_batch(puts(1, 2, 2))) == answers
+    for _ in range(2):
+        assert sessions.seen(session, decode_batch(puts(1, 2, 2))) == answers
+        sessions.flush()

@@ -189,3 +189,9 @@ def test_both_decoders_accept_and_refuse_the_same(decode):
     for data in (b"", b"\x01", b"\x94\x02", msgpack.packb([2, [1], [], 1])):
         with pytest.raises(ReplayError, match=r"^a batch of revisions cannot be decoded: \w+\("):
             decode(data)
+
+
+def test_a_row_may_exceed_msgpacks_default_buffer_of_100_mib():
+    _, rows = decode_lazily(msgpack.packb((2, [(*FIRST[:5], bytes(101 << 20))], (), 1)))
+
+    assert len(next(rows)[5]) == 101 << 20

@@ -190,6 +190,7 @@ def test_any_positive_retention_works() -> None:
 
     assert (targets, resumed.next_run) == ([None, None, 1, 1], 1000.5)
     assert resumed.poll(2000, 1, -1, leads=True) is None
+    assert resumed.poll(3000, 9, -1, leads=False) is None
     for seconds in (0.5, 1e30):
         assert policy(seconds, 5).mode == "periodic"
     assert policy(-1, -1) is None

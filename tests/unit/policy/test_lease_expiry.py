@@ -61,6 +61,7 @@ def test_an_expired_lease_cannot_be_renewed_even_before_its_revocation_is_propos
 
     assert due(lessor, START + 10 * SECOND_NS) == [1]
     assert lessor.renew(1, START + 11 * SECOND_NS) == UNKNOWN
+    assert lessor.renew(1, START + 9 * SECOND_NS) == UNKNOWN, "even with an earlier clock reading"
 
 
 def test_a_lease_under_revocation_stays_until_the_state_machine_says_it_is_gone() -> None:
@@ -140,6 +141,7 @@ def test_a_lessor_that_is_not_primary_answers_nothing_and_has_nothing_due() -> N
     assert lessor.remaining(1, START) == AGAIN
     assert due(lessor, START + 99 * SECOND_NS) == []
     assert lessor.next_due(START) is None
+    assert lessor.next_expiries(1) == []
 
 
 def test_a_promotion_gives_every_lease_its_ttl_again_and_more() -> None:
@@ -355,6 +357,7 @@ def test_a_burst_of_500_revocations_is_followed_by_one_per_millisecond(ttl: int)
 def test_a_promotion_staggers_what_exceeds_750_expiries_in_a_second() -> None:
     def expiries(*ttls: int) -> list[int]:
         lessor = primary(*(lease(number, ttl) for number, ttl in enumerate(ttls)))
+        assert {type(clock.expiry) for clock in lessor.clocks.values()} == {int}
         return sorted(clock.expiry for clock in lessor.clocks.values())
 
     def staggered(ttl: int, count: int) -> list[int]:

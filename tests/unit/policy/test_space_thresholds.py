@@ -226,3 +226,9 @@ def test_a_database_without_keys_has_no_history_to_blame():
     total = dict.fromkeys(("keys", "live_bytes", "versions", "history_bytes"), 0)
 
     assert is_full_of_live_data({"total": total, "in_use_bytes": 950}, 1000)
+
+
+def test_slices_shrink_as_soon_as_growth_stops_however_full_the_database_is():
+    polls = [facts(used, is_pruning=True) for used in (700, 800, 900, 900)]
+
+    assert after(*enumerate(polls)).slice_rows == 600

@@ -48,3 +48,10 @@ def test_the_earliest_opponent_that_is_not_outvoted_starts_the_grace_period(comp
     for member in range(1, 5):
         comparison.record(member, [Sample(9, member == 1)], now=20)
     assert (comparison.opponents(), comparison.verdict(20)) == ([2], Verdict.DOUBTED)
+
+
+def test_learners_do_not_complete_a_majority(comparison):
+    for member, value in enumerate((7, 6, 5, 6, 6)):
+        comparison.record(member, [Sample(8, value)], 0)
+
+    assert (comparison.outvoted, comparison.opponents()) == ({}, [1, 2])

@@ -94,11 +94,11 @@ def test_leased_puts_of_one_user_are_written_in_bulk(
     monkeypatch.setattr(managed.driver.store, "write", count)
     puts = [pb.PutRequest(key=b"a/%d" % n, lease=1 + n % 2) for n in range(100)]
 
-    for name in ("anna", "root"):
+    for name in ("anna", "anna", "root"):
         results = apply_entry(managed, puts, [name] * len(puts))
         assert not any(result in REFUSED for result in results)
 
-    assert written == [100, 100]
+    assert written == [100, 100, 100]
 
 
 def test_a_buffered_key_guards_its_lease_once_its_writer_has_lost_it(tmp_path: Path) -> None:

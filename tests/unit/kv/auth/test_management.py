@@ -10,7 +10,7 @@ import pytest
 from tests.support.kv.auth_management import HASH, Managed
 from tests.support.kv.driver import KINDS, driver_over
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.etcdpb.auth_pb2 import Permission
+from trouped.etcdpb.auth_pb2 import Permission, User
 from trouped.kv.auth.management import AuthOp, decode_used, encode_token, encode_tokens_used
 from trouped.kv.auth.permissions import check_lease
 from trouped.kv.auth.state import NOBODY, TOKEN_ROW, USERS_AND_ROLES, AuthState
@@ -252,3 +252,30 @@ def test_auth_changes_roll_back_and_survive_restart(enabled: Managed) -> None:
 
     assert driver.store.auth_rows(USERS_AND_ROLES) == rows
     assert enabled.ask(pb.PutRequest(key=b"a/1"), enabled.as_("anna")) is None
+
+
+@pytest.mark.parametrize(
+    ("packed", "name", "lease"), [(3, "anna", 0), (2, "anna", 7), (3, "root", 7)]
+)
+def test_lease_check_reads_no_key_without_need(packed: int, name: str, lease: int) -> None:
+    auth = AuthState(packed, {"auth/user/root": User(roles=["root"]).SerializeToString()})
+
+    check_lease(auth, (name, 1), lease, lambda *_: pytest.fail("a key was read"))
+
+
+def test_lease_check_ends_at_an_unbounded_range_and_refuses_a_deleted_user(
+    enabled: Managed,
+) -> None:
+    assert enabled.grant("anna", b"x", b"\0") is None
+    store = enabled.driver.store
+    auth = AuthState(store.load().auth, store.auth_rows(USERS_AND_ROLES))
+
+    check_lease(auth, enabled.as_("anna"), 7, lambda _, place: {b"": b"y"}[place])
+    with pytest.raises(EtcdError, match=PERMISSION_DENIED.text):
+        check_lease(auth, enabled.as_("deleted"), 7, lambda *_: b"y")
+
+
+def test_a_caller_needs_a_name_only_while_authentication_is_enabled() -> None:
+    AuthState(2).check_known(NOBODY)
+    with pytest.raises(EtcdError, match=USER_EMPTY.text):
+        AuthState(3).check_root(("", 1))

@@ -44,6 +44,7 @@ def test_a_range_that_ends_before_it_begins(begin: bytes, end: bytes, covered: b
 
 
 def test_everything_and_nothing() -> None:
+    assert Ranges([(b"", b"a")]).holds(b"")
     assert EVERYTHING.holds(b"")
     assert EVERYTHING.covers(b"a", None)
     assert not NOTHING.holds(b"a")

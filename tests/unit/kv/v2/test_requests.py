@@ -137,3 +137,14 @@ def test_parents_are_stored_before_their_children_and_an_idle_flush_saves_nothin
     tree.flush()
 
     assert written == [b"/a", b"/a/b", b"/a/b/c", 4]
+
+
+def test_one_child_is_read_to_learn_whether_a_directory_is_empty():
+    rows, asked = MemoryStore().v2_rows(make=True), []
+    rows.children = lambda path, limit: asked.append((path, limit))
+    tree = Tree(rows)
+
+    for verb in (Verb.SET, Verb.DELETE):
+        tree.execute(request(verb, is_dir=True), guarded=False)
+
+    assert asked == [(b"/a", 1)]

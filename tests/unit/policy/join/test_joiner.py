@@ -185,6 +185,8 @@ def test_the_contacts_are_bounded() -> None:
     joiner.hear_of(CLUSTER_ID, map(member, range(1, 1000)))
 
     assert len(joiner.contacts) == CONTACTS_MAX
+    joiner.hear_of(CLUSTER_ID, [member(1, name="renamed")])
+    assert joiner.contacts["u1"] == "renamed"
 
 
 @pytest.mark.parametrize(

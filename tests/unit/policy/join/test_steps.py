@@ -278,3 +278,9 @@ def test_only_a_learner_whose_leader_responds_promotes_itself() -> None:
 
     for seen in (state(2), state(4), state(4, *THREE, learner, leader=3)):
         assert steps().promotion(seen) is None
+
+
+def test_a_joiner_that_names_the_cluster_is_served_after_the_upgrade() -> None:
+    upgraded = state(release=5, peers={2: replaced(HEALTHY, release=5)})
+
+    assert steps().answer(REMOVAL, upgraded, 0.0)[1] is not None
