@@ -182,3 +182,36 @@ def test_the_status_is_a_complete_and_independent_copy() -> None:
     assert [fields(one) for one in copies.values()] == before
     node.step(MsgAppResp(1, 2, 5, 2))
     assert len(copies[2].inflights) == 1
+
+
+def test_a_heartbeat_commits_only_what_both_a_quorum_and_its_receiver_hold() -> None:
+    for matches in product((1, 2, 3), repeat=3):
+        node = a_leader(ConfState((1, 2, 3, 4)), heartbeat_tick=1)
+        node.propose([b"a", b"b"])
+        sent(node)
+        for peer, match in enumerate(matches, 2):
+            node.step(MsgAppResp(1, peer, 5, match))
+        sent(node)
+
+        node.tick()
+
+        assert [one.commit for one in sent(node)] == [min(n, sorted(matches)[1]) for n in matches]
+
+
+def test_a_successful_probe_releases_the_backlog_even_if_replication_is_lazy() -> None:
+    node = a_leader(max_size_per_msg=0, lazy_replication=True)
+    node.report_unreachable(2)
+    node.propose([b"x"] * 3)
+    assert appends(node, 2) == [[2]]
+
+    node.step(MsgAppResp(1, 2, 5, 2))
+
+    assert appends(node, 2) == [[3], [4]]
+
+
+def test_next_stays_above_every_acknowledgement() -> None:
+    for index in range(7):
+        progress = Progress(1, 4, Inflights(1))
+
+        assert progress.maybe_update(index) is (index > 1)
+        assert (progress.match, progress.next) == (max(1, index), max(4, index + 1))

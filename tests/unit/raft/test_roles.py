@@ -21,6 +21,7 @@ from trouped.raft.errors import RaftError
 from trouped.raft.raw_node import RawNode
 from trouped.raft.roles import FOLLOWER
 from trouped.raft.state import ConfState, Entry, EntryType, Snapshot, SnapshotMetadata
+from trouped.raft.step import step
 
 MEMBERS = ConfState((1, 2, 3), learners=(4,))
 ROLES = ("leaderless", "follower", "pre-candidate", "candidate", "leader")
@@ -169,6 +170,16 @@ def test_the_leaders_lease_lasts_exactly_one_election_timeout(ask: type) -> None
         node.step(ask(1, 3, 6, 1, 5, context))
 
         assert [one.reject for one in sent(node)] == ([False] if ticks == 10 or context else [])
+
+
+@pytest.mark.parametrize("kind", [m.MsgAppResp, m.MsgHeartbeatResp])
+def test_the_leaders_handlers_also_ignore_strangers(kind: type) -> None:
+    traces: list[str] = []
+    node = a_leader(trace=lambda _, text: traces.append(text))
+
+    step(node.raft, kind(1, 9, 5))
+
+    assert (traces[-1], sent(node)) == ("1 no progress available for 9", [])
 
 
 def ticks_with(kind: type, node: RawNode, count: int) -> list[int]:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage.wal_bench import (
+    SEGMENT_BYTES,
     create,
     entry,
     fill,
@@ -158,3 +159,47 @@ def test_disk_errors_at_the_start(tmp_path: Path) -> None:
             reopen(tmp_path, files)
     with raises(WalWriteError, f"making {tmp_path}/wal/wal: [Errno 5] bad disk"):
         create(tmp_path / "wal", files)
+
+
+def test_a_segment_under_another_ones_name(tmp_path: Path, segments: list[Path]) -> None:
+    segments[1].write_bytes(segments[0].read_bytes())
+
+    with corrupt(segments[1], 0, "bad segment header"):
+        reopen(tmp_path)
+
+
+@pytest.mark.parametrize("suffix", ["-0000000000000008.wal", ".next"])
+def test_a_zeroed_segment_before_the_last(
+    tmp_path: Path, segments: list[Path], suffix: str
+) -> None:
+    path = segments[1].rename(segments[1].with_name(f"{1:016x}{suffix}"))
+    path.write_bytes(bytes(SEGMENT_BYTES))
+
+    with corrupt(path, 0, "bad segment header"):
+        reopen(tmp_path)
+
+
+def test_a_zeroed_only_segment(tmp_path: Path) -> None:
+    create(tmp_path).close()
+    newest(tmp_path).write_bytes(bytes(SEGMENT_BYTES))
+
+    with corrupt(newest(tmp_path), 0, "bad segment header"):
+        reopen(tmp_path)
+
+
+def test_damage_before_a_torn_header(tmp_path: Path, segments: list[Path]) -> None:
+    overwrite(segments[2], 4, b"torn")
+    unchain(segments[1], offset := record_offsets(segments[1])[2])
+
+    with corrupt(segments[1], offset, "broken chain of records"):
+        reopen(tmp_path)
+
+
+@pytest.mark.usefixtures("segments")
+def test_an_entry_that_a_snapshot_covers_cannot_be_replaced(tmp_path: Path) -> None:
+    wal, _ = reopen(tmp_path)
+    wal.save_snapshot(SnapshotMetadata(18, 1))
+
+    with pytest.raises(AssertionError, match="below the snapshot"):
+        wal.append([entry(18)], None)
+    wal.close()

@@ -6,6 +6,7 @@ import errno
 import os
 import random
 import re
+import time
 from pathlib import Path
 from typing import Any
 
@@ -100,6 +101,12 @@ class Script:
     def sync(self) -> None:
         self.wal.sync()
 
+    def outgrow(self) -> None:
+        self.wal.outgrows = True
+
+    def descriptors(self) -> int:
+        return self.files.inner.open_count
+
     def seal(self) -> None:
         self.wal.seal()
 
@@ -130,3 +137,16 @@ class Script:
 @pytest.mark.parametrize("path", datadriven.scripts(SCRIPTS), ids=lambda path: path.stem)
 def test_script(path: Path, rewrite: bool) -> None:
     datadriven.run(path, Script().handle, rewrite=rewrite)
+
+
+def test_a_write_is_timed_and_prefetches_the_pages_after_it() -> None:
+    files, hints = SimFiles(random.Random(0), lambda _: None), []
+    files.begin_reading = lambda file, start, end: hints.append((files.size(file), start < end))
+    wal = Wal.create(DIRECTORY, b"", files)
+    assert wal.write_ns == 0
+
+    started = time.monotonic_ns()
+    wal.append([entry(1)], None)
+
+    assert 0 < wal.write_ns <= time.monotonic_ns() - started
+    assert set(hints) == {(4 << 20, True)}

@@ -86,3 +86,10 @@ def test_the_bytes_of_a_batch_stay_the_same(entries: list[Entry], content: str) 
     expected = 2, 0, 9 if entries else 0, len(entries), bytes.fromhex(content)
 
     assert record.encode_batch(entries, None) == expected
+
+
+def test_a_torn_length_counts_even_if_it_reaches_over_later_records() -> None:
+    long, short = encoded(batches(400, 1))
+    file = a_file(long[:56] + short + bytes(1000))
+
+    assert read_remains(*file, 0, sequence=1, seed=HEADER.seed) == (len(long), None)
