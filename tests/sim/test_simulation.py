@@ -49,6 +49,8 @@ QUICK: Final = {
     "slow_followers_are_impatient": 1,
 }
 """Mutants of the default run, with a seed that caught each: it is tried before the others."""
+LONG: Final = ("copies_are_not_looked_up", "reads_before_the_first_commit")
+"""Those of them that take too long for the default suite."""
 
 
 class ByTransports(Cluster):
@@ -117,7 +119,7 @@ def test_a_bad_world_breaks_nothing_and_the_cluster_recovers(
     assert report.operations
 
 
-@pytest.mark.parametrize("make", [ByTransports, Directly])
+@pytest.mark.parametrize("make", [pytest.param(ByTransports, marks=pytest.mark.long), Directly])
 def test_a_seed_replays_exactly(make: type[Cluster]) -> None:
     first, second = (run_seed(2, tracing=True, make=make) for _ in range(2))
 
@@ -171,7 +173,9 @@ def test_many_worlds_with_lost_disks(block: int) -> None:
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 6))]
 )
-@pytest.mark.parametrize("make", [LeaderStalls, AllDisksAreSlow])
+@pytest.mark.parametrize(
+    "make", [LeaderStalls, pytest.param(AllDisksAreSlow, marks=pytest.mark.long)]
+)
 def test_a_leader_is_replaced_only_if_it_alone_stalls(make: type[Cluster], seed: int) -> None:
     report = run_seed(seed, make=make)
 
@@ -230,7 +234,14 @@ def caught_at(mutant: Callable[[], list[Change]], seeds: Iterable[int]) -> int |
     return None
 
 
-@pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.__name__ in QUICK])
+@pytest.mark.parametrize(
+    "mutant",
+    [
+        pytest.param(m, marks=[pytest.mark.long] if m.__name__ in LONG else [])
+        for m in MUTANTS
+        if m.__name__ in QUICK
+    ],
+)
 def test_a_broken_core_is_caught_soon(mutant: Callable[[], list[Change]]) -> None:
     assert caught_at(mutant, (QUICK[mutant.__name__], *range(100))) is not None
 

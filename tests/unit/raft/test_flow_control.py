@@ -202,6 +202,7 @@ def test_a_successful_probe_releases_the_backlog_even_if_replication_is_lazy() -
     node = a_leader(max_size_per_msg=0, lazy_replication=True)
     node.report_unreachable(2)
     node.propose([b"x"] * 3)
+    node.replicate(2)
     assert appends(node, 2) == [[2]]
 
     node.step(MsgAppResp(1, 2, 5, 2))

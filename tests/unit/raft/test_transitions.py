@@ -72,7 +72,8 @@ def test_replacing_a_change_keeps_the_earlier_ones_pending() -> None:
 def test_the_last_operation_on_a_member_decides_its_role() -> None:
     before = ConfState((1, 2), learners=(3,))
     for id_, letters in product((2, 3, 4), product("vlru", repeat=3)):
-        roles = {1: "v", 2: "v", 3: "l"} | {id_: letter for letter in letters if letter != "u"}
+        roles = {1: "v", 2: "v", 3: "l"}
+        roles.update((id_, letter) for letter in letters if letter != "u")
         change = ConfChangeV2(parse_changes(" ".join(f"{letter}{id_}" for letter in letters)))
 
         after = next_conf_state(next_conf_state(before, change), ConfChangeV2())
