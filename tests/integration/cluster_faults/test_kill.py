@@ -76,20 +76,26 @@ def history(troupe: Cluster) -> History:
 
 
 def test_killing_other_actors_of_the_leader_causes_no_election(
-    troupe: Cluster, history: History
+    cluster: Cluster, past: History
 ) -> None:
-    _, terms = kill_actors(troupe, history, BYSTANDERS, 3, CALM_SECONDS)
+    if not cluster.is_trouped:
+        pytest.skip("only trouped has actors")
+    past.begin(cluster.client(cluster.leader()))
+    _, terms = kill_actors(cluster, past, BYSTANDERS, 3, CALM_SECONDS)
 
     assert terms == 0
 
 
 @retry_if_late
 def test_a_killed_raft_node_of_the_leader_campaigns_at_once(
-    troupe: Cluster, history: History
+    cluster: Cluster, past: History
 ) -> None:
-    watch = Stopwatch.over(*troupe.members)
+    if not cluster.is_trouped:
+        pytest.skip("only trouped has actors")
+    past.begin(cluster.client(cluster.leader()))
+    watch = Stopwatch.over(*cluster.members)
 
-    gaps, _ = kill_actors(troupe, history, ["raft-node"] * ROUNDS, 4, CALM_SECONDS)
+    gaps, _ = kill_actors(cluster, past, ["raft-node"] * ROUNDS, 4, CALM_SECONDS)
 
     with timing_checks():
         assert max(gaps) < 2 * DEFAULT_ELECTION_SECONDS + watch.waited
