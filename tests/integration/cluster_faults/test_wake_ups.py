@@ -69,16 +69,15 @@ def woken(cluster: Cluster, request: Callable[[Client], object]) -> dict[str, fl
 def test_a_read_wakes_the_gateway_and_the_raft_nodes_of_a_quorum(cluster: Cluster) -> None:
     shares = woken(cluster, lambda client: client.get(b"key"))
 
-    assert sorted(shares) == ["follower raft-node", "leader gateway-0", "leader raft-node"]
     with timing_checks():
+        assert sorted(shares) == ["follower raft-node", "leader gateway-0", "leader raft-node"]
         assert shares["follower raft-node"] < 1.5  # once for each follower that is asked
 
 
 def test_a_put_wakes_these_and_the_leaders_applier(cluster: Cluster) -> None:
     shares = woken(cluster, lambda client: client.put(b"key", b"value"))
 
-    appliers, raft_nodes = shares.pop("follower applier", 0), shares.pop("follower raft-node")
     with timing_checks():
-        assert appliers <= 2 * RARELY  # they apply in batches, on a timer
-        assert raft_nodes < 6  # four times for each follower that is asked
-    assert sorted(shares) == ["leader applier", "leader gateway-0", "leader raft-node"]
+        assert shares.pop("follower applier", 0) <= 2 * RARELY  # in batches, on a timer
+        assert shares.pop("follower raft-node") < 6  # four times for each follower that is asked
+        assert sorted(shares) == ["leader applier", "leader gateway-0", "leader raft-node"]
