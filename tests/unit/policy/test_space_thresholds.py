@@ -44,6 +44,8 @@ def test_a_window_has_32_samples_and_saves_their_times_rounded_up():
     assert window.notes()[:4] == [4001, 104, 6001, 106]
     assert (window.newest_time, resumed.newest_time) == (68, 68.001)
     assert [resumed.start(now, 999) for now in (68, 69, 500)] == [0, 104, 168]
+    with pytest.raises(ValueError, match="shorter"):
+        Window(64).resume([4001])
 
 
 @pytest.mark.parametrize(
