@@ -160,9 +160,8 @@ class Mailbox:
         frames = self._frames
         try:
             frames.append(self._links.socket.recv(zmq.NOBLOCK))
-            while (
-                cast(int, self._links.socket.get(zmq.EVENTS)) & _READABLE
-            ):  # much cheaper than catching zmq.Again
+            # Asking is much cheaper than catching zmq.Again.
+            while cast(int, self._links.socket.get(zmq.EVENTS)) & _READABLE:
                 if len(frames) == BATCH_MAX:
                     self._continue_later(self._socket)
                     break
