@@ -18,11 +18,11 @@ from tests.support.storage.wal_bench import (
     record_offsets,
     reopen,
 )
-from trouped.raft.state import SnapshotMetadata
+from trouped.raft.state import HardState, SnapshotMetadata
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.errors import WalCorruptError, WalMissingError, WalSyncError, WalWriteError
 from trouped.storage.wal.log import Wal
-from trouped.storage.wal.record import HEADER, HEADER_BYTES, encode_record
+from trouped.storage.wal.record import HEADER, HEADER_BYTES, encode_header, encode_record
 
 
 @contextmanager
@@ -203,3 +203,17 @@ def test_an_entry_that_a_snapshot_covers_cannot_be_replaced(tmp_path: Path) -> N
     with pytest.raises(AssertionError, match="below the snapshot"):
         wal.append([entry(18)], None)
     wal.close()
+
+
+def test_a_prepared_file_with_a_later_segments_header(tmp_path: Path, segments: list[Path]) -> None:
+    path = segments[0].with_name(f"{1:016x}.next")
+    path.write_bytes(
+        b"".join(
+            encode_record(encode_header(9, b"", 1, HardState(), SnapshotMetadata()), 0, 0, 0, 0)[0]
+        )
+    )
+    for later in segments[1:]:
+        later.unlink()
+
+    with corrupt(path, 0, "bad segment header"):
+        reopen(tmp_path)
