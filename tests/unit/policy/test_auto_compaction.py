@@ -197,3 +197,11 @@ def test_any_positive_retention_works() -> None:
     for kind, retention in ((Periodic, 0), (Periodic, -1), (Revision, 0), (Revision, -1)):
         with pytest.raises(AssertionError):
             kind(retention)
+
+
+def test_notes_can_be_stored_as_integers_at_every_moment() -> None:
+    for seconds in range(25):
+        periodic = Periodic(10)
+        run(periodic, seconds)
+
+        assert {type(note) for note in periodic.notes()} == {int}

@@ -284,3 +284,11 @@ def test_a_joiner_that_names_the_cluster_is_served_after_the_upgrade() -> None:
     upgraded = state(release=5, peers={2: replaced(HEALTHY, release=5)})
 
     assert steps().answer(REMOVAL, upgraded, 0.0)[1] is not None
+
+
+def test_no_id_counts_as_being_served_at_first() -> None:
+    upgraded = state(2, member(2), leader=2, release=4, peers={})
+
+    report, _ = steps().answer(replaced(REMOVAL, cluster_id=None, member_id=1), upgraded, 0.0)
+
+    assert report.obstacle.reason.startswith("this member runs trouped 0.3")
