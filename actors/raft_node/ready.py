@@ -74,7 +74,7 @@ class ReadyProcessor:
             self._disk.write(ready.entries, self._unwritten)
             self._unwritten = None
         if ready.messages:
-            if any(type(message) is MsgSnap for message in ready.messages):
+            if MsgSnap in map(type, ready.messages):
                 self._send_with_snapshots(ready.messages)
             else:
                 self._sender.send(ready.messages)

@@ -201,7 +201,7 @@ def test_the_real_code_passes_the_scenarios_of_rare_mutants(make: type[Cluster])
     ("make", "point"),
     [
         (MistypesAddresses, "request from another cluster"),
-        (LeavesTheFlagOn, "--force-new-cluster had no effect"),
+        pytest.param(LeavesTheFlagOn, "--force-new-cluster had no effect", marks=pytest.mark.long),
         (Restoring, "stranger stopped"),
         pytest.param(Mistakes, "rolled-back member stopped", marks=pytest.mark.long),
     ],

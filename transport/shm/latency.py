@@ -71,7 +71,7 @@ class Durations:
 def add(shm: SharedTable, name: str, which: Latency, durations_ns: list[int]) -> None:
     """Add durations to one histogram of an actor: WAIT, WORK or FLUSH."""
     first = shm.latency(name)
-    buckets = Counter(duration.bit_length() for duration in durations_ns)
+    buckets = Counter(map(int.bit_length, durations_ns))
     for bucket, count in buckets.items():
         shm.slots[first + which + bucket] += count
     shm.slots[first + Latency.WAIT_NS + which // BUCKETS] += sum(durations_ns)
