@@ -9,11 +9,14 @@ restarts in the new database file.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from trouped.storage.db.v2_tree import EmptyTree, TreeReads, tree_reads
 from trouped.storage.read.scan import ScanPool, SlicedRead
 
 Write = Callable[[TreeReads | EmptyTree], Iterator[str]]
+STEP_COPIES: Final = 3
+"""The copies of a step's text that outlast it: its parts, their join, and the freed encoding."""
 
 
 class TreeScan(SlicedRead):
@@ -32,6 +35,7 @@ class TreeScan(SlicedRead):
         self._write = write
         self.body = bytearray()
         self.index = 0
+        self._step_bytes = 0
 
     @property
     def in_transaction(self) -> bool:
@@ -41,12 +45,13 @@ class TreeScan(SlicedRead):
     @property
     def held_bytes(self) -> int:
         """The memory that the response takes so far."""
-        return len(self.body)
+        return len(self.body) + STEP_COPIES * self._step_bytes
 
     def rewind(self) -> None:
         """Extend `SlicedRead.rewind`."""
         super().rewind()
         self.body = bytearray()
+        self._step_bytes = 0
 
     def asked_revision(self) -> int:
         """Implement `SlicedRead.asked_revision`."""
@@ -59,6 +64,7 @@ class TreeScan(SlicedRead):
         self.body.clear()
         for text in self._write(reads):
             self.body += text.encode()
+            self._step_bytes = len(text)
             yield
 
     def rest(self, now: float) -> None:
