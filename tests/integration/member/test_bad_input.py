@@ -385,7 +385,7 @@ def test_pipelined_http_requests_are_all_answered(member: Member) -> None:
 
 @pytest.mark.long
 @pytest.mark.usefixtures("unharmed")
-def test_pipelined_metrics_requests_do_not_block_other_clients(member: Member) -> None:
+def test_pipelined_metrics_requests_do_not_block_other_clients(member: Member, timed: bool) -> None:
     """If the pipelined requests blocked the gateway, only one or two puts would complete."""
     ask = b"GET /metrics HTTP/1.1\r\nHost: h\r\n"
     data = (ask + b"\r\n") * 149 + ask + b"Connection: close\r\n\r\n"
@@ -399,6 +399,9 @@ def test_pipelined_metrics_requests_do_not_block_other_clients(member: Member) -
             puts += 1
 
     assert puts > 5
+    if timed:
+        with timing_checks():
+            assert puts > 20
 
 
 @pytest.mark.parametrize("path", ["/health", "/readyz", "/metrics", "/version"])

@@ -144,12 +144,15 @@ def test_a_frozen_actor_thaws_by_itself(view: MemberView, client: Client) -> Non
     ],
 )
 def test_a_put_survives_a_broken_edge(
-    view: MemberView, client: Client, verb: str, edge: str
+    view: MemberView, client: Client, verb: str, edge: str, timed: bool
 ) -> None:
     injector.inject(view, verb, edge, ratio=0.5, ms=50, **{"for": 0.4})
 
-    for _ in range(3):
-        put(client)
+    slowest = max(put(client) for _ in range(3))
+
+    if timed:
+        with timing_checks():
+            assert slowest < 8.0
 
 
 @pytest.mark.e2e

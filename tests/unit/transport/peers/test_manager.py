@@ -22,7 +22,7 @@ pytestmark = pytest.mark.thorough
 MIB = 1 << 20
 
 
-def test_every_member_hears_every_other_and_knows_its_version(tmp_path: Path) -> None:
+def test_every_member_hears_every_other_and_knows_its_version(tmp_path: Path, timed: bool) -> None:
     with World(tmp_path, 3) as world:
         world.connect()
 
@@ -34,6 +34,9 @@ def test_every_member_hears_every_other_and_knows_its_version(tmp_path: Path) ->
         )
         assert len(links) == 3 * 2
         assert all(link.round_trip_seconds < 60 for link in links)
+        if timed:
+            with timing_checks():
+                assert all(link.round_trip_seconds < 1 for link in links)
 
 
 def test_payloads_arrive_once_in_lane_order_with_their_sender(
