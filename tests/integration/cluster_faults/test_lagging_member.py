@@ -21,7 +21,8 @@ from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = pytest.mark.e2e
-FLAGS = ["--enable-v2", "--strict-reconfig-check=false", "--gateways=1"]
+# On a slow machine, the watchdog would replace a frozen applier before a test is done with it.
+FLAGS = ["--enable-v2", "--strict-reconfig-check=false", "--gateways=1", "--stuck-detection=false"]
 NOWHERE = "http://127.0.0.1:1"
 
 
