@@ -27,13 +27,17 @@ class Kind(Enum):
     """
 
     NO_ANSWER = "no-answer", "operate/troubleshooting.md#symptoms"
+    SPLIT_BRAIN = "split-brain", "operate/clustering.md#recovering-from-a-lost-quorum"
     DATA_DIFFERS = "data-differs", "operate/maintenance.md#when-members-differ"
     CORRUPT = "corrupt", "operate/maintenance.md#corruption-checks"
     NO_QUORUM = "no-quorum", "operate/clustering.md#recovering-from-a-lost-quorum"
     DISK_FULL = "disk-full", "operate/maintenance.md#running-out-of-space"
     QUOTA_EXCEEDED = "quota-exceeded", "operate/maintenance.md#running-out-of-space"
+    DISK_ERRORS = "disk-errors", "observe/isolation.md#what-clients-notice"
     DISK_HUNG = "disk-hung", "observe/isolation.md#what-clients-notice"
     OUT_OF_MEMORY = "out-of-memory", "operate/deployment.md#running-in-a-container"
+    CRASH_LOOP = "crash-loop", "operate/troubleshooting.md#exit-codes"
+    RUN_DIRECTORY_LOST = "run-directory-lost", "operate/troubleshooting.md#symptoms"
     ACTOR_FROZEN = "actor-frozen", "observe/isolation.md#what-clients-notice"
     ACTOR_STUCK = "actor-stuck", "observe/isolation.md#what-clients-notice"
     MEMBER_ISOLATED = "member-isolated", "observe/diagnosis.md#links"
@@ -43,9 +47,12 @@ class Kind(Enum):
     MEMBER_STOPPING = "member-stopping", "operate/troubleshooting.md#exit-codes"
     MEMBER_STARTING = "member-starting", "operate/troubleshooting.md#symptoms"
     CPU_THROTTLED = "cpu-throttled", "operate/deployment.md#running-in-a-container"
+    CPU_SHORTAGE = "cpu-shortage", "observe/diagnosis.md#findings"
     DISK_SLOW = "disk-slow", "observe/observing.md#why-was-a-request-slow"
     LINK_ONE_WAY = "link-one-way", "observe/diagnosis.md#links"
     LINK_DOWN = "link-down", "observe/diagnosis.md#links"
+    LINK_FLAPPING = "link-flapping", "observe/diagnosis.md#links"
+    LINK_LOSSY = "link-lossy", "observe/diagnosis.md#links"
     LINK_SLOW = "link-slow", "observe/diagnosis.md#links"
     MEMORY_LOW = "memory-low", "operate/deployment.md#running-in-a-container"
     DISK_FILLING = "disk-filling", "operate/maintenance.md#running-out-of-space"
@@ -60,9 +67,13 @@ class Kind(Enum):
     ACTOR_RESTARTED = "actor-restarted", "observe/isolation.md#what-clients-notice"
     FAULT_INJECTED = "fault-injected", "observe/fault-injection.md#faults-in-actors-disks-and-links"
     ACTOR_BACKLOG = "actor-backlog", "observe/observing.md#why-was-a-request-slow"
+    ACTOR_SLOW = "actor-slow", "observe/observing.md#why-was-a-request-slow"
     MEMBER_LAGGING = "member-lagging", "observe/observing.md#the-whole-cluster-through-one-port"
     NO_LEADER = "no-leader", "observe/diagnosis.md#findings"
     REQUESTS_FAILING = "requests-failing", "observe/diagnosis.md#findings"
+    CONNECTIONS_REJECTED = "connections-rejected", "observe/diagnosis.md#findings"
+    PROBE_FAILS = "probe-fails", "observe/diagnosis.md#findings"
+    REQUESTS_SLOW = "requests-slow", "observe/observing.md#why-was-a-request-slow"
     ENDPOINT_FAILS = "endpoint-fails", "operate/clients.md#troupectl"
     FLAGS_DIFFER = "flags-differ", "observe/diagnosis.md#flags-that-must-agree"
     RELEASES_DIFFER = "releases-differ", "operate/upgrade.md#upgrade"
@@ -95,6 +106,10 @@ class Finding:
     """Whether the member cannot serve its clients."""
     stops_raft: bool = False
     """Whether the member does not count towards a quorum."""
+    peer: str = ""
+    """The name of the member at the other end, if the finding is about a link."""
+    symptoms: tuple[str, ...] = ()
+    """What else was observed that this fault explains."""
 
     @property
     def rank(self) -> tuple[int, int]:
@@ -109,6 +124,7 @@ class Finding:
             "member": self.member,
             "effect": self.effect,
             "cause": self.cause,
+            "symptoms": list(self.symptoms),
             "remedy": self.remedy,
             "manual": self.kind.manual,
         }

@@ -52,10 +52,16 @@ def diagnose_member(member: Member) -> Iterator[Finding]:
         )
 
 
-def judged(overview: dict[str, Any], more: Sequence[Finding] = ()) -> dict[str, Any]:
+def judged(
+    overview: dict[str, Any],
+    more: Sequence[Finding] = (),
+    checked: Sequence[str] = (),
+    unchecked: Sequence[str] = (),
+) -> dict[str, Any]:
     """Add the findings, the verdict and each member's condition to an overview of a cluster.
 
-    `more` are findings from elsewhere, such as an endpoint that does not answer.
+    `more` are findings from elsewhere, such as an endpoint that does not answer. `checked` and
+    `unchecked` say what the caller has established itself, and what it could not.
     """
     cluster = Cluster(overview["members"])
     members = cluster.members
@@ -65,6 +71,8 @@ def judged(overview: dict[str, Any], more: Sequence[Finding] = ()) -> dict[str, 
         "verdict": _verdict(findings, len(members)),
         "serving": sum(member.name not in disabled for member in members),
         "findings": [finding.to_json() for finding in findings],
+        "checked": list(checked),
+        "unchecked": list(unchecked),
         "members": [member.figures | _condition(member.name, findings) for member in members],
     }
 
