@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import io
 import json
-import shutil
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, redirect_stdout
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, redirect_stdout
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
 
 from tests.support import netns
+from tests.support.diagnosis.syscalls import delayed as delayed
+from tests.support.diagnosis.syscalls import needs
 from tests.support.observe.cluster import writing
 from trouped.cli.troupectl import run
 from trouped.pytest_trouped.cluster import Cluster
@@ -53,11 +54,6 @@ def watch(
         if holds(report) or passed > seconds:
             return report, passed if holds(report) and passed <= seconds else None
         time.sleep(POLL_SECONDS)
-
-
-def needs(program: str) -> str:
-    """Return a program's path, or skip the test."""
-    return shutil.which(program) or pytest.skip(f"{program} is not installed")
 
 
 class Lab(ExitStack):
@@ -105,19 +101,3 @@ class Lab(ExitStack):
         command = [needs("cc"), "-shared", "-fPIC", f'-DSWITCH="{switch}"', "-xc", "-"]
         subprocess.run([*command, "-o", library], input=SHIFTED_CLOCK, text=True, check=True)
         return {"LD_PRELOAD": str(library)}
-
-
-@contextmanager
-def delayed(pid: int, calls: str, seconds: float) -> Iterator[None]:
-    """Delay some system calls of a process's threads, with strace."""
-    injection = f"-einject={calls}:delay_enter={round(seconds * 1e6)}"
-    command = [needs("strace"), "-qq", "-f", "-o/dev/null", f"-etrace={calls}", injection]
-    with subprocess.Popen([*command, f"-p{pid}"], stderr=subprocess.DEVNULL) as tracer:
-        try:
-            while "TracerPid:\t0\n" in Path(f"/proc/{pid}/status").read_text():
-                if tracer.poll() is not None:
-                    pytest.skip("strace may not attach to a process here")
-                time.sleep(0.01)
-            yield
-        finally:
-            tracer.kill()
