@@ -38,6 +38,7 @@ class SharedMemberStatus:
         self.members: tuple[int, ...] = ()  # the IDs of all members, including this one
         self.learners: tuple[int, ...] = ()
         self.unstarted: tuple[int, ...] = ()  # the members that were added and have never run
+        self.client_urls: dict[int, tuple[str, ...]] = {}  # as advertised, by member ID
         self.migration = NO_MIGRATION
         self.alarms: tuple[tuple[int, int], ...] = ()  # (member ID, type) of each active alarm
         self.cluster_version = ""  # empty while undecided
@@ -65,6 +66,7 @@ class SharedMemberStatus:
             self.members = tuple(member.id for member in members)
             self.learners = tuple(member.id for member in members if member.is_learner)
             self.unstarted = tuple(member.id for member in members if not member.client_urls)
+            self.client_urls = {member.id: member.client_urls for member in members}
             self.is_learner = own in self.learners
             self.migration = view.migration()
             self.alarms = tuple(view.alarms())
