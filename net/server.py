@@ -25,6 +25,7 @@ Rules:
 from __future__ import annotations
 
 import asyncio
+import errno
 import fcntl
 import heapq
 import mmap
@@ -56,6 +57,13 @@ HELD_BYTES_MAX: Final = 1 << 20
 WAIT_STEP: Final = 0.01
 TLS_HANDSHAKE: Final = b"\x16"
 TIMER_HORIZON: Final = 30.0  # bounds how long a timer entry keeps a closed connection alive
+_CLIENT_GONE: Final = (
+    errno.ECONNRESET,
+    errno.EPIPE,
+    errno.ENOTCONN,
+    errno.ETIMEDOUT,
+    errno.EHOSTUNREACH,
+)
 
 
 class Connection(Protocol):
@@ -151,7 +159,8 @@ class ClientProtocol(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the client's open requests and unregister it."""
-        del exc
+        if isinstance(exc, OSError) and exc.errno not in _CLIENT_GONE:
+            self._server.note_failure(str(exc))
         self.transport = None
         connection, self.connection = self.connection, None  # breaks a cycle; the GC may be off
         self._server.forget(self)
@@ -482,6 +491,9 @@ class ClientServer:
         self.accepted = 0
         self.rejected = 0
         self.accept_failures = 0
+        self.failures = 0
+        """The connections that were refused or broken, other than by a client that went away."""
+        self.last_failure = ""
         self.on_rejected: Callable[[str, str], None] | None = None
         self.may_accept: Callable[[int], bool] | None = None
         self.intercept: Intercept | None = None
@@ -560,10 +572,11 @@ class ClientServer:
                 client, _ = sock.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
-            except OSError:
+            except OSError as error:
                 # Out of descriptors or memory. The socket stays readable, so retrying now would
                 # spin.
                 self.accept_failures += 1
+                self.note_failure(f"accept: {error}")
                 if not self._paused:
                     self.pause_accept()
                     self.loop.call_later(ACCEPT_PAUSE, self.resume_accept)
@@ -584,14 +597,22 @@ class ClientServer:
             if client.family in (socket.AF_INET, socket.AF_INET6):
                 client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             await self.loop.connect_accepted_socket(lambda: speak(self), client)
-        except OSError:
+        except OSError as error:
             client.close()
             self.rejected += 1
+            if error.errno not in _CLIENT_GONE:
+                self.note_failure(str(error))
+
+    def note_failure(self, reason: str) -> None:
+        """Count a connection that could not be served."""
+        self.failures += 1
+        self.last_failure = reason
 
     def admit(self, protocol: ClientProtocol) -> bool:
         """Register a connection; return False if the connection limit is reached."""
         if len(self._protocols) >= self.limits.connections_max:
             self.rejected += 1
+            self.note_failure(f"the limit of {len(self._protocols)} connections is reached")
             return False
         self._protocols.add(protocol)
         return True

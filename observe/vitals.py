@@ -7,9 +7,10 @@ Each process reports what it knows. A part is missing if no process that has it 
       leaderless_seconds, elections   for how long no leader is known, and the recent leader changes
       behind_seconds                  the age of the oldest committed entry that is not applied here
       raft_heard                      the peers whose raft nodes have just been heard
+      pace                            latencies, and what the actors wait for
       disk, cgroup, backup, certificates, flags, faults
     from the gateways (actors/gateway/vitals.py)
-      requests, clients, slow_watchers
+      requests, failed_connections, clients, slow_watchers
       space, alarms, learners, unstarted, migration
     from the transport
       links, joiners
@@ -56,13 +57,16 @@ def _of_gateways(reports: list[dict[str, Any]]) -> MemberVitals:
     ended: Counter[tuple[str, str]] = Counter()
     totals: Counter[str] = Counter()
     clients: Counter[tuple[str, str]] = Counter()
+    expired: Counter[str] = Counter()
     for report in reports:
+        expired.update(report.get("expired", {}))  # troupectl may be newer than the member
         for method, code, count in report["calls"]:
             ended[method, code] += count
             totals[method] += count
         for user, address, per_second in report["clients"]:
             clients[user, address] += per_second
     slow = [report["slow_watchers"] for report in reports if report["slow_watchers"]]
+    refused = [one["failed_connections"] for one in reports if "failed_connections" in one]
     freshest = min(reports, key=lambda report: report["age_seconds"])
     database: MemberVitals = freshest["database"]
     return {
@@ -73,9 +77,12 @@ def _of_gateways(reports: list[dict[str, Any]]) -> MemberVitals:
             "failed": [
                 {"method": method, "code": code, "count": count, "of": totals[method]}
                 for (method, code), count in ended.most_common()
-                if code not in ("OK", "Canceled")
+                if code != "OK"
             ],
+            "expired": dict(+expired),
+            "waiting_seconds": max(report.get("waiting_seconds", 0) for report in reports),
         },
+        "failed_connections": max(refused, key=lambda one: one["count"], default=None),
         "clients": [
             {"user": user, "address": address, "per_second": round(per_second, 1)}
             for (user, address), per_second in clients.most_common()

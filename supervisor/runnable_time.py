@@ -12,7 +12,7 @@ merely because the machine is slow.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -30,28 +30,29 @@ class Thread:
     waited: float
 
 
-def threads(pid: int) -> dict[str, Thread]:
+def threads(pid: int, only: Sequence[str] = ()) -> dict[str, Thread]:
     """Return the threads of a process by thread ID, or {} if the process does not exist."""
     found = {}
     directory = f"/proc/{pid}/task"
     with suppress(OSError):
-        for name in os.listdir(directory):
+        for name in only or os.listdir(directory):
             with suppress(OSError):  # the thread has just exited
                 found[name] = _thread(f"{directory}/{name}")
     return found
 
 
 def _thread(directory: str) -> Thread:
-    stat = _read(f"{directory}/stat")
+    stat = read_text(f"{directory}/stat")
     fields = stat[stat.rindex(")") + 2 :].split()
     try:
-        ran, waited, _ = _read(f"{directory}/schedstat").split()
+        ran, waited, _ = read_text(f"{directory}/schedstat").split()
     except OSError:  # a kernel without schedstat: use CPU time and rely on the state
         return Thread(fields[0], (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK"), 0)
     return Thread(fields[0], int(ran) / NANOSECONDS, int(waited) / NANOSECONDS)
 
 
-def _read(path: str) -> str:
+def read_text(path: str) -> str:
+    """Return a short file of /proc."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         return os.read(descriptor, 4096).decode("ascii", "replace")

@@ -21,6 +21,7 @@ from trouped.actors.shared.transport_state import TransportState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.redaction import HIDDEN, redact_flag
 from trouped.base.settings import SETTINGS
+from trouped.supervisor.pace import PaceSampler
 from trouped.transport.local.cgroup import Cgroup, CgroupUsage
 from trouped.transport.shm.table import Cell, SharedTable, State
 
@@ -65,6 +66,7 @@ class SupervisorVitals:
             self._raft, self._applier = RaftState(shm), ApplierState(shm)
             self._transport = TransportState(shm)
             self._syncs = Histogram(shm, "raft-node", RaftMetric.FSYNC)
+            self._pace = PaceSampler(shm)
         self._samples = deque([_Sample(now, 0, 0, 0.0)], maxlen=WINDOW_SECONDS + 1)
         self._elections: deque[tuple[float, int]] = deque(maxlen=ELECTIONS_SECONDS)
         self._was_ready = False
@@ -76,6 +78,8 @@ class SupervisorVitals:
         """Take the samples that are due."""
         if not self._is_member:
             return
+        if self._was_ready:
+            self._pace.tick(now)
         if self._raft.leader:
             self._led_at = now
         if now < self._samples[-1].taken + 1:
@@ -118,6 +122,7 @@ class SupervisorVitals:
                 if self._raft.heard_seconds(peer.id) > now - 0.5
             ],
             "disk": self._disk(samples[0], self._sample(now)),
+            "pace": self._pace.read(now),
             "cgroup": self._limits(now),
             "backup": self._backup(),
             "certificates": self._certificates(),

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from trouped.actors.gateway.kv.hot_sampler import HotSampler
+from trouped.actors.gateway.listeners import Listeners
 from trouped.actors.gateway.watch.hub import WatchHub
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.v3.maintenance import alarm_name
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 
 WINDOW_SECONDS: Final = 10
 GROWTH_SECONDS: Final = 60
+_PROMPT: Final = (b"/Range", b"/Put", b"/DeleteRange", b"/Txn", b"/LeaseGrant", b"/LeaseTimeToLive")
+"""The methods that, unlike a lock or a defragmentation, have no reason to wait."""
 
 
 class _Sample(NamedTuple):
@@ -31,6 +34,9 @@ class _Sample(NamedTuple):
     """The number of calls that have ended, by method and status code."""
     revision: int
     has_slow_watchers: bool
+    started: dict[bytes, int]
+    expired: dict[bytes, int]
+    failed_connections: int
 
 
 class GatewayVitals:
@@ -42,6 +48,7 @@ class GatewayVitals:
         methods: Mapping[bytes, Method],
         hub: WatchHub,
         hot: HotSampler,
+        listeners: Listeners,
         now: float,
     ) -> None:
         self._status = status
@@ -49,7 +56,9 @@ class GatewayVitals:
         self._methods = {path: method for path, method in methods.items() if method.is_unary}
         self._hub = hub
         self._hot = hot
-        self._samples = deque([self._take(now)], maxlen=WINDOW_SECONDS + 1)
+        self._listeners = listeners
+        first = _Sample(now, {}, hub.revision, False, {}, {}, 0)
+        self._samples = deque([first], maxlen=WINDOW_SECONDS + 1)
         self._sizes = deque([(now, status.db_in_use_bytes)], maxlen=GROWTH_SECONDS + 1)
 
     def sample(self, now: float) -> None:
@@ -59,12 +68,21 @@ class GatewayVitals:
             self._sizes.append((now, self._status.db_in_use_bytes))
 
     def _take(self, now: float) -> _Sample:
-        calls = {path: list(one.handled) for path, one in self._methods.items() if one.started}
-        return _Sample(now, calls, self._hub.revision, self._hub.slow > 0)
+        used = [(path, one) for path, one in self._methods.items() if one.started]
+        return _Sample(
+            now,
+            {path: list(one.handled) for path, one in used},
+            self._hub.revision,
+            self._hub.slow > 0,
+            {path: one.started for path, one in used},
+            {path: one.expired for path, one in used},
+            self._listeners.clients.failures,
+        )
 
     def read(self, now: float) -> dict[str, Any]:
         """Return the vitals."""
         status, samples = self._status, list(self._samples)
+        first, last = samples[0], self._take(now)
         since, size = self._sizes[0]
         growth = (status.db_in_use_bytes - size) / max(1.0, now - since)
         database: MemberVitals = {
@@ -80,11 +98,21 @@ class GatewayVitals:
             ],
             "learners": [f"{member:x}" for member in status.learners],
             "unstarted": [f"{member:x}" for member in status.unstarted],
+            "client_urls": {f"{one:x}": list(urls) for one, urls in status.client_urls.items()},
             "migration": _migration(status.migration),
         }
         return {
             "age_seconds": now - samples[-1].taken,
-            "calls": _calls(samples[0], self._take(now)),
+            "calls": _calls(first, last),
+            "expired": {
+                _name(path): count - first.expired.get(path, 0)
+                for path, count in last.expired.items()
+            },
+            "waiting_seconds": _waiting_seconds(samples, last),
+            "failed_connections": {
+                "count": last.failed_connections - first.failed_connections,
+                "reason": self._listeners.clients.last_failure,
+            },
             "seconds": now - samples[0].taken,
             "clients": self._hot.recent_clients(),
             "slow_watchers": self._slow_watchers(samples, now),
@@ -103,14 +131,29 @@ class GatewayVitals:
         return slowest | {"count": self._hub.slow, "seconds": round(now - since, 1)}
 
 
+def _name(path: bytes) -> str:
+    return path.rpartition(b"/")[2].decode()
+
+
+def _waiting_seconds(samples: list[_Sample], last: _Sample) -> float:
+    """Return a lower bound for the age of the oldest open call, without timing any call.
+
+    If fewer calls have ended by now than had started at a sample, one of those is still open.
+    """
+    for sample in samples:
+        for path, started in sample.started.items():
+            if path.endswith(_PROMPT) and started > sum(last.calls[path]):
+                return round(last.taken - sample.taken, 1)
+    return 0.0
+
+
 def _calls(first: _Sample, last: _Sample) -> list[tuple[str, str, int]]:
     """Return (method, status code, count) for the calls that ended between two samples."""
     found = []
     for path, counts in last.calls.items():
         before = first.calls.get(path) or [0] * len(counts)
-        method = path.rpartition(b"/")[2].decode()
         found += [
-            (method, code.go_name, counts[code] - before[code])
+            (_name(path), code.go_name, counts[code] - before[code])
             for code in Code
             if counts[code] > before[code]
         ]

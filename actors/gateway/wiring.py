@@ -139,7 +139,9 @@ def wire(resources: Resources, reader: Reader) -> Components:
         call_counts=CallCounts(actor.shm, actor.name, counted),
         client_faults=faults,
         hot=hot,
-        vitals=GatewayVitals(status, counted, watches.hub, hot, time.monotonic()),
+        vitals=GatewayVitals(
+            status, counted, watches.hub, hot, resources.listeners, time.monotonic()
+        ),
         refresh_metrics=refresh_metrics,
     )
     endpoints = _http_endpoints(resources, components, passwords)

@@ -91,6 +91,10 @@ class GatewayMetric(IntConstants):
     V2_WATCHERS = 26
     V2_GETS_RECURSIVE = 27  # successful or failed
     V2_WATCHES = 28  # watch requests in total
+    TIMED_WRITES = 30  # the requests whose batches were timed, and their total latency
+    WRITE_NS = 31
+    TIMED_READS = 32
+    READ_NS = 33
     AUDIT_DROPPED = 37  # these three count lines of the audit log
     AUDIT_QUEUED = 38
     AUDIT_SENT = 39
@@ -165,6 +169,8 @@ class DirectMetric(IntConstants):
     SENT_ITEMS = 8
     HANDLED = 9
     HANDLED_ITEMS = 10
+    SEGMENTS = 11  # TCP segments sent with data
+    RETRANSMITTED = 12
 
 
 PEER_SLOTS: Final = 16

@@ -24,7 +24,7 @@ from trouped.kv.operations import operations_of
 from trouped.net.grpc.connection import Method
 from trouped.net.grpc.rpcs import BY_OP, RPCS
 from trouped.transport.shm.latency import Durations, Latency, read
-from trouped.transport.shm.table import SharedTable
+from trouped.transport.shm.table import Cell, SharedTable
 
 if TYPE_CHECKING:
     from prometheus_client.core import Metric
@@ -132,6 +132,7 @@ class RequestTimes:
         answered, self._answered = self._answered, []
         scans, self._scans = self._scans, {}
         before, self._iterations = self._iterations, read(self._shm, self._name, Latency.FLUSH)
+        self._add_to_totals(answered)
         served = turns(self._iterations.since(before))
         for path, method in self._methods.items():
             handled = tuple(method.handled)
@@ -139,6 +140,17 @@ class RequestTimes:
                 ended = [now - then for now, then in zip(handled, self._before[path], strict=True)]
                 self._before[path] = handled
                 self._count(path, method, ended, answered, served, scans.get(path, ()))
+
+    def _add_to_totals(self, answered: list[Answered]) -> None:
+        """Publish the time spent in Raft, which unlike a scan does not grow with the response."""
+        metrics = self._shm.slots[self._shm.block(self._name) + Cell.METRICS :]
+        for is_read, count, total in (
+            (False, GatewayMetric.TIMED_WRITES, GatewayMetric.WRITE_NS),
+            (True, GatewayMetric.TIMED_READS, GatewayMetric.READ_NS),
+        ):
+            batches = [each for each in answered if each.is_read == is_read]
+            metrics[total] += max(0, sum(each.requests * each.nanoseconds for each in batches))
+            metrics[count] += sum(each.requests for each in batches)
 
     def _count(
         self,

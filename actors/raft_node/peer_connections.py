@@ -26,6 +26,7 @@ import zmq
 from trouped.actors.metrics.layout import PEER_SLOTS, DirectMetric, RaftMetric
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.base.records import slotted
+from trouped.net import tcp_info
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.reject_log import INBOUND_REJECTED, remote_of
@@ -43,6 +44,7 @@ PAUSE_SECONDS_MIN: Final = 0.1
 PAUSE_SECONDS_MAX: Final = 2.0
 LASTING_SECONDS: Final = 1.0
 """A connection that fails sooner than this is redialled with exponential backoff."""
+SEGMENTS_SECONDS: Final = 1.0
 UNIDENTIFIED_MAX: Final = 64
 """The limit on inbound connections whose first frame has not arrived yet."""
 PER_MEMBER_MAX: Final = 8
@@ -62,6 +64,9 @@ class _LaneState:
     is_dialling: bool = False
     next_try: float = 0.0
     pause: float = PAUSE_SECONDS_MIN
+    segments: tuple[int, int] = (0, 0)
+    """The connection's sent and retransmitted TCP segments, as far as they are published."""
+    segments_due: float = 0.0
 
 
 class _Counters(dict[int, memoryview]):
@@ -201,10 +206,11 @@ class PeerConnections:
         too. That connection may be busy, and would then take longer to detect the failure itself.
         """
         self._count_sent(member, outbound)
-        self._close(outbound)
         states = self._lanes[member]
         state = states[outbound.lane]
-        state.outbound = None
+        self._count_segments(member, state)
+        self._close(outbound)
+        state.outbound, state.segments = None, (0, 0)
         state.next_try = time.monotonic() + state.pause
         state.pause = min(2 * state.pause, PAUSE_SECONDS_MAX)
         self._counters[member][DirectMetric.FAILURES] += 1
@@ -235,6 +241,9 @@ class PeerConnections:
                 if state.outbound is None:
                     continue
                 self._count_sent(member, state.outbound)
+                if now >= state.segments_due:
+                    state.segments_due = now + SEGMENTS_SECONDS
+                    self._count_segments(member, state)
                 if now >= state.next_try:
                     state.pause = PAUSE_SECONDS_MIN
                 if state.outbound.unsent:
@@ -322,6 +331,13 @@ class PeerConnections:
         counters[DirectMetric.SENT] += frames
         counters[DirectMetric.SENT_ITEMS] += payloads
         counters[DirectMetric.SENT_BYTES] += size
+
+    def _count_segments(self, member: int, state: _LaneState) -> None:
+        assert state.outbound is not None
+        before, state.segments = state.segments, tcp_info.segments(state.outbound.socket)
+        metrics = DirectMetric.SEGMENTS, DirectMetric.RETRANSMITTED
+        for metric, new, old in zip(metrics, state.segments, before, strict=True):
+            self._counters[member][metric] += max(0, new - old)
 
     def _count_received(self, inbound: Inbound) -> None:
         frames, payloads, size = inbound.take_traffic()

@@ -12,19 +12,35 @@ from rich.text import Text
 STYLES: Final = {"ok": "green", "info": "cyan", "warning": "yellow", "critical": "bold red"}
 HEADER_FINDINGS: Final = 3
 _SEVERITY_WIDTH: Final = 10
-_PARTS: Final = {"cause": "Cause:  ", "remedy": "Remedy: ", "manual": "Manual: "}
 
 
 def render(report: dict[str, Any], width: int) -> RenderableType:
-    """Render every finding with its remedy, or the verdict if there is none."""
+    """Render every finding with its remedy, or else what was checked; then what was not."""
     blocks: list[RenderableType] = []
     for finding in report["findings"]:
-        details = _hanging(
-            (Text(" " * _SEVERITY_WIDTH + label, "dim"), Text(finding[part]))
-            for part, label in _PARTS.items()
-        )
+        parts = {
+            "Cause:  ": [finding["cause"]],
+            "Seen:   ": finding.get("symptoms", []),
+            "Remedy: ": [finding["remedy"]],
+            "Manual: ": [finding["manual"]],
+        }
+        details = _labelled(parts, _SEVERITY_WIDTH)
         blocks += [_hanging([(_severity(finding), Text(finding["effect"]))]), details, Text()]
-    return Group(*blocks[:-1]) if blocks else header(report)
+    scope = {
+        "Checked: ": [] if blocks else report.get("checked", []),
+        "Not checked: ": report.get("unchecked", []),
+    }
+    blocks = blocks or [header(report), Text()]
+    return Group(*blocks, _labelled(scope)) if any(scope.values()) else Group(*blocks[:-1])
+
+
+def _labelled(parts: dict[str, list[str]], indent: int = 0) -> RenderableType:
+    """Lay out lists of sentences, each with its label beside the first."""
+    return _hanging(
+        (Text("" if number else " " * indent + label, "dim"), Text(sentence))
+        for label, sentences in parts.items()
+        for number, sentence in enumerate(sentences)
+    )
 
 
 def header(report: dict[str, Any]) -> RenderableType:

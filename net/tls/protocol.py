@@ -262,6 +262,7 @@ class TlsProtocol(ClientProtocol):
         assert self.transport is not None
         server = self._server
         server.rejected += 1
+        server.note_failure(why)
         if server.on_rejected is not None:
             server.on_rejected(peer_name(self.transport.get_extra_info("peername")), why)
         self.transport.close()

@@ -1,4 +1,4 @@
-"""Rules about clients: failing requests, slow watchers, and one client that dominates the load."""
+"""Rules about clients: failing requests and connections, slow watchers, and a dominant client."""
 
 from __future__ import annotations
 
@@ -13,9 +13,8 @@ from trouped.observe.units import counted, seconds
 SERVER_CODES: Final = frozenset(
     ("Unknown", "DeadlineExceeded", "ResourceExhausted", "Internal", "Unavailable", "DataLoss")
 )
-ORDINARY: Final = frozenset(
-    (("Lock", "DeadlineExceeded"), ("Campaign", "DeadlineExceeded"), ("Leader", "Unknown"))
-)
+TIMEOUTS: Final = ("DeadlineExceeded", "Canceled")
+ORDINARY: Final = {"Lock": TIMEOUTS, "Campaign": TIMEOUTS, "Leader": ("Unknown",)}
 """Not failures: a client has stopped waiting for its turn, or an election has no leader."""
 SERVER_FAILURES: Final = 3, 0.05
 CLIENT_FAILURES: Final = 10, 0.5
@@ -23,9 +22,12 @@ CLIENT_FAILURES: Final = 10, 0.5
 
 The other codes, such as NotFound, are answers that correct clients get too.
 """
+FAILED_CONNECTIONS_MIN: Final = 3
 SLOW_WATCHER_SECONDS: Final = 5.0
 DOMINANT_SHARE: Final = 0.8
 DOMINANT_PER_SECOND: Final = 50
+CLIENT_PER_SECOND: Final = 5
+"""Less than this is a health check, such as that of `doctor`."""
 
 
 def check(member: Member) -> Iterator[Finding]:
@@ -33,21 +35,34 @@ def check(member: Member) -> Iterator[Finding]:
     name, requests = member.name, member.vitals.get("requests", {})
     for failed in requests.get("failed", ()):
         method, code, count = failed["method"], failed["code"], failed["count"]
-        is_ours = code in SERVER_CODES
+        # Most timeouts arrive as Canceled, but so do the last calls of a client that exits.
+        timeouts = min(count, requests.get("expired", {}).get(method, 0)) if code in TIMEOUTS else 0
+        is_most = 2 * count >= failed["of"]
+        is_ours = code in SERVER_CODES or timeouts or (code in TIMEOUTS and is_most)
         least, share = SERVER_FAILURES if is_ours else CLIENT_FAILURES
-        if count >= max(least, share * failed["of"]) and (method, code) not in ORDINARY:
+        is_frequent = count >= max(least, share * failed["of"]) or timeouts >= least
+        if is_frequent and code not in ORDINARY.get(method, ()):
+            is_outage = is_most and code != "ResourceExhausted"  # which a client can provoke
+            severity = Severity.CRITICAL if is_outage else Severity.WARNING
             yield Finding(
                 Kind.REQUESTS_FAILING,
-                Severity.WARNING if is_ours else Severity.INFO,
+                severity if is_ours else Severity.INFO,
                 name,
                 brief=f"{method} fails",
                 effect=f"{method} requests through {name} fail",
-                cause=f"{name} answered {count} of {failed['of']} with {code} in the last "
-                f"{seconds(requests['seconds'])}",
-                remedy="Repair what the other findings name, and see `troupectl explain`."
+                cause=f"{count} of {failed['of']} {method} calls to {name} ended with {code} in "
+                f"the last {seconds(requests['seconds'])}",
+                remedy="See the error in the client's log, and `troupectl explain` there."
                 if is_ours
                 else "Look up the error in the client's log. `troupectl hot` lists the clients.",
             )
+    refused = member.vitals.get("failed_connections")
+    if refused and refused["count"] >= FAILED_CONNECTIONS_MIN:
+        effect = f"Some clients cannot use {name}"
+        cause = f"{refused['count']} recent connections to {name} failed: {refused['reason']}"
+        remedy = "At a limit, raise `ulimit -n`. For a TLS error, the log names the client."
+        texts = "rejects connections", effect, cause, remedy
+        yield Finding(Kind.CONNECTIONS_REJECTED, Severity.WARNING, name, *texts)
     slow = member.vitals.get("slow_watchers")
     if slow and slow["seconds"] >= SLOW_WATCHER_SECONDS:
         is_unread = slow["why"] == "not read"
@@ -76,7 +91,7 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
             key = client["user"], client["address"]
             rates[key] += client["per_second"]
             through.setdefault(key, set()).add(member.name)
-    if len(rates) < 2:
+    if sum(rate >= CLIENT_PER_SECOND for rate in rates.values()) < 2:
         return
     user, address = max(rates, key=lambda client: rates[client])
     rate, total = rates[user, address], sum(rates.values())

@@ -23,7 +23,7 @@ class Kind(Enum):
     """The kinds of finding, each with its section of the manual.
 
     Findings of equal severity are listed in this order, which puts causes before their symptoms.
-    The names are labels of a metric, so never change them.
+    folding.py relies on it. The names are labels of a metric, so never change them.
     """
 
     NO_ANSWER = "no-answer", "operate/troubleshooting.md#symptoms"
@@ -47,8 +47,9 @@ class Kind(Enum):
     MEMBER_STOPPING = "member-stopping", "operate/troubleshooting.md#exit-codes"
     MEMBER_STARTING = "member-starting", "operate/troubleshooting.md#symptoms"
     CPU_THROTTLED = "cpu-throttled", "operate/deployment.md#running-in-a-container"
-    CPU_SHORTAGE = "cpu-shortage", "observe/diagnosis.md#findings"
+    ACTOR_RESTARTED = "actor-restarted", "observe/isolation.md#what-clients-notice"
     DISK_SLOW = "disk-slow", "observe/observing.md#why-was-a-request-slow"
+    ACTOR_SLOW = "actor-slow", "observe/observing.md#why-was-a-request-slow"
     LINK_ONE_WAY = "link-one-way", "observe/diagnosis.md#links"
     LINK_DOWN = "link-down", "observe/diagnosis.md#links"
     LINK_FLAPPING = "link-flapping", "observe/diagnosis.md#links"
@@ -64,14 +65,13 @@ class Kind(Enum):
     CERTIFICATE = "certificate", "operate/security.md#tls-for-clients"
     CLOCK_DIFFERS = "clock-differs", "start/guarantees.md#fault-model"
     WATCHERS_SLOW = "watchers-slow", "observe/observing.md#fields-of-troupectl-state-gateway-n"
-    ACTOR_RESTARTED = "actor-restarted", "observe/isolation.md#what-clients-notice"
     FAULT_INJECTED = "fault-injected", "observe/fault-injection.md#faults-in-actors-disks-and-links"
+    CPU_SHORTAGE = "cpu-shortage", "observe/diagnosis.md#findings"
     ACTOR_BACKLOG = "actor-backlog", "observe/observing.md#why-was-a-request-slow"
-    ACTOR_SLOW = "actor-slow", "observe/observing.md#why-was-a-request-slow"
     MEMBER_LAGGING = "member-lagging", "observe/observing.md#the-whole-cluster-through-one-port"
     NO_LEADER = "no-leader", "observe/diagnosis.md#findings"
-    REQUESTS_FAILING = "requests-failing", "observe/diagnosis.md#findings"
     CONNECTIONS_REJECTED = "connections-rejected", "observe/diagnosis.md#findings"
+    REQUESTS_FAILING = "requests-failing", "observe/diagnosis.md#findings"
     PROBE_FAILS = "probe-fails", "observe/diagnosis.md#findings"
     REQUESTS_SLOW = "requests-slow", "observe/observing.md#why-was-a-request-slow"
     ENDPOINT_FAILS = "endpoint-fails", "operate/clients.md#troupectl"

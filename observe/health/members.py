@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from trouped.observe.health.schema import (
+    UNMEASURED,
     Link,
     MemberFigures,
     MemberVitals,
@@ -16,6 +17,8 @@ from trouped.observe.health.schema import (
 
 SETTLING_SECONDS: Final = 10.0
 """For how long a member that has started may lack peers or a leader without cause for alarm."""
+STARVED: Final = 0.5, 8
+"""The least wait for a core: in seconds a second, and as a multiple of the time on one."""
 
 
 class Member:
@@ -29,6 +32,7 @@ class Member:
         """Why the figures are missing, or ""."""
         self.is_leader = figures["role"] == "leader"
         self.vitals: MemberVitals = figures.get("vitals", {})
+        self.pace = self.vitals.get("pace", UNMEASURED)
         self.actors = {actor["name"]: actor for actor in figures.get("actors", ())}
 
     @property
@@ -70,6 +74,20 @@ class Member:
         return {
             peer["id"]: {**peer, **details.get(peer["id"], {})} for peer in self.figures["peers"]
         }
+
+    def time_share(self, state: str) -> float:
+        """Return the seconds a second that the actors together spend "running" or "queued"."""
+        return sum(shares[state] for shares in self.pace["actors"].values())
+
+    @property
+    def is_starved(self) -> bool:
+        """Whether the actors wait for a core much longer than their own load can explain."""
+        return self.time_share("queued") >= max(STARVED[0], STARVED[1] * self.time_share("running"))
+
+    @property
+    def ping_error_seconds(self) -> float:
+        """How long a ping may wait for a core here. The transport handles about four a second."""
+        return self.pace["actors"].get("transport", {}).get("queued", 0) / 4
 
     def comparison_with(self, peer: Member) -> StateComparison:
         """Return what the member knows about a peer's state hash; empty if it does not compare."""

@@ -10,28 +10,33 @@ from trouped.observe.health import (
     configuration,
     consensus,
     divergence,
+    latency,
     network,
     processes,
     storage,
 )
 from trouped.observe.health.findings import Finding, Kind, Severity
-from trouped.observe.health.members import Cluster, Member
-from trouped.observe.units import counted
+from trouped.observe.health.folding import SHARED, folded
+from trouped.observe.health.members import Cluster, Member, listed
+from trouped.observe.units import counted, seconds
 
 OK: Final = "ok"
+_CHECKS: Final = {
+    "requests": "Failed requests, late watchers, alarms and quota",
+    "failed_connections": "Timeouts, waiting requests and rejected connections",
+    "pace": "Waits for CPU, system calls and retransmissions",
+    "disk": "Processes, leader, lag, disk, limits, certificates and flags",
+    "links": "Peer links",
+}
+"""What each part of a member's vitals establishes."""
 
 
 def diagnose(cluster: Cluster) -> list[Finding]:
-    """Return what is wrong with a cluster, the most important finding first."""
+    """Return what is wrong with a cluster: both faults and their consequences."""
     found = [finding for member in cluster.answering for finding in diagnose_member(member)]
-    for rules in (divergence, storage, network, clients, configuration):
+    for rules in (divergence, storage, network, latency, clients, configuration):
         found += rules.check_cluster(cluster)
-    found += list(consensus.check_cluster(cluster, found))
-    return _ranked(found)
-
-
-def _ranked(findings: list[Finding]) -> list[Finding]:
-    return sorted(findings, key=lambda finding: finding.rank)
+    return [*found, *consensus.check_cluster(cluster, found)]
 
 
 def diagnose_member(member: Member) -> Iterator[Finding]:
@@ -65,16 +70,39 @@ def judged(
     """
     cluster = Cluster(overview["members"])
     members = cluster.members
-    findings = _ranked([*(diagnose(cluster) if members else ()), *more])
-    disabled = {finding.member for finding in findings if finding.disables}
+    found = [*(diagnose(cluster) if members else ()), *more]
+    findings = folded(cluster, found)
+    disabled = {finding.member for finding in found if finding.disables}
     return overview | {
         "verdict": _verdict(findings, len(members)),
         "serving": sum(member.name not in disabled for member in members),
         "findings": [finding.to_json() for finding in findings],
-        "checked": list(checked),
-        "unchecked": list(unchecked),
-        "members": [member.figures | _condition(member.name, findings) for member in members],
+        "checked": [*_checked(cluster), *checked],
+        "unchecked": [*_unchecked(cluster), *unchecked],
+        "members": [
+            member.figures | _condition(member.name, findings, found) for member in members
+        ],
     }
+
+
+def _checked(cluster: Cluster) -> Iterator[str]:
+    for kind in ("write", "read"):
+        timed = {one.name: one.pace["recent"].get(kind) for one in cluster.answering}
+        if texts := [f"{seconds(took)} at {name}" for name, took in timed.items() if took]:
+            yield f"Clients' {kind}s take {listed(texts)}."
+    for part, subject in _CHECKS.items():
+        if names := [one.name for one in cluster.answering if one.vitals.get(part)]:
+            yield f"{subject} of {listed(names)}."
+
+
+def _unchecked(cluster: Cluster) -> Iterator[str]:
+    yield from (f"All of {one.name}: {one.problem}." for one in cluster.members if one.problem)
+    for part, subject in _CHECKS.items():
+        if names := [one.name for one in cluster.answering if one.vitals.get(part) is None]:
+            yield f"{subject} of {listed(names)}: an older release, or no answer in time."
+    idle = [one for one in cluster.answering if not one.pace["recent"].keys() & {"write", "read"}]
+    if idle:
+        yield f"Clients' latency at {listed([one.name for one in idle])}: too few timed requests."
 
 
 def _verdict(findings: list[Finding], members: int) -> dict[str, str]:
@@ -84,16 +112,13 @@ def _verdict(findings: list[Finding], members: int) -> dict[str, str]:
     return {"severity": first.severity.value, "text": f"{first.effect}: {first.cause}"}
 
 
-def _condition(name: str, findings: list[Finding]) -> dict[str, Any]:
-    """Return a member's severity and troubles. It shares those that stop the whole cluster."""
-    shared = (Kind.NO_QUORUM, Kind.NO_LEADER, Kind.QUOTA_EXCEEDED, Kind.CORRUPT)
-    own = [finding for finding in findings if finding.member == name]
-    own += [
-        finding
-        for finding in findings
-        if finding.kind in shared and (finding.kind is not Kind.NO_LEADER or not finding.member)
-    ]
+def _condition(name: str, faults: list[Finding], found: list[Finding]) -> dict[str, Any]:
+    """Return a member's severity and troubles: its faults, or else its symptoms of another's."""
+    own = [one for one in faults if one.member == name]
+    own += [one for one in faults if one.kind in SHARED]
+    own = own or [one for one in found if one.member == name]
+    own += [one for one in found if one.kind is Kind.NO_LEADER and not one.member]
     return {
-        "severity": _ranked(own)[0].severity.value if own else OK,
+        "severity": min(own, key=lambda one: one.rank).severity.value if own else OK,
         "troubles": list(dict.fromkeys(finding.brief for finding in own)),
     }

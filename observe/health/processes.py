@@ -140,6 +140,8 @@ def _stuck(member: Member, actor: ActorFigures) -> Finding | None:
     name, waited = actor["name"], actor["oldest_seconds"]
     if name == "applier":  # under load, the senders' recorders soon lose the oldest message
         waited = max(waited, member.vitals.get("behind_seconds", 0))
+    if member.is_starved and actor.get("process_state") == "R":  # it only waits for a core
+        return None
     is_idle = actor["mailbox_depth"] and not (actor["handled_per_second"] or actor["doing"])
     if actor["doing_seconds"] >= _limit(name, HUNG_SECONDS):
         cause = f"has spent {seconds(actor['doing_seconds'])} in {actor['doing']}"

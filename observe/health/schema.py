@@ -5,7 +5,7 @@ They therefore stay dictionaries, and may have more fields than are declared her
 optional if an older release or a silent process leaves it out.
 """
 
-from typing import NotRequired, Required, TypedDict
+from typing import Final, NotRequired, Required, TypedDict
 
 
 class RaftStatus(TypedDict):
@@ -160,6 +160,45 @@ class Requests(TypedDict):
     seconds: float
     total: int
     failed: list[FailedCalls]
+    expired: NotRequired[dict[str, int]]
+    """By method, the calls that reached their deadline, whichever side ended them."""
+    waiting_seconds: NotRequired[float]
+    """The least age of the oldest call that is still open."""
+
+
+class FailedConnections(TypedDict):
+    """The client connections that were recently refused or broken, and why the last one was."""
+
+    count: int
+    reason: str
+
+
+class Segments(TypedDict):
+    """The recent TCP segments of the Raft connections to a peer."""
+
+    sent: int
+    resent: int
+
+
+class Pace(TypedDict):
+    """What supervisor/pace.py measures. A name is missing if it has too few samples."""
+
+    recent: dict[str, float]
+    """The seconds of a `write`, `read`, `sync`, `commit`, `ping ID`, or message to an actor."""
+    usual: dict[str, float]
+    load: dict[str, float]
+    """The rates of `write`, `read`, `sync` and the Raft log's `bytes`, and the `cores` in use."""
+    proven_load: dict[str, float]
+    """The highest rates at which the durations were the usual ones."""
+    actors: dict[str, dict[str, float]]
+    """Each actor's shares of time: `running`, `queued` for a core, in `disk` waits, `blocked`."""
+    long_syncs: int
+    segments: dict[str, Segments]
+
+
+UNMEASURED: Final = Pace(
+    recent={}, usual={}, load={}, proven_load={}, actors={}, long_syncs=0, segments={}
+)
 
 
 class ClientRate(TypedDict):
@@ -228,13 +267,16 @@ class MemberVitals(TypedDict, total=False):
     certificates: list[Certificate]
     flags: dict[str, str | float]
     faults: list[InjectedFault]
+    pace: Pace
     requests: Requests
+    failed_connections: FailedConnections | None
     clients: list[ClientRate]
     slow_watchers: SlowWatchers | None
     space: Space
     alarms: list[Alarm]
     learners: list[str]
     unstarted: list[str]
+    client_urls: dict[str, list[str]]
     migration: Migration | None
     links: dict[str, LinkDetails]
     joiners: list[Joiner]

@@ -86,7 +86,7 @@ def test_start_of_a_sync_that_a_killed_raft_node_left_is_no_hung_disk(three: Fig
     assert three.findings() == ["warning actor-restarted m2"]
 
     three.of["m2"]["events"].insert(0, event | {"event": "stuck", "doing": "Flush", "seconds": 10})
-    assert three.findings() == ["critical disk-hung m2", "warning actor-restarted m2"]
+    assert three.findings() == ["critical disk-hung m2"]
     assert three.report()["findings"][0]["cause"] == "m2's Raft log sync has taken 14.0 s"
 
 
@@ -187,8 +187,6 @@ def test_both_sides_of_a_partition_are_combined() -> None:
     assert "against m1 and m2 too" in alone.report()["findings"][0]["remedy"]
     assert [(one["kind"], one["member"]) for one in combined["findings"]] == [
         ("member-isolated", "m3"),
-        ("link-down", "m3"),
-        ("link-down", "m3"),
     ]
 
 

@@ -1,0 +1,174 @@
+"""Measures a member's *pace*: how long requests and their stages take, and what actors wait for.
+
+The supervisor reads shared memory and /proc during its own ticks, and only while the member has
+work. observe/health/schema.py describes the result, and observe/health/latency.py judges it.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator
+from math import inf
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from trouped.actors.metrics.layout import (
+    BUCKET_SECONDS,
+    PEER_SLOTS,
+    ApplierMetric,
+    DirectMetric,
+    GatewayMetric,
+    Histogram,
+    PeerMetric,
+    RaftMetric,
+    TransportMetric,
+)
+from trouped.actors.shared.raft_state import RaftState
+from trouped.supervisor.baseline import RECENT_SECONDS, SAMPLES_MIN, Baseline, Values, by_name
+from trouped.supervisor.thread_waits import ThreadWaits
+from trouped.transport.shm import latency
+from trouped.transport.shm.latency import Latency
+from trouped.transport.shm.table import Cell, SharedTable, State
+
+if TYPE_CHECKING:
+    from trouped.observe.health.schema import Pace
+
+LONG_SYNCS_SECONDS: Final = 20
+_LONG_BUCKET: Final = BUCKET_SECONDS.index(0.512) + 1
+_SERVING: Final = ("gateway-", "raft-node", "applier", "lessor", "transport")
+"""The actors for which clients wait."""
+
+
+class _Second(NamedTuple):
+    ended: float
+    counts: Counter[str]
+    load: Values
+    actors: dict[str, Values]
+
+
+class PaceSampler:
+    """Samples one member. `tick` runs on the supervisor's thread, and `read` on another."""
+
+    def __init__(self, shm: SharedTable) -> None:
+        self._shm = shm
+        self._raft = RaftState(shm)
+        self._actors = [name for name in shm.names if name.startswith(_SERVING)]
+        self._gateways = [name for name in shm.names if name.startswith("gateway-")]
+        self._waits: dict[str, ThreadWaits] = {}
+        self._work = 0
+        self._worked_at = self._sampled_at = -inf
+        self._counts, self._nanoseconds = self._totals()
+        self._lock = threading.Lock()
+        self._baseline = Baseline()
+        self._seconds: deque[_Second] = deque(maxlen=LONG_SYNCS_SECONDS)
+
+    def tick(self, now: float) -> None:
+        """Look at the actors' threads, and take a sample once a second."""
+        work = self._raft.committed_index + self._of_gateways(GatewayMetric.RECEIVED_BYTES)
+        work += self._metrics("raft-node")[RaftMetric.READ_INDEXES]
+        if work != self._work:
+            self._work, self._worked_at = work, now
+        if now > self._worked_at + RECENT_SECONDS:
+            return
+        for name, waits in self._waits.items():
+            was_syncing, wait = self._raft.sync_since_ns, waits.look()
+            is_sync = name == "raft-node" and (was_syncing or self._raft.sync_since_ns)
+            waits.count("" if is_sync else wait)  # syncs are timed exactly
+        if now >= self._sampled_at + 1:
+            self._sample(now)
+            self._follow_restarts(now)
+
+    def read(self, now: float) -> Pace:
+        """Return the pace of the last RECENT_SECONDS."""
+        with self._lock:
+            recent, usual = self._baseline.recent(now), self._baseline.usual()
+            proven_load = self._baseline.proven_load()
+            kept = [one for one in self._seconds if one.ended > now - LONG_SYNCS_SECONDS]
+        window = [one for one in kept if one.ended > now - RECENT_SECONDS]
+        counts = sum((one.counts for one in window), Counter[str]())
+        actors = {name: _means(one.actors.get(name, {}) for one in window) for name in self._actors}
+        return {
+            "recent": recent,
+            "usual": usual,
+            "load": _means(one.load for one in window),
+            "proven_load": proven_load,
+            "actors": {name: shares for name, shares in actors.items() if shares},
+            "long_syncs": sum(one.counts["long syncs"] for one in kept),
+            "segments": {
+                peer: {"sent": counts[f"sent {peer}"], "resent": counts[f"resent {peer}"]}
+                for peer, _ in self._peers("raft-node", RaftMetric.DIRECT, len(DirectMetric))
+            },
+        }
+
+    def _follow_restarts(self, now: float) -> None:
+        for name in self._actors:
+            pid = self._shm.get(name, Cell.PID)
+            if self._shm.get(name, Cell.STATE) != State.RUNNING:
+                self._waits.pop(name, None)
+            elif name not in self._waits or self._waits[name].pid != pid:
+                self._waits[name] = ThreadWaits(pid, now)
+
+    def _sample(self, now: float) -> None:
+        totals = self._totals()
+        counts, nanoseconds = totals[0] - self._counts, totals[1] - self._nanoseconds
+        self._counts, self._nanoseconds = totals
+        passed, self._sampled_at = now - self._sampled_at, now
+        durations = {
+            name: ns / 1e9 / counts[name] for name, ns in nanoseconds.items() if counts[name]
+        }
+        for peer, row in self._peers("transport", TransportMetric.PEERS, len(PeerMetric)):
+            if row[PeerMetric.ACTIVE_SINCE_NS]:
+                durations[f"ping {peer}"] = row[PeerMetric.ROUND_TRIP_NS] / 1e9
+        load = {
+            name: round(counts[name] / passed, 1) for name in ("write", "read", "sync", "bytes")
+        }
+        actors: dict[str, Values] = {
+            name: one.take_shares(now) for name, one in self._waits.items()
+        }
+        load["cores"] = round(sum(shares["running"] for shares in actors.values()), 3)
+        with self._lock:
+            self._baseline.add(now, durations, load)
+            self._seconds.append(_Second(now, counts, load, actors))
+
+    def _totals(self) -> tuple[Counter[str], Counter[str]]:
+        """Return how often each thing has happened, and the nanoseconds of those that are timed."""
+        shm, counts, nanoseconds = self._shm, Counter[str](), Counter[str]()
+        counts["write"] = self._of_gateways(GatewayMetric.TIMED_WRITES)
+        counts["read"] = self._of_gateways(GatewayMetric.TIMED_READS)
+        nanoseconds["write"] = self._of_gateways(GatewayMetric.WRITE_NS)
+        nanoseconds["read"] = self._of_gateways(GatewayMetric.READ_NS)
+        syncs, seconds = Histogram(shm, "raft-node", RaftMetric.FSYNC).read()
+        counts["sync"], nanoseconds["sync"] = sum(syncs), round(seconds * 1e9)
+        commits, seconds = Histogram(shm, "applier", ApplierMetric.COMMIT).read()
+        counts["commit"], nanoseconds["commit"] = sum(commits), round(seconds * 1e9)
+        counts["long syncs"], counts["bytes"] = sum(syncs[_LONG_BUCKET:]), self._raft.wal_bytes
+        for name in self._actors:
+            counts[name] = latency.read(shm, name, Latency.WORK).count
+            waited = latency.read(shm, name, Latency.WAIT).sum_ns
+            nanoseconds[name] = waited + latency.busy_ns(shm, name)
+        for peer, row in self._peers("raft-node", RaftMetric.DIRECT, len(DirectMetric)):
+            counts[f"sent {peer}"] = row[DirectMetric.SEGMENTS]
+            counts[f"resent {peer}"] = row[DirectMetric.RETRANSMITTED]
+        return counts, nanoseconds
+
+    def _peers(self, actor: str, first: int, width: int) -> Iterator[tuple[str, memoryview]]:
+        """Yield the used rows of a table of peers, each of which starts with the peer's ID."""
+        metrics = self._metrics(actor)
+        for start in range(first, first + PEER_SLOTS * width, width):
+            if metrics[start]:
+                yield f"{metrics[start]:x}", metrics[start : start + width]
+
+    def _of_gateways(self, slot: int) -> int:
+        return sum(self._metrics(name)[slot] for name in self._gateways)
+
+    def _metrics(self, actor: str) -> memoryview:
+        return self._shm.slots[self._shm.block(actor) + Cell.METRICS :]
+
+
+def _means(samples: Iterable[Values]) -> dict[str, float]:
+    """Return each name's mean without its highest value, which may be a single hiccup."""
+    return {
+        name: round((sum(values) - max(values)) / (len(values) - 1), 4)
+        for name, values in by_name(samples).items()
+        if len(values) >= SAMPLES_MIN
+    }
