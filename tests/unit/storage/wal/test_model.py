@@ -155,7 +155,6 @@ class Model:
         assert [
             name for name in names if not name.endswith((".next", ".free"))
         ] == self.wal.segments
-        assert gc.isenabled()
         self.allowed = [found]
         self.wal.outgrows = self.chance.random() < 0.5
 
@@ -190,3 +189,15 @@ def test_the_log_holds_what_was_appended_and_keeps_what_was_synced(seed: int) ->
 
     for _ in range(150):
         model.step()
+
+
+@pytest.mark.parametrize("is_enabled", [False, True])
+def test_a_replay_leaves_the_garbage_collector_as_it_was(
+    is_enabled: bool, request: pytest.FixtureRequest
+) -> None:
+    request.addfinalizer(gc.enable if gc.isenabled() else gc.disable)
+    (gc.enable if is_enabled else gc.disable)()
+
+    Model(0).restart()
+
+    assert gc.isenabled() is is_enabled
