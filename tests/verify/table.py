@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
@@ -29,7 +30,10 @@ def speed(suite: Suite, result: Result) -> str:
     parts = {
         "": [f"{figure} {ratio:.2f}" for figure, ratio in result.ratios.items()],
         "**regression:** " if suite.compares_speed else "late: ": result.late,
-        "retried: ": result.retried,
+        "retried: ": [
+            test if count == 1 else f"{test} ({count} times)"
+            for test, count in Counter(result.retried).items()
+        ],
     }
     return "; ".join(label + ", ".join(items) for label, items in parts.items() if items)
 
