@@ -32,6 +32,8 @@ STALLED_SECONDS: Final = 5.0
 STALLED_SECONDS_MIN: Final = 1.0
 RESIZE_SECONDS: Final = 5.0
 """How often the memory limit is read again while responses take memory."""
+COPIES_BYTES: Final = 12 << 20
+"""What a gateway needs to read, encode and queue its next few large values."""
 
 
 class ResponseMemory:
@@ -80,9 +82,12 @@ class ResponseMemory:
         """Publish this gateway's use, and compare that of all gateways with the capacity."""
         backlog, capacity = self.backlog, self.capacity
         backlog.measure(monotonic())
-        used = self._held_bytes + backlog.size
+        used = self._own_bytes()
         # The allocator may put new responses into fresh pages, although it has freed ones.
-        self._trim(used, slack=capacity // 16)
+        if used < self._resident - capacity // 16 // (1 + len(self._others)):
+            return_to_kernel()
+            self._resident = used
+        self._resident = max(self._resident, used)
         self._own.response_bytes = self._peak = max(self._peak, used)
         used += self._others_bytes()
         self.is_full = used > capacity * 13 // 16
@@ -100,7 +105,7 @@ class ResponseMemory:
         self.measure()
         if self._excess() > 0:
             self._make_room(now)
-        elif self._peak - self._held_bytes - self.backlog.size > self.capacity // 16:
+        elif self._peak - self._own_bytes() > self.capacity // 16:
             self._return_freed()
         self.lists.wake_first()
         self.backlog.resume()
@@ -108,6 +113,11 @@ class ResponseMemory:
     def _excess(self) -> int:
         """Return by how much the published figures, the same for every gateway, exceed *full*."""
         return self._peak + self._others_bytes() - self.capacity * 13 // 16
+
+    def _own_bytes(self) -> int:
+        """Return this gateway's use, with an allowance for the copies that its output needs."""
+        output = self.backlog.size
+        return self._held_bytes + output + min(output, COPIES_BYTES, self.capacity // 16)
 
     def _others_bytes(self) -> int:
         """Return the use of the other gateways.
@@ -136,17 +146,10 @@ class ResponseMemory:
 
     def _return_freed(self) -> None:
         """Return freed memory to the kernel, and only then offer it to the other gateways."""
-        if (used := self._held_bytes + self.backlog.size) < self._peak:
-            self._trim(used, slack=0)
-            self._peak = used
+        if (used := self._own_bytes()) < self._peak:
+            return_to_kernel()  # `measure` may have tried while a dropped response was still alive
+            self._peak = self._resident = used
             self.measure()
-
-    def _trim(self, used: int, slack: int) -> None:
-        """Return freed memory to the kernel, if there is more of it than `slack`."""
-        if used < self._resident - slack:
-            return_to_kernel()
-            self._resident = used
-        self._resident = max(self._resident, used)
 
     def _resize(self, now: float) -> None:
         self._resize_at = now + RESIZE_SECONDS

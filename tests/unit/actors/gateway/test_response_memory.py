@@ -115,14 +115,17 @@ class Member:
     def run(self, *, reading: bool = True, seconds: float = 0.0) -> None:
         """Run until nothing is left to do, and note the true peak of the memory."""
         for _ in range(2 * len(self.callers) + 2):
-            while self._due:
-                self._due.popleft()()
-                held = sum(read.held_bytes for read in self._reads)
-                self.peak = max(self.peak, held + sum(each.unsent for each in self.callers))
+            self.run_due()
             for caller in self.callers if reading else ():
                 caller.unsent = 0
             for memory in self.memories:
                 memory.tick(monotonic() + seconds)
+
+    def run_due(self) -> None:
+        while self._due:
+            self._due.popleft()()
+            held = sum(read.held_bytes for read in self._reads)
+            self.peak = max(self.peak, held + sum(each.unsent for each in self.callers))
 
 
 @pytest.fixture
@@ -226,10 +229,36 @@ def test_freed_memory_returns_to_the_kernel_before_it_is_taken_again(
     else:
         first.hold("a list", CAPACITY // 8)
 
-    assert still_counted == [True]
+    assert set(still_counted) == {True}
     first.tick(monotonic())
     second.measure()
     assert not second.is_full
+
+
+def test_a_dropped_response_returns_to_the_kernel_although_it_was_freed_late(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    (memory,), returns = shared_memories(1, CAPACITY), []
+    memory.hold("a list", CAPACITY // 2)
+    memory.hold("a list", 0)
+    memory.measure()  # while the response is on its way to a connection that has closed
+    monkeypatch.setattr(response_memory, "return_to_kernel", lambda: returns.append(True))
+
+    memory.tick(monotonic())
+
+    assert returns == [True]
+
+
+def test_each_gateway_with_output_counts_the_copies_that_it_needs() -> None:
+    memories = shared_memories(4, CAPACITY)
+
+    for memory in memories:
+        reader = Caller(memory)
+        reader.unsent = CAPACITY // 5
+        memory.backlog.add(reader)
+        memory.measure()
+
+    assert memories[-1].backlog.is_overflowing
 
 
 def test_a_cancelled_list_gives_up_its_turn_and_its_memory(member: Member) -> None:
@@ -237,6 +266,7 @@ def test_a_cancelled_list_gives_up_its_turn_and_its_memory(member: Member) -> No
     member.run(reading=False)
     cancelled, last = (member.ask(RangeRequest(**ALL, limit=100)) for _ in range(2))
     member.run(reading=False)
+    member.run_due()  # the last tick has woken the first list
 
     cancelled.closed = True
     assert cancelled.on_close is not None
