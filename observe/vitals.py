@@ -8,12 +8,12 @@ Each process reports what it knows. A part is missing if no process that has it 
       behind_seconds                  the age of the oldest committed entry that is not applied here
       raft_heard                      the peers whose raft nodes have just been heard
       pace                            latencies, and what the actors wait for
-      disk, cgroup, backup, certificates, flags, faults
+      disk, volumes, cgroup, backup, certificates, flags, faults
     from the gateways (actors/gateway/vitals.py)
       requests, failed_connections, clients, slow_watchers
       space, alarms, learners, unstarted, migration
     from the transport
-      links, joiners
+      identity, links, joiners
 """
 
 from __future__ import annotations
@@ -29,7 +29,15 @@ from trouped.observe.peek import ask_all
 
 ANSWER_SECONDS: Final = 1.0
 """Only a process that can run is awaited, so this matters only if it is short of CPU."""
-_LINK_FIELDS: Final = ("last_seen_seconds", "round_trip_min_us", "error", "state_hash")
+_LINK_FIELDS: Final = (
+    "last_seen_seconds",
+    "round_trip_min_us",
+    "error",
+    "failure",
+    "history",
+    "token_key_differs",
+    "state_hash",
+)
 _BACKUP_FIELDS: Final = ("failure", "error", "waiting_for")
 _COMMANDS: Final = {"root": "vitals", "transport": "peers", "archiver": "stats"}
 
@@ -43,6 +51,7 @@ def vitals(view: MemberView) -> dict[str, Any]:
         archiver = answers.get("archiver", {})
         found["backup"] |= {name: archiver.get(name, "") for name in _BACKUP_FIELDS}
     if transport := answers.get("transport"):
+        found["identity"] = transport.get("identity")
         found["joiners"] = transport.get("joiners", [])
         found["links"] = {
             peer["id"]: {field: peer.get(field) for field in _LINK_FIELDS}

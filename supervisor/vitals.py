@@ -22,6 +22,7 @@ from trouped.base.actor_config import ActorConfig
 from trouped.base.redaction import HIDDEN, redact_flag
 from trouped.base.settings import SETTINGS
 from trouped.supervisor.pace import PaceSampler
+from trouped.supervisor.volumes import volumes
 from trouped.transport.local.cgroup import Cgroup, CgroupUsage
 from trouped.transport.shm.table import Cell, SharedTable, State
 
@@ -125,6 +126,7 @@ class SupervisorVitals:
             "pace": self._pace.read(now),
             "cgroup": self._limits(now),
             "backup": self._backup(),
+            "volumes": volumes(self._config.data_dir, self._config.wal_dir),
             "certificates": self._certificates(),
             "flags": self._shared_flags(),
             "faults": self._faults(),

@@ -98,7 +98,11 @@ class Member:
 class Cluster:
     """All members, and what only several of them can tell."""
 
-    def __init__(self, members: Iterable[MemberFigures]) -> None:
+    def __init__(
+        self, members: Iterable[MemberFigures], rivals: Iterable[MemberFigures] = ()
+    ) -> None:
+        self.rivals = [Member(figures) for figures in rivals]
+        """Members that other endpoints have shown, and that cannot belong to this cluster."""
         self.members = [Member(figures) for figures in members]
         # Findings refer to members by name, and those restarted without --name are all "default".
         uses = Counter(member.name for member in self.members)

@@ -68,7 +68,7 @@ def judged(
     `more` are findings from elsewhere, such as an endpoint that does not answer. `checked` and
     `unchecked` say what the caller has established itself, and what it could not.
     """
-    cluster = Cluster(overview["members"])
+    cluster = Cluster(overview["members"], overview.get("rivals", ()))
     members = cluster.members
     found = [*(diagnose(cluster) if members else ()), *more]
     findings = folded(cluster, found)

@@ -60,12 +60,46 @@ class StateComparison(TypedDict, total=False):
     outvoted_at: int
 
 
+class PeerHistory(TypedDict, total=False):
+    """A peer's recent past (transport/peers/history.py). An `exit_code` of 0 is unknown."""
+
+    restarts: int
+    outages: int
+    exit_code: int
+    exit_reason: str
+
+
+class Identity(TypedDict):
+    """The cluster to which a member belongs. Its `members` were the same between two indexes."""
+
+    cluster_id: str
+    origin: str
+    process: str
+    members: list[str]
+    members_from: int
+    members_until: int
+
+
+class Volume(TypedDict):
+    """The volume of the directory that a flag names. `inodes` is 0 if there is no limit."""
+
+    flag: str
+    path: str
+    size_bytes: int
+    available_bytes: int
+    inodes: int
+    free_inodes: int
+
+
 class LinkDetails(TypedDict, total=False):
     """What only the transport knows about a link."""
 
     last_seen_seconds: float | None
     round_trip_min_us: float | None
     error: str | None
+    failure: str | None
+    history: PeerHistory | None
+    token_key_differs: bool | None
     state_hash: StateComparison | None
 
 
@@ -280,6 +314,8 @@ class MemberVitals(TypedDict, total=False):
     migration: Migration | None
     links: dict[str, LinkDetails]
     joiners: list[Joiner]
+    identity: Identity | None
+    volumes: list[Volume]
 
 
 class MemberFigures(TypedDict, total=False):
