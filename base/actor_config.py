@@ -19,6 +19,8 @@ class ActorConfig(Settings[str]):
 
     speaks_peer_tls: bool
     requires_client_certificates: bool
+    token_key_check: int
+    """The check value of the JWT key that the member started with, or 0. Never show it."""
     speaks: Mapping[str, tuple[str, ...]]
     """Which protocols each listening socket accepts: "plaintext", "tls" or "both".
 

@@ -24,6 +24,7 @@ from trouped.transport.shm.table import Cell, Edge, SharedTable, State
 
 FROZEN: Final = "frozen"
 """The state of an actor whose process is stopped by a signal or a debugger."""
+RUN_DIRECTORY_LOST: Final = "the run directory has been deleted"
 _TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 
 
@@ -116,10 +117,17 @@ class MemberView:
             self.info: dict[str, Any] = json.loads((run_dir / INFO_FILE).read_text())
             self.shm = SharedTable(run_dir / SHM_FILE) if shm is None else shm
         except (OSError, ValueError) as error:
-            raise ObserveError(f"cannot read the member's state in {run_dir}: {error}") from None
+            why = RUN_DIRECTORY_LOST if isinstance(error, FileNotFoundError) else error
+            raise ObserveError(f"cannot read the member's state in {run_dir}: {why}") from None
         self._expired: dict[str, int] = self.info.get("expired", {})
         self._tags: dict[str, str] = self.info.get("tags", {})
         self._raft: dict[str, int] = self.info.get("raft", {})
+
+    def check_run_directory(self) -> None:
+        """Raise ObserveError if the member runs, but the files that its actors need are gone."""
+        is_whole = all((self.run_dir / name).exists() for name in (INFO_FILE, SHM_FILE))
+        if not is_whole and self.shm.get("root", Cell.STATE) == State.RUNNING:
+            raise ObserveError(f"{self.run_dir}: {RUN_DIRECTORY_LOST}")
 
     def snapshot(self) -> MemberView:
         """Return a view of a copy of shared memory, in which all counters are of one moment."""

@@ -42,7 +42,7 @@ from trouped.supervisor.faults.injection import SupervisorFaults
 from trouped.supervisor.load_history import LoadHistory
 from trouped.supervisor.logs.crash_record import ExitRecord, describe_decision
 from trouped.supervisor.logs.crash_report import CrashReporter
-from trouped.supervisor.logs.tracebacks import TRACE_SIGNAL
+from trouped.supervisor.logs.tracebacks import TRACE_SIGNAL, last_error
 from trouped.supervisor.oom_kills import OomKill, OomKills
 from trouped.supervisor.root_inbox import (
     ChildExited,
@@ -63,6 +63,7 @@ from trouped.supervisor.watchdog import StuckDetector
 from trouped.transport.local.address import mailbox_address
 from trouped.transport.local.cgroup import Cgroup
 from trouped.transport.local.control import ControlClient, ControlServer
+from trouped.transport.local.exit_notice import write_notice
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.shm.table import Cell, SharedTable, State
 
@@ -101,6 +102,8 @@ class Child:
     incarnation: int = 0
     start_at: float | None = None
     last_reason: str = ""
+    last_exit: str = ""
+    """`last_reason`, followed by the exception if there was one."""
     was_out_of_memory: bool = False
     control: ControlClient | None = None
     stopping: RunnableClock | None = None
@@ -343,10 +346,13 @@ class RootActor(pykka.ThreadingActor):
         self._pids.pop(pid, None)
         self._faults.exited(name, pid, was_stuck=bool(child.stuck_seconds))
         child.last_reason, child.was_out_of_memory = reason, bool(details)
+        run_dir = self._environment.run_dir
+        error = last_error(run_dir, name, child.incarnation) if os.WIFEXITED(status) else ""
+        child.last_exit = f"{reason}: {error}" if error else reason
         child.pid = 0
         self._shm.set(name, Cell.PID, 0)
         self._shm.set(name, Cell.LAST_EXIT, status)
-        mailbox = mailbox_address(self._environment.run_dir, name, child.incarnation)
+        mailbox = mailbox_address(run_dir, name, child.incarnation)
         with suppress(OSError):  # the child may have exited before it created its mailbox
             os.unlink(mailbox.removeprefix("ipc://"))
         self._record_event("exited", name, incarnation=child.incarnation, reason=reason, **details)
@@ -477,6 +483,11 @@ class RootActor(pykka.ThreadingActor):
         self._sink.log("error", text, actor=spec.name, **found)
         self._record_event("escalated", spec.name, **found)
         self.exit_code = decision.exit_code
+        how = reason if spec is ZYGOTE else self._children[spec.name].last_exit
+        failed = "failed" if decision.exit_code in spec.final_exit_codes else "kept failing"
+        with suppress(OSError):  # the peers then see only that the member is gone
+            notice = f"its {spec.name} {failed}: {how}"
+            write_notice(self._environment.run_dir, self.exit_code, notice)
         self._begin_stop()
 
     # --- timers -----------------------------------------------------------------------------------
@@ -713,7 +724,7 @@ class RootActor(pykka.ThreadingActor):
                     "unlimited": child.spec.serves_clients,
                     "next_backoff": round(next_backoff(child.history, now), 3),
                     "period": child.spec.period,
-                    "last_exit": child.last_reason,
+                    "last_exit": child.last_exit,
                     "reason": child.spec.reason,
                 }
                 for child in self._children.values()

@@ -53,6 +53,7 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import PeerStatus, TransportStateWriter
 from trouped.actors.transport import link_faults
 from trouped.actors.transport.debug_service import DebugService
+from trouped.actors.transport.identity import identity
 from trouped.actors.transport.joins import Joins
 from trouped.actors.transport.refusals import Refusals
 from trouped.actors.transport.state_check import StateCheck
@@ -62,6 +63,7 @@ from trouped.storage.fs.failures import LostDataError
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import Handler
+from trouped.transport.local.exit_notice import read_notice
 from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.peers.debug_relay import DebugRelay
@@ -76,10 +78,13 @@ from trouped.transport.shm.table import slots_of
 
 if TYPE_CHECKING:
     from trouped.actors.peering.tls import PeerTls
+    from trouped.observe.health.schema import Identity
 
 RETRY_SECONDS: Final = 0.01
 MEMBERS_SECONDS: Final = 1.0
 UNHEALTHY_SECONDS: Final = 5.0
+NOTICE_SECONDS: Final = 0.15
+"""The time that an exit notice gets to leave, before closing the sockets discards it."""
 ACTOR_OF_LANE: Final = {
     Lane.CONTROL: "raft-node",
     Lane.APPEND: "raft-node",
@@ -125,6 +130,7 @@ class Transport(Actor):
         self._debug_relay: DebugRelay | None = None
         self._refusals = Refusals(self.log)
         self._members: list[PeerMember] = []
+        self._identity: Identity | None = None
         self._tls: PeerTls | None = None
         self._markers = {one for one in (NO_FALLBACK, TLS_ONLY) if is_marked(context.data_dir, one)}
         self._http_state: tuple[int, str, list[PeerMember]] = (0, "", [])
@@ -358,6 +364,10 @@ class Transport(Actor):
                     members, past.removed, index=index, unknown_peers=unknown_peers
                 )
                 self._members = members
+                process = self.context.run_dir.name  # random for each start of the member
+                self._identity = identity(
+                    self._identity, self._peers, members, past.removed, index, process=process
+                )
                 self._http_state = self._peers.settings.cluster_id, version or "", members
                 if self._tls is not None:
                     self._tls.pages.update(*self._http_state)
@@ -441,6 +451,7 @@ class Transport(Actor):
                 settings = self._with_tls(settings)
             faults = Faults(Ledger(self.context.run_dir)) if config.enable_faults else None
             self._peers = Peers(settings, self.actor_inbox, self.log, faults)
+            self._peers.token_key_check = config.token_key_check
             self._peers.heard_directly = self._raft.heard_seconds
             run_dir, data_dir = self.context.run_dir, self.context.data_dir
             self._peers.origins.read = lambda: read_origin(data_dir)
@@ -576,11 +587,15 @@ class Transport(Actor):
                 "outbound": direct[DirectMetric.OUTBOUND],
                 "inbound": direct[DirectMetric.INBOUND],
             }
-        return stats | {"joiners": self._joins.waiting() if self._joins else []}
+        joiners = self._joins.waiting() if self._joins else []
+        return stats | {"joiners": joiners, "identity": self._identity}
 
     def on_stop(self) -> None:
         """Close all connections to peers. Runs on the actor's thread."""
         if self._debug_relay is not None:
+            if len(self._members) > 1 and (notice := read_notice(self.context.run_dir)):
+                self._debug_relay.announce_exit(notice)
+                time.sleep(NOTICE_SECONDS)
             self._debug_relay.close()
         if self._peers is not None:
             self._peers.close()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import time
+from hashlib import pbkdf2_hmac, sha256
 from math import inf
 from pathlib import Path
 from typing import Any, Final, cast
@@ -31,6 +32,7 @@ from trouped.net.go_syntax import parse_duration
 from trouped.net.tls import pem
 
 TTL_SECONDS: Final = 300.0
+SECRET_CHECK_ROUNDS: Final = 100_000
 INVALID_OPTIONS: Final = "auth: invalid auth options"
 MISSING_KEY: Final = "auth: missing key data"
 MISMATCH: Final = "auth: public and private keys don't match"
@@ -100,6 +102,19 @@ class JwtTokens:
             raise ValueError(
                 f"auth: the key of --auth-token does not fit sign-method={self.method}: {error}"
             ) from error
+
+    def key_check(self) -> int:
+        """Return a number, never 0, that is equal on members that accept each other's tokens.
+
+        The value of a key pair comes from its public key. That of an HMAC secret could narrow down
+        guesses, so it is slow to compute, and negative to mark it as confidential.
+        """
+        key, salt = self._verifying_key, f"trouped key check {self.method}".encode()
+        if isinstance(key, bytes):
+            sign, digest = -1, pbkdf2_hmac("sha256", key, salt, SECRET_CHECK_ROUNDS)
+        else:
+            sign, digest = 1, sha256(salt + _der_bytes(key)).digest()
+        return sign * (1 + int.from_bytes(digest[:2]))
 
     def sign(self, user: str, revision: int) -> str:
         """Return a signed token for `user`. Raises ValueError if there is only a public key."""

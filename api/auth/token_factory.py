@@ -17,3 +17,16 @@ def tokens_of(text: str, ttl: int) -> Tokens:
     from trouped.api.auth.jwt_tokens import JwtTokens
 
     return JwtTokens(options)
+
+
+def key_check_of(text: str) -> int:
+    """Return `JwtTokens.key_check` for a value of --auth-token, or 0 if it has no usable key."""
+    kind, _, options = text.partition(",")
+    if kind != "jwt":
+        return 0
+    from trouped.api.auth.jwt_tokens import JwtTokens
+
+    try:
+        return JwtTokens(options).key_check()
+    except ValueError:  # the key has changed since it was validated, which the gateways report
+        return 0

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from itertools import product
 from typing import Any, Final
 
 from trouped.observe.cluster.members import SLOW_ANSWER_SECONDS, MemberAnswer, Members
+from trouped.observe.health.divergence import contradiction
+from trouped.observe.health.members import Member
 from trouped.observe.health.model import judged
 from trouped.observe.health.schema import (
     Clock,
@@ -59,12 +62,38 @@ def merge(answers: Sequence[MemberAnswer]) -> dict[str, Any]:
 
 
 def combine(overviews: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    """Merge the overviews of several members, which differ during a partition."""
+    """Merge the overviews of several members, which differ during a partition.
+
+    The overview with the most answers stands for the cluster. The members of those that contradict
+    it are not merged, and become its `rivals`.
+    """
+    known = max(map(_answering, overviews), key=len)
+    agreeing, rivals = [], {}
+    for view in overviews:
+        others = [
+            member
+            for member in _answering(view)
+            if not any(one.id == member.id and not contradiction(one, member) for one in known)
+        ]
+        if any(contradiction(*pair) for pair in product(known, others)):
+            rivals |= {member.id: member.figures for member in others}
+        else:
+            agreeing.append(view)
+    return _united(agreeing) | {"rivals": list(rivals.values())}
+
+
+def _answering(view: dict[str, Any]) -> list[Member]:
+    return [Member(figures) for figures in view["members"] if not figures["problem"]]
+
+
+def _united(overviews: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Take each member's figures from the first overview that has them, or else its own problem."""
     answers: dict[str, MemberAnswer] = {}
     for view in overviews:
         for member in view["members"]:
             known = answers.get(member["id"])
-            if known is None or (known.problem and not member["problem"]):
+            is_telling = not member["problem"] or member["id"] == view["local"]
+            if known is None or (known.problem and is_telling):
                 found = {name: value for name, value in member.items() if name not in _MERGED}
                 # Only the clocks that one member has compared with its own are comparable.
                 found["clock"] = member.get("clock") if view is overviews[0] else None

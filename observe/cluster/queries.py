@@ -46,6 +46,7 @@ class MemberQueries:
 
     def answer(self, query: str, arguments: dict[str, Any]) -> Any:
         """Return the answer to a query as JSON-compatible data. Raises ObserveError."""
+        self._view.check_run_directory()
         try:
             if query in self._of_member:
                 return self._of_member[query](**arguments)

@@ -95,6 +95,22 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
                 cause=f"--{flag} differs: {text}",
                 remedy="Give all members the same value, restarting one at a time.",
             )
+    yield from _token_keys(cluster)
+
+
+def _token_keys(cluster: Cluster) -> Iterator[Finding]:
+    """Report the member that differs from most peers. Only the transports compare the keys."""
+    differing = {
+        member.name: [one["name"] for one in member.links.values() if one.get("token_key_differs")]
+        for member in cluster.answering
+    }
+    name, peers = max(differing.items(), key=lambda item: len(item[1]), default=("", []))
+    if peers:
+        effect = "A token from one member is refused by another"
+        cause = f"{name}'s --auth-token has another JWT key or method than that of {listed(peers)}"
+        remedy = "Give all members the same key files, and restart those that had others."
+        odd, brief = name if len(peers) > 1 else "", "JWT key differs"
+        yield Finding(Kind.FLAGS_DIFFER, Severity.WARNING, odd, brief, effect, cause, remedy)
 
 
 def _disagreement(values: dict[str, str]) -> tuple[str, str]:

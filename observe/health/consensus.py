@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import combinations
 from typing import Final
 
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import SETTLING_SECONDS, Cluster, Member, listed
+from trouped.observe.health.network import link_error
 from trouped.observe.units import counted, seconds
 
 LEADERLESS_ELECTION_TIMEOUTS: Final = 4
@@ -20,8 +22,16 @@ JOINING_SECONDS: Final = 3.0
 def check_cluster(cluster: Cluster, causes: Sequence[Finding]) -> Iterator[Finding]:
     """Yield the findings about consensus. `causes` are those of all other rules."""
     failed = {finding.member: finding.brief for finding in causes if finding.stops_raft}
-    disabled = {finding.member for finding in causes if finding.disables}
-    unaffected = [member for member in cluster.answering if member.name not in disabled]
+    disabled = {
+        one.member for one in causes if one.disables and one.kind is not Kind.MEMBER_STARTING
+    }
+    # A start excuses a member only for a while, and while it replays its Raft log.
+    unaffected = [
+        member
+        for member in cluster.answering
+        if member.name not in disabled
+        and (not member.is_starting or (_has_waited(member) and member.raft["role"] != "starting"))
+    ]
     # Raft deposes a leader that has lost its quorum, so a working leader proves that there is one.
     if any(member.is_leader and member.name not in failed for member in cluster.members):
         for member in unaffected:
@@ -83,6 +93,10 @@ def _why_undecided(cluster: Cluster, failed: dict[str, str]) -> tuple[str, str]:
     if len(working) - len(starting) < cluster.quorum:
         why = f"because {listed(starting)} {'is' if len(starting) == 1 else 'are'} still starting"
         return why, "Wait while the Raft log is replayed. If that does not end, check the disk."
+    for pair in combinations(working, 2):
+        error, remedy = link_error(*pair)
+        if error:
+            return f"and {pair[0].name} and {pair[1].name} are not connected{error}", remedy
     remedy = "Repair the links or disks that the other findings name, and read the logs."
     return "although a quorum is running", remedy
 
@@ -90,24 +104,25 @@ def _why_undecided(cluster: Cluster, failed: dict[str, str]) -> tuple[str, str]:
 def _left_behind(cluster: Cluster, member: Member) -> Iterator[Finding]:
     """Check a member of a cluster that has a leader."""
     name, behind = member.name, member.vitals.get("behind_seconds", 0)
-    leader = next(one.name for one in cluster.members if one.is_leader)
+    leader = next(one for one in cluster.members if one.is_leader)
     if _has_waited(member):
         silent = [link["name"] for link in member.links.values() if link["state"] != "active"]
         waited = seconds(member.vitals["leaderless_seconds"])
+        error, remedy = link_error(member, leader)
         yield Finding(
             Kind.MEMBER_ISOLATED,
             Severity.CRITICAL,
             name,
             brief="knows no leader",
             effect=f"Writes and linearizable reads through {name} fail",
-            cause=f"{name} has known no leader for {waited}, although {leader} leads"
-            + (f"; it cannot reach {listed(silent)}" if silent else ""),
-            remedy=f"Check the network between {name} and {leader}, or stop {name}.",
+            cause=f"{name} has known no leader for {waited}, although {leader.name} leads"
+            + (f"; it cannot reach {listed(silent)}{error}" if silent else ""),
+            remedy=remedy,
             disables=True,
         )
     elif not member.raft["leader"]:
-        effect, cause = f"Requests through {name} wait", f"{name} does not know that {leader} leads"
-        remedy = "Wait a few seconds."
+        effect, remedy = f"Requests through {name} wait", "Wait a few seconds."
+        cause = f"{name} does not know that {leader.name} leads"
         yield Finding(
             Kind.NO_LEADER, Severity.WARNING, name, "knows no leader", effect, cause, remedy, True
         )

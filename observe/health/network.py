@@ -4,42 +4,110 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import combinations
+from os import EX_IOERR
 from statistics import median_low
 from typing import Final
 
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member, listed
-from trouped.observe.health.schema import (
-    Link,
-)
+from trouped.observe.health.schema import Link
+from trouped.observe.member_view import RUN_DIRECTORY_LOST
 from trouped.observe.units import seconds
+from trouped.transport.local.exit_notice import FILE_SIZE_LIMIT
 from trouped.transport.peers.debug_relay import OLDER_RELEASE
+from trouped.transport.peers.history import OUTAGES_SECONDS, RESTARTS_SECONDS
+from trouped.transport.peers.link_failure import Failure
 
-SLOW_ELECTION_SHARE: Final = 0.1
-"""etcd's rule: the election timeout should be at least ten round trips."""
 HEARD_SECONDS: Final = 0.5
 """A peer that gets no answers pings ten times a second."""
 CLOCK_SECONDS: Final = 1.0
-_CHECK_NETWORK: Final = "Check the firewalls, routes and peer certificates between them."
+CRASH_LOOP_EXITS: Final = 3
+RECOVERED_SECONDS: Final = 30.0
+"""A crash loop is over once the member has run for this long."""
+FLAPPING_OUTAGES: Final = 2
+_REMEDIES: Final[dict[str, str]] = {
+    Failure.DNS: "Correct the DNS record, or the resolver on {dialler}'s host.",
+    Failure.TLS: "Give each a --peer-cert-file that names its host, from a CA in the other's "
+    "--peer-trusted-ca-file. Overwritten files need no restart.",
+    Failure.OTHER: "Correct what the error names. The logs of {dialler} and {peer} say more.",
+    Failure.REFUSED: "Start {peer}; if it exits, its log says why. If it runs, correct its "
+    "--listen-peer-urls, or run `etcdctl member update {id} --peer-urls=URL` with its new address.",
+    Failure.UNREACHABLE: "Check {peer}'s host and address, and the routes and firewalls to it. "
+    "If it is lost, replace it.",
+    Failure.SILENT: "Run `troupectl doctor` with {peer}'s endpoint too. It may be frozen, unable "
+    "to connect back, or in another cluster.",
+}
+"""By the step at which a link fails, the most telling first."""
 
 
 def check_cluster(cluster: Cluster) -> Iterator[Finding]:
     """Yield the findings about missing members, links and clocks."""
+    steady, rivals = [], [rival.name for rival in cluster.rivals]
     for member in cluster.members:
-        if member.problem and not cluster.outvoted_at(member):  # divergence.py reports that
-            yield from _missing(cluster, member)
-    alive = [member for member in cluster.members if cluster.is_alive(member)]
-    steady = [member for member in alive if not (member.is_starting or member.is_stopping)]
-    pairs = list(combinations(steady, 2))
-    for pair in pairs:
-        yield from _broken_link(*_suspect_first(pair, [p for p in pairs if _is_broken(*p)]))
-        yield from _slow_link(*_suspect_first(pair, [p for p in pairs if _delay(*p)]))
+        observers = [other for other in cluster.answering if member.id in other.links]
+        if failure := _failure(member, observers):
+            yield failure
+            continue
+        if member.problem and not (cluster.outvoted_at(member) or member.name in rivals):
+            yield from _missing(cluster, member, observers)
+        is_in_transit = member.is_stopping or (member.is_starting and not member.is_settled)
+        if cluster.is_alive(member) and not is_in_transit:
+            steady.append(member)
+    for rule in (_broken_link, _flapping_link):
+        affected = [pair for pair in combinations(steady, 2) if any(rule(*pair))]
+        for pair in affected:  # the end with more affected links is the suspect
+            yield from rule(*sorted(pair, key=lambda end: -sum(end in ends for ends in affected)))
     yield from _clocks(cluster)
 
 
-def _missing(cluster: Cluster, member: Member) -> Iterator[Finding]:
+def link_error(one: Member, other: Member) -> tuple[str, str]:
+    """Return the most telling error that either end of a link gets, and its remedy."""
+    for failure, remedy in _REMEDIES.items():
+        for dialler, peer in ((other, one), (one, other)):
+            link = dialler.links.get(peer.id)
+            # Release 0.4 does not classify its errors.
+            if link and link.get("error") and failure == (link.get("failure") or Failure.OTHER):
+                advice = remedy.format(dialler=dialler.name, peer=peer.name, id=peer.id)
+                return f" ({dialler.name}: {link['error']})", advice
+    return "", f"Check that {one.name} runs, and read its log and {other.name}'s."
+
+
+def _failure(member: Member, observers: list[Member]) -> Finding | None:
+    """Check whether a member has said why it fails, or its peers have seen it exit repeatedly."""
+    name, links = member.name, [observer.links[member.id] for observer in observers]
+    is_down = bool(member.problem) and not any(link["state"] == "active" for link in links)
+    has_exited = is_down and any(link.get("failure") == Failure.REFUSED for link in links)
+    is_new = member.vitals.get("uptime_seconds", RECOVERED_SECONDS) < RECOVERED_SECONDS
+    histories = [history for link in links if (history := link.get("history"))]
+    exits = max((one["restarts"] for one in histories), default=0) + has_exited
+    code, reason = max(
+        ((one["exit_code"], one["exit_reason"]) for one in histories), default=(0, "")
+    )
+    kind, brief, effect = Kind.CRASH_LOOP, "crashes", f"Clients of {name} must use another member"
+    remedy = "Its log and `troupectl crash show --data-dir DIR` say why. If they do not, find what "
+    remedy += "kills it: a liveness probe, or a lack of memory."
+    if member.problem.endswith(RUN_DIRECTORY_LOST):
+        kind, brief = Kind.RUN_DIRECTORY_LOST, "run directory lost"
+        effect = f"{name} cannot be examined, and fails as soon as an actor restarts"
+        cause = f"{name} reports: {member.problem}"
+        remedy = f"Restart {name}, with a --run-dir that no cleaner of temporary files touches."
+    elif exits >= CRASH_LOOP_EXITS and (is_down or is_new):
+        cause = f"{name} has exited {exits} times within {seconds(RESTARTS_SECONDS)}"
+        cause += f"; last, {reason}" if reason else ""
+    elif has_exited and code:
+        cause = f"{name} has stopped, because {reason}"
+    else:
+        return None
+    if kind is Kind.CRASH_LOOP and code == EX_IOERR:
+        kind, brief = Kind.DISK_ERRORS, "storage failed"
+        remedy = f"See its log and `dmesg`. Repair the volume and start {name}, or replace it."
+        if FILE_SIZE_LIMIT in reason:
+            remedy = f"Remove the limit (`ulimit -f`, or LimitFSIZE in systemd), and start {name}."
+    return Finding(kind, Severity.WARNING, name, brief, effect, cause, remedy, is_down, is_down)
+
+
+def _missing(cluster: Cluster, member: Member, observers: list[Member]) -> Iterator[Finding]:
     name = member.name
-    observers = [other for other in cluster.answering if member.id in other.links]
     if cluster.is_alive(member) or not observers:
         if member.problem != OLDER_RELEASE:  # configuration.py reports that
             effect = f"{name}'s condition is unknown"
@@ -49,9 +117,9 @@ def _missing(cluster: Cluster, member: Member) -> Iterator[Finding]:
                 Kind.FIGURES_MISSING, Severity.INFO, name, member.problem, effect, cause, remedy
             )
         return
-    kind, cause = Kind.MEMBER_UNREACHABLE, _silence(member, observers)
+    error, remedy = link_error(member, observers[0])
+    kind, cause = Kind.MEMBER_UNREACHABLE, _silence(member, observers) + error
     effect = f"Clients of {name} must use another member"
-    remedy = f"Start {name}, or check its host and network. If it is lost, replace it."
     # A member that has just died was also heard a moment ago, but so was its transport.
     is_heard = cluster.is_raft_heard(member) and not any(
         _hears(one, member, 1) for one in observers
@@ -76,27 +144,12 @@ def _silence(member: Member, observers: list[Member]) -> str:
     links = [observer.links[member.id] for observer in observers]
     text = f"{member.name} does not answer {listed([observer.name for observer in observers])}"
     seen = [ago for link in links if (ago := link.get("last_seen_seconds"))]
-    text += f", and was last heard {seconds(min(seen))} ago" if seen else ""
-    return text + next((f" ({link['error']})" for link in links if link.get("error")), "")
-
-
-def _suspect_first(
-    pair: tuple[Member, Member], affected: list[tuple[Member, Member]]
-) -> tuple[Member, Member]:
-    """Order the ends of a link so that the one with more affected links comes first."""
-    one, other = sorted(pair, key=lambda member: -sum(member in ends for ends in affected))
-    return one, other
+    return f"{text}, and was last heard {seconds(min(seen))} ago" if seen else text
 
 
 def _views(one: Member, other: Member) -> list[Link]:
     """Return what each end of a link reports about it, as far as it reports."""
     return [view for view in (one.links.get(other.id), other.links.get(one.id)) if view]
-
-
-def _is_broken(one: Member, other: Member) -> bool:
-    # A member whose transport is down answers no pings, which is not the link's fault.
-    has_transports = all(end.problem or end.links for end in (one, other))
-    return has_transports and any(view["state"] != "active" for view in _views(one, other))
 
 
 def _hears(listener: Member, speaker: Member, within_seconds: float = HEARD_SECONDS) -> bool:
@@ -106,49 +159,31 @@ def _hears(listener: Member, speaker: Member, within_seconds: float = HEARD_SECO
 
 
 def _broken_link(one: Member, other: Member) -> Iterator[Finding]:
-    if not _is_broken(one, other):
+    # A member whose transport is down answers no pings, which is not the link's fault.
+    has_transports = all(end.problem or end.links for end in (one, other))
+    if not has_transports or all(view["state"] == "active" for view in _views(one, other)):
         return
-    effect = f"Requests through {one.name} or {other.name} fail while the other leads"
-    for sender, receiver in ((one, other), (other, one)):
-        if _hears(sender, receiver) and not _hears(receiver, sender):
-            cause = f"{sender.name} hears {receiver.name}, but its own messages do not arrive"
-            brief = f"cannot reach {receiver.name}"
-            yield Finding(
-                Kind.LINK_ONE_WAY,
-                Severity.WARNING,
-                sender.name,
-                brief,
-                effect,
-                f"the link is one-way: {cause}",
-                _CHECK_NETWORK,
-            )
-            return
-    cause = f"{one.name} and {other.name} both run, but the link between them is down"
-    cause += next((f" ({view['error']})" for view in _views(one, other) if view.get("error")), "")
+    kind, state = Kind.LINK_DOWN, "down"
+    if _hears(one, other) != _hears(other, one):
+        one, other = (one, other) if _hears(one, other) else (other, one)
+        kind, state = Kind.LINK_ONE_WAY, f"one-way: {one.name}'s messages do not arrive"
+    error, remedy = link_error(one, other)
+    yield _link_finding(kind, one, other, f"is {state}{error}", remedy)
+
+
+def _flapping_link(one: Member, other: Member) -> Iterator[Finding]:
+    histories = [history for view in _views(one, other) if (history := view.get("history"))]
+    if (outages := max((each["outages"] for each in histories), default=0)) >= FLAPPING_OUTAGES:
+        state = f"has failed and recovered {outages} times within {seconds(OUTAGES_SECONDS)}"
+        remedy = "Check the cables, switches and routes between them, and `ip -s link` on both."
+        yield _link_finding(Kind.LINK_FLAPPING, one, other, state, remedy)
+
+
+def _link_finding(kind: Kind, one: Member, other: Member, state: str, remedy: str) -> Finding:
     brief = f"cannot reach {other.name}"
-    yield Finding(Kind.LINK_DOWN, Severity.WARNING, one.name, brief, effect, cause, _CHECK_NETWORK)
-
-
-def _delay(one: Member, other: Member) -> float:
-    """Return a working link's round-trip time in seconds if it is too long, and otherwise 0."""
-    active = [view for view in _views(one, other) if view["state"] == "active"]
-    delay = min((view.get("round_trip_min_us") or 0 for view in active), default=0) / 1e6
-    limit = SLOW_ELECTION_SHARE * max(end.election_seconds for end in (one, other))
-    return delay if delay > limit else 0.0
-
-
-def _slow_link(one: Member, other: Member) -> Iterator[Finding]:
-    if delay := _delay(one, other):
-        yield Finding(
-            Kind.LINK_SLOW,
-            Severity.WARNING,
-            one.name,
-            brief=f"slow link to {other.name}",
-            effect="Requests may be slow, and leaders may change",
-            cause=f"a round trip between {one.name} and {other.name} takes {seconds(delay)}",
-            remedy="Check the network. If the delay is normal, set --election-timeout to at least "
-            "ten round trips on all members.",
-        )
+    effect = f"Requests through {one.name} or {other.name} fail while the other leads"
+    cause = f"{one.name} and {other.name} both run, but the link between them {state}"
+    return Finding(kind, Severity.WARNING, one.name, brief, effect, cause, remedy, peer=other.name)
 
 
 def _clocks(cluster: Cluster) -> Iterator[Finding]:

@@ -8,29 +8,42 @@ from typing import Final
 
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member
-from trouped.observe.health.schema import (
-    Backup,
-)
-from trouped.observe.units import counted, seconds, size
+from trouped.observe.health.schema import Backup, Volume
+from trouped.observe.units import seconds, size
+from trouped.storage.fs.inodes import RESERVE_INODES
 
-SLOW_SYNC_SECONDS: Final = 0.05
-SYNCING_SECONDS_MIN: Final = 0.5
-"""Syncs that took less time together are too few to judge a disk by."""
 NEAR_SHARE: Final = 0.8
 GROWING_SHARE: Final = 0.5
 GROWING_SECONDS: Final = 3600.0
 """From GROWING_SHARE of a limit on, a database that reaches it within this time is near it."""
 ROOM_BYTES_MIN: Final = 16 << 20
+AMPLE_BYTES: Final = 256 << 20
 STALE_SECONDS: Final = 10.0
 STALE_INTERVALS: Final = 5
 ABANDONED_SECONDS: Final = 600.0
-_FREE_SPACE: Final = "Delete keys, then run `etcdctl compact` and `etcdctl defrag`"
+_FREE_SPACE: Final = (
+    "delete keys, run `etcdctl compact --physical REVISION` with the revision that `etcdctl "
+    "endpoint status -w json` then shows, and `etcdctl defrag --cluster`"
+)
+_MORE_SPACE: Final = "Enlarge the volume, or delete other files on it"
+_MORE_QUOTA: Final = "Restart each member with a higher --quota-backend-bytes"
 
 
 def check(member: Member) -> Iterator[Finding]:
     """Yield the findings about the disk, database and backup of a member that has answered."""
-    if "disk" in member.vitals:
-        yield from _disk(member)
+    if (disk := member.vitals.get("disk")) and disk["is_full"]:
+        shortage, remedy = _shortage(member)
+        yield Finding(
+            Kind.DISK_FULL,
+            Severity.CRITICAL,
+            member.name,
+            brief="disk full",
+            effect=f"Writes through {member.name} fail",
+            cause=f"{member.name}'s disk is full: {shortage}",
+            remedy=remedy,
+            disables=True,
+            stops_raft=disk["is_log_blocked"],
+        )
     if "space" in member.vitals:
         yield from _limits(member)
     if (backup := member.vitals.get("backup")) and member.is_settled:
@@ -49,17 +62,52 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
 
 
 def _no_space(member: Member | None, member_id: str) -> Finding:
-    cause = f"the NOSPACE alarm of {member.name if member else member_id} is raised"
-    remedy = f"{_FREE_SPACE}, or raise --quota-backend-bytes. Then run `etcdctl alarm disarm`."
-    space = member.vitals.get("space") if member else None
-    if space and (quota := space["quota_bytes"]) > 0:
-        cause += f"; its database uses {size(space['in_use_bytes'])} of its quota of {size(quota)}"
-        if space["in_use_bytes"] < GROWING_SHARE * quota:
-            remedy = "There is room within the quota, so run `etcdctl alarm disarm`."
-    name = member.name if member else ""
-    return Finding(
-        Kind.QUOTA_EXCEEDED, Severity.CRITICAL, name, "NOSPACE alarm", "Writes fail", cause, remedy
-    )
+    """Explain a NOSPACE alarm by the tighter limit, as --manage-space raises it for either."""
+    name, vitals = (member.name, member.vitals) if member else ("", {})
+    kind, cause = Kind.QUOTA_EXCEEDED, f"the NOSPACE alarm of {name or member_id} is raised"
+    remedy = f"{_MORE_QUOTA}, or {_FREE_SPACE}. Then"
+    if member and (space := vitals.get("space")) and (disk := vitals.get("disk")):
+        limit, fitting = space["quota_bytes"], space["db_bytes"] + disk["room_bytes"]
+        cause += f"; its database uses {size(space['in_use_bytes'])}"
+        if 0 < limit <= fitting or not vitals["flags"].get("manage-space"):
+            cause += f" of its quota of {size(limit)}" if limit > 0 else ""
+        else:
+            limit, remedy = fitting, f"{_MORE_SPACE}, or {_FREE_SPACE}. Then"
+            cause += f" of the {size(limit)} that fit: {_free(member)}"
+        if space["in_use_bytes"] < GROWING_SHARE * limit and not disk["is_full"]:
+            remedy = "There is room again, so"
+    remedy += " run `etcdctl alarm disarm`."
+    return Finding(kind, Severity.CRITICAL, name, "NOSPACE alarm", "Writes fail", cause, remedy)
+
+
+def _free(member: Member, volume: Volume | None = None) -> str:
+    """Say what is left on a volume, by default the database's. Release 0.4 reports less."""
+    if not (volume := volume or next(iter(member.vitals.get("volumes", ())), None)):
+        return f"the volume of --data-dir has {size(member.vitals['disk']['available_bytes'])} free"
+    left = f"{size(volume['available_bytes'])} of {size(volume['size_bytes'])}"
+    if _has_few_inodes(volume):
+        left = f"{volume['free_inodes']} of {volume['inodes']} inodes"
+    return f"the volume of --{volume['flag']} {volume['path']} has {left} free"
+
+
+def _has_few_inodes(volume: Volume) -> bool:
+    return volume["free_inodes"] < min(RESERVE_INODES, volume["inodes"])
+
+
+def _shortage(member: Member) -> tuple[str, str]:
+    """Return which resource of a full disk has run out, and the remedy."""
+    disk, volumes = member.vitals["disk"], member.vitals.get("volumes", [])
+    if disk.get("lacks_inodes"):
+        volume = next(filter(_has_few_inodes, volumes), None)
+        return _free(member, volume), "Delete other files on it. `du --inodes` finds them."
+    volume = volumes[-1 if disk["is_log_blocked"] else 0] if volumes else None
+    if volume and volume["available_bytes"] > AMPLE_BYTES and disk["room_bytes"]:
+        remedy = "Raise the user's or project's disk quota (`quota`), or check the storage pool."
+        return f"writes get no space, although {_free(member, volume)}", remedy
+    is_log = volume and volume["flag"] == "wal-dir"  # which no compaction of keys shrinks
+    return _free(
+        member, volume
+    ), f"{_MORE_SPACE}." if is_log else f"{_MORE_SPACE}, or {_FREE_SPACE}."
 
 
 def _corrupt(member: Member | None, member_id: str) -> Finding:
@@ -81,39 +129,6 @@ def _corrupt(member: Member | None, member_id: str) -> Finding:
     )
 
 
-def _disk(member: Member) -> Iterator[Finding]:
-    name, disk = member.name, member.vitals["disk"]
-    if disk["is_full"]:
-        cause = f"{name}'s disk is full, with {size(disk['available_bytes'])} free"
-        remedy = f"Enlarge the volume, or delete other files. Or else: {_FREE_SPACE.lower()}."
-        if disk.get("lacks_inodes"):  # not reported before release 0.5
-            cause = f"{name}'s volume is out of inodes, so no file can be created"
-            remedy = "Delete other files on the volume. `df -i` and `du --inodes` find them."
-        yield Finding(
-            Kind.DISK_FULL,
-            Severity.CRITICAL,
-            name,
-            brief="disk full",
-            effect=f"Writes through {name} fail",
-            cause=cause,
-            remedy=remedy,
-            disables=True,
-            stops_raft=disk["is_log_blocked"],
-        )
-    mean = disk["sync_seconds"] / disk["syncs"] if disk["syncs"] > 0 else 0.0
-    if mean >= SLOW_SYNC_SECONDS and disk["sync_seconds"] >= SYNCING_SECONDS_MIN:
-        yield Finding(
-            Kind.DISK_SLOW,
-            Severity.WARNING,
-            name,
-            brief="disk slow",
-            effect="Writes are slow" if member.is_leader else f"Writes through {name} are slow",
-            cause=f"{name}'s Raft log syncs take {seconds(mean)} on average "
-            f"({counted(disk['syncs'], 'sync')} in {seconds(disk['seconds'])})",
-            remedy="Check the disk with `iostat -x 1`. Move --wal-dir to a faster or quieter one.",
-        )
-
-
 def _limits(member: Member) -> Iterator[Finding]:
     """Warn before the database reaches its quota, or fills its disk."""
     name, space, disk = member.name, member.vitals["space"], member.vitals.get("disk", {})
@@ -127,8 +142,7 @@ def _limits(member: Member) -> Iterator[Finding]:
             brief="near its quota",
             effect=f"Writes will fail {when}",
             cause=f"{name}'s database uses {size(used)}, {used / quota:.0%} of its quota",
-            remedy=f"{_FREE_SPACE}, or raise --quota-backend-bytes. `troupectl usage` shows what "
-            "fills it, and --manage-space compacts by itself.",
+            remedy=f"{_MORE_QUOTA}, or {_FREE_SPACE}. `troupectl usage` shows what fills it.",
         )
     if not disk.get("available_bytes") or disk["is_full"]:
         return
@@ -141,9 +155,8 @@ def _limits(member: Member) -> Iterator[Finding]:
             name,
             brief="disk nearly full",
             effect=f"Writes through {name} will fail {when or 'when the disk is full'}",
-            cause=f"{name}'s disk has {size(disk['available_bytes'])} free, of which the database "
-            f"may use {size(room)}",
-            remedy=f"Enlarge the volume, or delete other files. Or else: {_FREE_SPACE.lower()}.",
+            cause=f"{name}'s database may grow by {size(room)}: {_free(member)}",
+            remedy=f"{_MORE_SPACE}, or {_FREE_SPACE}.",
         )
 
 

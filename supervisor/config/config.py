@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from trouped.api.auth.token_factory import key_check_of
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import field_names, frozen
 from trouped.base.settings import SETTINGS, Settings
@@ -74,6 +75,7 @@ class Config(Settings[Url]):
             "speaks": dict(speaks or {}),
             "speaks_peer_tls": self.speaks_peer_tls,
             "requires_client_certificates": self.requires_client_certificates,
+            "token_key_check": key_check_of(self.auth_token),
         }
         values = self.to_dict()
         emptied = {f.field: values[f.field][:0] for f in SETTINGS.values() if f.private}

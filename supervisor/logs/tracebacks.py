@@ -14,6 +14,7 @@ from __future__ import annotations
 import faulthandler
 import os
 import re
+import resource
 import signal
 import traceback
 from contextlib import suppress
@@ -21,6 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.base.redaction import redact_urls
+from trouped.transport.local.exit_notice import FILE_SIZE_LIMIT
 
 TRACE_SIGNAL: Final = signal.SIGUSR1
 TRACE_BYTES_MAX: Final = 32 << 10
@@ -52,9 +54,12 @@ class TraceFile:
 
     def write(self, error: BaseException) -> None:
         """Record the exception that terminates this child."""
+        text, (limit, _) = redacted(error), resource.getrlimit(resource.RLIMIT_FSIZE)
+        if limit != resource.RLIM_INFINITY:  # SQLite reports it as a mere "disk I/O error"
+            text = f"{text.rstrip()} ({FILE_SIZE_LIMIT} is {limit} bytes)\n"
         if self._descriptor >= 0:
             with suppress(OSError):
-                os.write(self._descriptor, redacted(error).encode()[-TRACE_BYTES_MAX:])
+                os.write(self._descriptor, text.encode(errors="replace")[-TRACE_BYTES_MAX:])
 
 
 def redacted(error: BaseException) -> str:
@@ -70,6 +75,16 @@ def redacted(error: BaseException) -> str:
         text = redact_urls(re.sub(_QUOTED, "<...>", str(one)))[:TEXT_MAX]
         found.append(f"{type(one).__name__}: {text}\n")
     return "".join(found)
+
+
+def last_error(run_dir: Path, name: str, incarnation: int) -> str:
+    """Return the exception with which a child has exited, or "" if it has recorded none."""
+    try:
+        text = trace_path(run_dir, name, incarnation).read_text(errors="replace")
+    except OSError:
+        return ""
+    line = text.rstrip().rpartition("\n")[2]
+    return "" if line.startswith(" ") else line  # an indented line ends a dump of the stacks
 
 
 def take_trace(run_dir: Path, name: str, incarnation: int) -> str:

@@ -112,6 +112,8 @@ def run_child(order: Mapping[str, Any], between: int = 0) -> None:
         importlib.import_module(context.module).main(context)
     except SystemExit as exit_request:
         code = exit_request.code if isinstance(exit_request.code, int) else CRASH_EXIT_CODE
+        if exit_request.__cause__ is not None:
+            trace.write(exit_request.__cause__)
     except BaseException as error:  # noqa: BLE001  # top frame: report the crash, then exit
         code = CRASH_EXIT_CODE
         trace.write(error)

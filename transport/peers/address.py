@@ -102,11 +102,16 @@ def is_numeric(host: str) -> bool:
 
 
 def look_up(host: str) -> tuple[str, ...]:
-    """Resolve a host name, blocking. Return its addresses, IPv4 first, or () on failure."""
+    """Like `resolve`, but return () on failure."""
     try:
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        return resolve(host)
     except (OSError, UnicodeError):
         return ()
+
+
+def resolve(host: str) -> tuple[str, ...]:
+    """Return a host's addresses, IPv4 first. Blocks, and raises OSError or UnicodeError."""
+    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     found.sort(key=lambda entry: entry[0] != socket.AF_INET)
     return tuple(dict.fromkeys(str(entry[4][0]) for entry in found))
 
@@ -155,6 +160,7 @@ class _Host:
 
     name: str
     addresses: tuple[str, ...] = ()
+    error: str = ""  # of the last lookup
     next_lookup: float = -math.inf
     is_waiting: bool = False  # a lookup is queued or running, so no second one is started
 
@@ -180,6 +186,11 @@ class Resolver:
             self.refresh(host, now)
             known = self._hosts.get(host)
         return known.addresses if known is not None else ()
+
+    def error(self, host: str) -> str:
+        """Return why a host has no address."""
+        known = self._hosts.get(host)
+        return f"lookup {host}: {known.error if known and known.error else 'no answer yet'}"
 
     def refresh(self, host: str, now: float) -> None:
         """Resolve a host again, at most once a second.
@@ -213,5 +224,8 @@ class Resolver:
 
     def _serve(self) -> None:
         while host := self._wanted.get():
-            host.addresses = look_up(host.name) or host.addresses
+            try:
+                host.addresses, host.error = resolve(host.name) or host.addresses, ""
+            except (OSError, UnicodeError) as error:
+                host.error = getattr(error, "strerror", None) or str(error)
             host.is_waiting = False

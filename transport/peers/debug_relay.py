@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 import msgpack
 import zmq
 
+from trouped.transport.local.exit_notice import decode_notice
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.manager import Peers
 from trouped.transport.peers.zeromq.connection import Poll
@@ -35,6 +36,8 @@ ALL_MEMBERS: Final = 0
 NOT_CONNECTED: Final = "not connected"
 OLDER_RELEASE: Final = "runs an older release"
 NO_ANSWER: Final = "no answer"
+_EXIT_NOTICE: Final = b"exit notice"
+"""The client to which exit notices are addressed. Releases before 0.5 drop them silently."""
 
 Reply = Callable[[bytes], None]
 Serve = Callable[[bytes, Reply], None]
@@ -88,12 +91,21 @@ class DebugRelay:
         """Close the socket for local clients."""
         self._socket.close()
 
+    def announce_exit(self, notice: bytes) -> None:
+        """Send the peers this member's exit notice (transport/local/exit_notice.py)."""
+        for member, link in self._peers.links.items():
+            if link.takes_debug:
+                self._send(member, _Payload(True, _EXIT_NOTICE, notice, 0))
+
     def received(self, sender: int, data: bytes) -> bool:
         """Handle a payload of the DEBUG lane. Return False if it is malformed."""
         payload = _decode(data)
         if payload is None:
             return False
-        if payload.is_answer:
+        if payload.client == _EXIT_NOTICE:
+            if link := self._peers.links.get(sender):
+                link.history.exited(*decode_notice(payload.body), time.monotonic())
+        elif payload.is_answer:
             self._pass_to_client(sender, payload)
             self._read_clients()  # sending may have consumed the socket's readiness signal
         else:

@@ -47,7 +47,7 @@ ASK is absent because it does not belong to a link: every sender gets the same r
 """
 _LENGTH_BYTES: Final = 4
 NO_STATE_REPORT: Final = bytes(192)
-_PROBE: Final = struct.Struct(f"<QIIIQIIIII{len(NO_STATE_REPORT)}sI{ORIGIN_BYTES}s")
+_PROBE: Final = struct.Struct(f"<QIIIQIIIII{len(NO_STATE_REPORT)}sI{ORIGIN_BYTES}si")
 _PROBE_BYTES_MIN: Final = 16  # the fields before `membership_status`
 
 
@@ -108,6 +108,7 @@ class Probe(NamedTuple):
     only with TLS. `takes_debug` is 1 if it accepts the DEBUG lane. `state_report` has samples of
     its state hash (actors/transport/state_check.py), padded with zeros. `has_run` is 1 if its own
     database lists it as BOOTSTRAPPED. `encoded_origin` identifies its history (policy/origin/).
+    `token_key_check` is the check value of its JWT key (api/auth/jwt_tokens.py), or 0.
 
     In a notice of removal, `has_successor` is 1 if another member now has the receiver's peer URL.
     """
@@ -125,6 +126,7 @@ class Probe(NamedTuple):
     state_report: bytes = NO_STATE_REPORT
     has_run: int = 0
     encoded_origin: bytes = UNKNOWN.encode()
+    token_key_check: int = 0
 
     @property
     def origin(self) -> Origin:

@@ -126,6 +126,8 @@ class Peers:
         """This member's applied index, which pings report to its peers."""
         self.state_report = b""
         """The samples of this member's state hash, which pings carry too."""
+        self.token_key_check = 0
+        """The check value of this member's JWT key, or 0. A negative one is confidential."""
         self.older_releases_from: float = 0
         """The applied index below which a peer of release 0.1 or 0.2 `is_excluded`."""
         self.membership_status = MembershipStatus.UNKNOWN
@@ -449,6 +451,8 @@ class Peers:
         """
         link = self.links[member_id]
         link.failures += 1
+        if connection is link.connections[0]:
+            link.history.connect_failed()
         if connection is link.connections[0] and link.closed_at is not None:
             link.closed_at = None
             self.lost.append(member_id)
@@ -588,8 +592,13 @@ class Peers:
             state_report=self.state_report,
             has_run=self.origins.has_run,
             encoded_origin=self.origins.own.encode(),
+            token_key_check=self._token_key_check_for(link),
         ).encode()
         self._send_control(link, lane, body, now)
+
+    def _token_key_check_for(self, link: Link) -> int:
+        is_private = link.active_since is not None and link.connections[0].protection
+        return self.token_key_check if self.token_key_check > 0 or is_private else 0
 
     def _send_control(self, link: Link, lane: int, body: bytes, now: float) -> None:
         """Send a frame on the control connection if that is up; otherwise drop it."""
@@ -620,10 +629,12 @@ class Peers:
             link.applied_index, link.release = probe.applied_index, probe.release
             link.takes_direct, link.tls_only = bool(probe.takes_direct), bool(probe.tls_only)
             link.takes_debug, link.state_report = bool(probe.takes_debug), probe.state_report
+            link.token_key_differs = len({self.token_key_check, probe.token_key_check} - {0}) > 1
             if header.lane == PING:
                 self._probe(link, PONG, probe.sent_ns, now)
             else:
                 link.answer(now, max(0.0, (time.monotonic_ns() - probe.sent_ns) / 1e9))
+                link.history.answered(header.session, now)
                 link.membership_status = probe.membership_status
 
     def _note_removal(self, notice: Probe) -> None:

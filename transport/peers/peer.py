@@ -11,9 +11,11 @@ from urllib.parse import urlsplit
 
 from trouped.base.records import frozen
 from trouped.policy.origin.gate import Refusal
-from trouped.transport.peers.address import Resolver
+from trouped.transport.peers.address import Resolver, split_urls
 from trouped.transport.peers.frame import MembershipStatus, unpack_version
+from trouped.transport.peers.history import History
 from trouped.transport.peers.lanes import CHANNELS
+from trouped.transport.peers.link_failure import TRIAL_SECONDS, ConnectTrial, Failure, failure_of
 from trouped.transport.peers.tcp.connection import PeerAddress
 from trouped.transport.peers.zeromq.connection import Connection, Target, next_target, targets_of
 from trouped.transport.peers.zeromq.curve import Keys
@@ -137,6 +139,11 @@ class Link:
         self.failures = 0
         self.disconnected = 0
         """How many times the peer has stopped answering pings."""
+        self.token_key_differs = False
+        """Whether the peer verifies JWTs with another key or method than this member."""
+        self.history = History()
+        self._trial = ConnectTrial()
+        self._lookup_error = ""
 
     @property
     def is_refused(self) -> bool:
@@ -180,15 +187,27 @@ class Link:
     @property
     def last_error(self) -> str:
         """The likely reason why the peer does not answer, for the log. Any thread may read it."""
+        return self._failure()[1]
+
+    def _failure(self) -> tuple[Failure, str]:
         if refusal := self.refusal:
-            return f"the two members have different histories, because {refusal.reason}"
+            text = f"the two members have different histories, because {refusal.reason}"
+            return Failure.HISTORY, text
         connection = self.connections[0]
-        if connection.target is None:
-            return f"no address to dial for {', '.join(self.member.urls)}"
+        if (target := connection.target) is None:
+            text = f"no address to dial for {', '.join(self.member.urls)}"
+            if lookup_error := self._lookup_error:
+                return Failure.DNS, f"{text}: {lookup_error}"
+            return Failure.OTHER, f"{text}: the peer's URL or CURVE key is unusable"
         if connection.up:
-            return f"{connection.target.endpoint} does not answer pings"
-        why = f": {connection.last_error}" if connection.last_error else ""
-        return f"no connection to {connection.target.endpoint}{why}"
+            return Failure.SILENT, f"{target.endpoint} does not answer pings"
+        why = connection.last_error or self._trial.error
+        text = f"no connection to {target.endpoint}{f': {why}' if why else ''}"
+        if connection.is_rejected:
+            return Failure.TLS, text
+        if why or connection.is_unreachable:
+            return failure_of(why), text
+        return Failure.SILENT, f"{text}: no handshake is completed"
 
     def forget(self) -> None:
         """Mark the peer as inactive, and discard the versions and features that it reported.
@@ -243,15 +262,30 @@ class Link:
             if target is not None and connection.needs(target):
                 self._patience_seconds = random.uniform(*UNANSWERED_SECONDS)
                 connection.dial(target)
+        self._examine(resolver, now)
+
+    def _examine(self, resolver: Resolver, now: float) -> None:
+        """Find out why the control connection fails, if it does."""
+        control = self.connections[0]
+        if control.target is None:
+            hosts = [host for host, _ in split_urls(self.member.urls)]
+            errors = [resolver.error(host) for host in hosts if not resolver.find(host, now)]
+            self._lookup_error = "; ".join(errors)
+        if control.target and control.is_unreachable and now > self.created + TRIAL_SECONDS:
+            self._trial.advance(control.target.endpoint, now)
+        else:
+            self._trial.end()
 
     def close(self) -> None:
         """Close all connections."""
+        self._trial.end()
         for connection in self.connections:
             connection.close()
 
     def table(self, now: float) -> dict[str, Any]:
         """Return the link's statistics, for display. Any thread may call this."""
         active = self.active_since
+        failure, error = self._failure() if active is None else ("", "")
         return {
             "id": f"{self.member.id:x}",
             "name": self.member.name,
@@ -261,7 +295,10 @@ class Link:
             "last_seen_seconds": round(now - self.heard, 3) if self.heard else None,
             "round_trip_us": round(self.round_trip_seconds * 1e6),
             "round_trip_min_us": round(min(self._recent_round_trips.copy(), default=0) * 1e6),
-            "error": self.last_error if active is None else "",
+            "error": error,
+            "failure": str(failure),
+            "history": self.history.table(now),
+            "token_key_differs": self.token_key_differs and active is not None,
             "sent_bytes": self.sent_bytes,
             "received_bytes": self.received_bytes,
             "dropped": self.dropped,

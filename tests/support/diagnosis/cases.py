@@ -19,16 +19,21 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from typing import Final, NamedTuple
 
-from tests.support import volumes
+import pytest
+
+from tests.support import netns, volumes
 from tests.support.certificates import Authority
 from tests.support.cgroups import new_cgroup
-from tests.support.diagnosis.lab import Lab, delayed
+from tests.support.diagnosis import limits, links
+from tests.support.diagnosis.host_names import NamedNetwork
+from tests.support.diagnosis.lab import Lab
+from tests.support.diagnosis.syscalls import delayed, failing
 from tests.support.migration.clusters import Target
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
 from trouped.observe.health.findings import Kind
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import PEER_PORT_INSIDE, Cluster, ClusterMember
 from trouped.pytest_trouped.member import free_port, freeze_all, signal_all
 from trouped.transport.local.cgroup import Cgroup
 
@@ -166,6 +171,43 @@ def restarting_actor(lab: Lab) -> Steps:
         yield "m3", "compactor"
 
 
+@case("a crash loop: `kill -9` of a member after each start", Kind.CRASH_LOOP)
+def crash_loop(lab: Lab) -> Steps:
+    victim = lab.cluster().followers()[0]
+    with repeating(victim.restart, 0.5):
+        yield victim.name, "has exited"
+
+
+@case("a member's lessor crashes at every start", Kind.CRASH_LOOP)
+def crashing_actor(lab: Lab) -> Steps:
+    victim = lab.cluster().followers()[0]
+    with failing(victim.actor("zygote"), "bind", "EADDRNOTAVAIL"):
+        os.kill(victim.actor("lessor"), signal.SIGKILL)
+        yield victim.name, "Cannot assign requested address"
+    victim.restart()
+
+
+@case("a member's run directory is deleted", Kind.RUN_DIRECTORY_LOST)
+def deleted_run_directory(lab: Lab) -> Steps:
+    victim = lab.cluster().followers()[0]
+    shutil.rmtree(victim.view.run_dir)
+    yield victim.name, "run directory"
+    victim.restart()
+
+
+@case("a member loses its data, and founds its own cluster", Kind.SPLIT_BRAIN, "critical")
+def split_brain(lab: Lab) -> Steps:
+    victim = lab.cluster().followers()[0]
+    victim.flags += [
+        f"--data-dir={lab.folder}/empty",
+        f"--initial-cluster={victim.name}={victim.peer_url}",
+    ]
+    victim.restart()
+    yield victim.name, "cluster IDs"
+    del victim.flags[-2:]
+    victim.restart()
+
+
 @case("the applier's writes hang (strace)", Kind.ACTOR_STUCK, "critical")
 def hung_applier(lab: Lab) -> Steps:
     victim = lab.cluster().followers()[0]
@@ -173,7 +215,7 @@ def hung_applier(lab: Lab) -> Steps:
         yield victim.name, "applier"
 
 
-@case("the applier's polls take 1.25 s (strace)", Kind.ACTOR_BACKLOG)
+@case("the applier's polls take 1.25 s (strace)", Kind.ACTOR_SLOW)
 def backlog(lab: Lab) -> Steps:
     victim = lab.cluster(1).members[0]
     with delayed(victim.actor("applier"), "poll,epoll_wait", 1.25):
@@ -235,6 +277,31 @@ def slow_disk(lab: Lab) -> Steps:
         yield victim.name, "Raft log syncs"
 
 
+@case("every 30th `fdatasync` of a follower takes 0.9 s (strace)", Kind.DISK_SLOW)
+def sync_spikes(lab: Lab) -> Steps:
+    victim = lab.cluster().followers()[0]
+    with delayed(victim.actor("raft-node"), SYNCS, 0.9, every=30):
+        yield victim.name, "Raft log syncs"
+
+
+@case("a follower's `fdatasync` fails with EIO (strace)", Kind.DISK_ERRORS)
+def io_errors(lab: Lab) -> Steps:
+    victim = lab.cluster().followers()[0]
+    with failing(victim.actor("raft-node"), SYNCS, "EIO"):
+        yield victim.name, "Input/output error"
+    victim.restart()
+
+
+@case("a file size limit of 1 MiB", Kind.DISK_ERRORS)
+def file_size_limit(lab: Lab) -> Steps:
+    cluster = lab.cluster()
+    victim = cluster.members[1]
+    with limits.file_size(victim.pid, MIB):
+        fill(cluster, 2 * MIB)
+        yield "m2", f"file size limit is {MIB} bytes"
+    victim.restart()
+
+
 def on_tmpfs(lab: Lab, size: int) -> ClusterMember:
     volume = lab.enter_context(volumes.tmpfs(lab.folder / "volume", size))
     cluster = Cluster(lab.folder)
@@ -257,6 +324,26 @@ def nearly_full_disk(lab: Lab) -> Steps:
         os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(other.parent).free - 20 * MIB)
     yield "m2", "free"
     other.unlink()
+
+
+@case("the tmpfs has no inodes left", Kind.DISK_FULL, "critical")
+def no_inodes(lab: Lab) -> Steps:
+    volume = on_tmpfs(lab, 256 * MIB).data_dir.parent
+    volumes.leave_inodes(volume, 3)
+    yield "m2", "inodes free"
+    volumes.leave_inodes(volume, 1000)
+
+
+@case("another file fills the volume of `--wal-dir`", Kind.DISK_FULL, "critical")
+def full_wal_volume(lab: Lab) -> Steps:
+    volume = lab.enter_context(volumes.tmpfs(lab.folder / "volume", 128 * MIB))
+    cluster = Cluster(lab.folder)
+    cluster.members[1].flags.append(f"--wal-dir={volume}/wal")
+    lab.start(cluster)
+    volumes.fill(volume / "other")
+    fill(cluster, 20 * MIB)
+    yield "m2", f"--wal-dir {volume}/wal"
+    (volume / "other").unlink()
 
 
 @case("puts exceed the quota", Kind.QUOTA_EXCEEDED, "critical")
@@ -369,6 +456,65 @@ def slow_links(lab: Lab) -> Steps:
     victim.faults.heal()
 
 
+@case("a follower's links lose 20 % of their packets", Kind.LINK_LOSSY)
+def packet_loss(lab: Lab) -> Steps:
+    cluster, network = lab.networked()
+    victim = cluster.followers()[1]
+    with links.lossy(network, cluster.members.index(victim), 0.2):
+        yield victim.name, "retransmitted"
+
+
+@case("a follower's links carry 1 Mbit/s", Kind.LINK_SLOW)
+def narrow_link(lab: Lab) -> Steps:
+    cluster, network = lab.networked()
+    client, victim = cluster.client(cluster.leader()), cluster.followers()[1]
+    request = pb.PutRequest(key=b"large", value=bytes(20_000))
+    with (
+        links.slow(network, cluster.members.index(victim), bits_per_second=1e6),
+        repeating(lambda: client.answer(request), 0.2),
+    ):
+        yield victim.name, "round trip"
+
+
+@case("a follower's links are down for 2 s of every 4 s", Kind.LINK_FLAPPING)
+def flapping_link(lab: Lab) -> Steps:
+    cluster, network = lab.networked()
+    victim = cluster.followers()[1]
+    with links.flapping(network, cluster.members.index(victim), 2, 2):
+        yield victim.name, "failed and recovered"
+
+
+@case("a member restarts without DNS", Kind.MEMBER_ISOLATED, "critical")
+def no_dns(lab: Lab) -> Steps:
+    if reason := netns.unavailable():
+        pytest.skip(reason)
+    network = NamedNetwork(lab.enter_context(netns.Network(3)), lab.folder)
+    urls = {name: f"http://{name}.test:{PEER_PORT_INSIDE}" for name in ("m1", "m2", "m3")}
+    listed = ",".join(map("=".join, urls.items()))
+    cluster = Cluster(lab.folder, flags=[f"--initial-cluster={listed}"], network=network)
+    for member in cluster.members:
+        member.flags.append(f"--initial-advertise-peer-urls={urls[member.name]}")
+    victim = lab.start(cluster).members[2]
+    victim.kill()
+    network.set_resolving(2, False)
+    victim.spawn()
+    yield "m3", "name resolution"
+    network.set_resolving(2, True)
+
+
+@case("a member restarts at another peer address", Kind.MEMBER_ISOLATED, "critical")
+def moved_member(lab: Lab) -> Steps:
+    cluster = lab.cluster()
+    client, victim = cluster.client(cluster.leader()), cluster.followers()[0]
+    victim_id = member_id(cluster, victim)
+    victim.kill()
+    victim.peer_port = free_port()
+    victim.spawn()
+    yield victim.name, "Connection refused"
+    request = pb.MemberUpdateRequest(ID=victim_id, peerURLs=[victim.peer_url])
+    client.call(request, pb.MemberUpdateResponse)
+
+
 @case("a member's clock jumps 90 s ahead (`LD_PRELOAD`)", Kind.CLOCK_DIFFERS)
 def wrong_clock(lab: Lab) -> Steps:
     switch = lab.folder / "ahead"
@@ -434,13 +580,17 @@ def dominating_client(lab: Lab) -> Steps:
 # --- configuration --------------------------------------------------------------------------------
 
 
-def with_certificate_for(lab: Lab, days: float) -> Steps:
+def with_peer_tls(lab: Lab) -> tuple[Cluster, Authority]:
     authority, cluster = Authority(lab.folder / "tls", days=365), Cluster(lab.folder)
     for member in cluster.members:
         pair = authority.issue(member.name, days=365)
         member.flags += [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]
         member.flags.append(f"--peer-trusted-ca-file={authority.path}")
-    lab.start(cluster)
+    return lab.start(cluster), authority
+
+
+def with_certificate_for(lab: Lab, days: float) -> Steps:
+    _, authority = with_peer_tls(lab)
     authority.issue("m2", days=days)
     yield "m2", "expires in" if days > 0 else "expired"
     authority.issue("m2", days=365)
@@ -454,6 +604,49 @@ def expiring_certificate(lab: Lab) -> Steps:
 @case("a certificate has expired", Kind.CERTIFICATE, "critical")
 def expired_certificate(lab: Lab) -> Steps:
     return with_certificate_for(lab, -1)
+
+
+@case("a member restarts with a certificate from the wrong CA", Kind.MEMBER_ISOLATED, "critical")
+def wrong_ca(lab: Lab) -> Steps:
+    cluster, authority = with_peer_tls(lab)
+    cluster.members[1].kill()
+    Authority(authority.folder, "other", days=365).issue("m2", days=365)
+    cluster.spawn()
+    yield "m2", "unknown authority"
+    authority.issue("m2", days=365)
+
+
+@case("a member restarts with the wrong SAN", Kind.MEMBER_ISOLATED, "critical")
+def wrong_san(lab: Lab) -> Steps:
+    cluster, authority = with_peer_tls(lab)
+    cluster.members[1].kill()
+    authority.issue("m2", hosts=["127.0.0.2"], days=365)
+    cluster.spawn()
+    yield "m2", "valid for"
+    authority.issue("m2", days=365)
+
+
+@case("a member restarts with another JWT key", Kind.FLAGS_DIFFER)
+def other_jwt_key(lab: Lab) -> Steps:
+    authority, flag = Authority(lab.folder / "keys"), "--auth-token=jwt,sign-method=ES256,priv-key="
+    victim = lab.cluster(flags=[f"{flag}{authority.issue('usual').key}"]).followers()[0]
+    victim.flags.append(f"{flag}{authority.issue('other').key}")
+    victim.restart()
+    yield victim.name, "JWT key"
+    victim.flags.pop()
+    victim.restart()
+
+
+@case("a member advertises the wrong client URL", Kind.ENDPOINT_FAILS)
+def wrong_client_url(lab: Lab) -> Steps:
+    victim, closed = lab.cluster().followers()[0], lab.enter_context(socket.socket())
+    closed.bind(("127.0.0.1", 0))
+    address = f"127.0.0.1:{closed.getsockname()[1]}"
+    victim.flags.append(f"--advertise-client-urls=http://{address}")
+    victim.restart()
+    yield victim.name, address
+    victim.flags.pop()
+    victim.restart()
 
 
 @case("a member restarts with another quota", Kind.FLAGS_DIFFER)

@@ -159,7 +159,9 @@ class PortMux:
         except OSError:
             connection.close()
             return True
-        if first == GREETING:
+        if not first:  # closed by a port check
+            connection.close()
+        elif first == GREETING:
             hand_over(connection, self._run_dir, is_secure=False)
         elif self._http_handler is not None and first[:1].isupper():  # an HTTP method
             if len(self._http_requests) >= self._http_requests_max:

@@ -133,6 +133,8 @@ class Connection:
         self.channel = channel
         self.outbox = Outbox(channel.outbox_bytes, timing.election_seconds)
         self.up = False
+        self.is_unreachable = False
+        """Whether libzmq's last attempt failed before its handshake."""
         self.target: Target | None = None
         self.tries = 0
         self.sent_bytes = 0
@@ -277,6 +279,12 @@ class Connection:
         return tunnel_route.last_error if tunnel_route is not None else self._dial_error
 
     @property
+    def is_rejected(self) -> bool:
+        """Whether `last_error` is about TLS. Any thread may read it."""
+        tunnel_route = self._tunnel_route
+        return tunnel_route.is_rejected if tunnel_route is not None else self._dial_error == _NO_TLS
+
+    @property
     def protection(self) -> str:
         """The encryption in use: "tls", "curve" or "". Any thread may read it."""
         tunnel_route = self._tunnel_route
@@ -310,6 +318,8 @@ class Connection:
     def _on_events(self) -> None:
         while self._monitor is not None and (happened := next_event(self._monitor)):
             event, _ = happened
+            if event != zmq.EVENT_CONNECT_RETRIED:
+                self.is_unreachable = event == zmq.EVENT_CLOSED
             if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 self.up = True
                 self.tries = 0

@@ -72,6 +72,8 @@ class TunnelRoute:
         """
         self.last_error = ""
         """Why the last attempt failed; "" after a success."""
+        self.is_rejected = False
+        """Whether the last attempt failed because either side rejected the other's TLS."""
         self.plaintext_pair: Pair | None = None
         """The latest connection, open or closed, if it fell back to plaintext."""
 
@@ -165,18 +167,18 @@ class OutboundTunnel:
                     raise ConnectionAbortedError  # ZeroMQ has given up in the meantime
                 remote, already_read = self._dial(route, local)
         except RefusedError as error:
-            route.last_error = str(error)
+            route.last_error, route.is_rejected = str(error), True
             self._refusals.note(PEER_REFUSED, route.last_error, route.address, route.port)
             self._workers.sleep(REFUSED_RETRY_SECONDS)
             local.close()
         except OSError as error:
-            route.last_error = error.strerror or str(error)
+            route.last_error, route.is_rejected = error.strerror or str(error), False
             self._workers.sleep(route.backoff_seconds)
             shortest = self._unit_seconds / 20  # the same as ZeroMQ's own reconnect interval
             route.backoff_seconds = min(max(2 * route.backoff_seconds, shortest), 10 * shortest)
             local.close()
         else:
-            route.last_error, route.backoff_seconds = "", 0.0
+            route.last_error, route.is_rejected, route.backoff_seconds = "", False, 0.0
             pair = Pair(self._relay, local, remote)
             route.plaintext_pair = None if isinstance(remote, ssl.SSLSocket) else pair
             self._relay.call(lambda: pair.begin(already_read))

@@ -32,7 +32,7 @@ def test_slow_lookups_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
             assert gate.wait(10)
         return ("10.0.0.1",)
 
-    monkeypatch.setattr(peer_address, "look_up", look_up)
+    monkeypatch.setattr(peer_address, "resolve", look_up)
     resolver = Resolver()
     for second in range(100):
         resolver.refresh("slow", second * RETRY_LOOKUP_SECONDS)
@@ -46,7 +46,7 @@ def test_slow_lookups_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_refresh_finds_a_changed_address(monkeypatch: pytest.MonkeyPatch) -> None:
     addresses = iter(["10.0.0.1", "10.0.0.2"])
-    monkeypatch.setattr(peer_address, "look_up", lambda host: (next(addresses),))
+    monkeypatch.setattr(peer_address, "resolve", lambda host: (next(addresses),))
     resolver = Resolver()
 
     resolver.refresh("moved", 0.0)
@@ -69,7 +69,7 @@ def test_resolver_cache_and_queue_are_bounded(monkeypatch: pytest.MonkeyPatch) -
         return ("10.0.0.1",)
 
     monkeypatch.setattr(peer_address, "HOSTS_MAX", 8)
-    monkeypatch.setattr(peer_address, "look_up", look_up)
+    monkeypatch.setattr(peer_address, "resolve", look_up)
     resolver = Resolver()
     for number in range(100):
         resolver.refresh(f"host{number}", 0.0)

@@ -11,6 +11,7 @@ import msgpack
 import pytest
 
 from tests.support.transport.peers_world import TIMEOUT_SECONDS, World
+from trouped.transport.local.exit_notice import read_notice, write_notice
 from trouped.transport.peers.debug_relay import (
     NOT_CONNECTED,
     OLDER_RELEASE,
@@ -113,3 +114,16 @@ def test_malformed_payloads_are_refused(world: Relays) -> None:
         assert not world.relays[1].received(2, msgpack.packb(fields))
     assert not world.relays[1].received(2, b"\xc1")
     assert world.served == []
+
+
+def test_exit_notice_reaches_the_peer_as_printable_text(world: Relays) -> None:
+    write_notice(world.folder, 74, "its disk failed\x1b")
+    history = world[1].links[2].history
+
+    def has_arrived() -> bool:
+        world.relays[2].announce_exit(read_notice(world.folder))  # a notice may be lost
+        return history.table(0)["exit_code"] == 74
+
+    world.run(has_arrived)
+
+    assert history.table(0)["exit_reason"] == "its disk failed\\x1b"

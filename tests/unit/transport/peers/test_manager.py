@@ -290,7 +290,7 @@ def test_https_peer_without_a_local_certificate_gives_a_clear_error(tmp_path: Pa
 
 def test_every_address_of_a_name_is_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """For example `localhost`, when a member listens on only one of its two addresses."""
-    monkeypatch.setattr(peer_address, "look_up", lambda _: ("::1", "127.0.0.1"))
+    monkeypatch.setattr(peer_address, "resolve", lambda _: ("::1", "127.0.0.1"))
     with World(tmp_path, start=[2]) as world:
         (here,) = world.members[1].urls
         named = replace(world.members[1], urls=(here.replace("127.0.0.1", "both.test"),))
@@ -374,7 +374,7 @@ def test_a_peer_that_does_not_answer_is_looked_up_again_though_its_link_is_up(
         asked.append(host)
         return ("127.0.0.1",)
 
-    monkeypatch.setattr(peer_address, "look_up", look_up)
+    monkeypatch.setattr(peer_address, "resolve", look_up)
     with World(tmp_path, count=3, start=[1, 3]) as world:
         first, second, third = world.members
         wrong = tuple(one.replace("127.0.0.1", "m2.test") for one in third.urls)

@@ -225,7 +225,7 @@ def test_replaced_certificates_are_used_for_the_next_links(
 def test_a_certificate_is_for_a_host_however_its_url_spells_it(
     host: str, address: str, authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(peer_address, "look_up", lambda _: (address,))
+    monkeypatch.setattr(peer_address, "resolve", lambda _: (address,))
     hosts = ["named.test", "127.0.0.1", "::1"]
     flags = flags_of(authority.issue("named", hosts=hosts), authority)
     with SecureWorld(tmp_path, {1: flags, 2: flags}, start=()) as world:

@@ -43,7 +43,7 @@ def test_a_repeated_delivery_follows_its_host_name_to_a_new_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     records = {"m2.test": ("127.0.0.3",)}
-    monkeypatch.setattr(address, "look_up", records.__getitem__)
+    monkeypatch.setattr(address, "resolve", records.__getitem__)
     monkeypatch.setattr(address, "RETRY_LOOKUP_SECONDS", 0.05)
     with World(tmp_path, 3, start=[2]) as world, sender_in(world) as sender:
         (right,) = world.members[1].urls

@@ -234,7 +234,7 @@ def test_slow_host_names_from_non_members_do_not_delay_peers(
             gate.wait(60)
         return ("127.0.0.1",)
 
-    monkeypatch.setattr(peer_address, "look_up", look_up)
+    monkeypatch.setattr(peer_address, "resolve", look_up)
     with World(tmp_path) as world:
         world.connect()
         with newcomer(
