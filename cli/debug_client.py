@@ -48,9 +48,9 @@ class DebugClient:
             login = b64encode(f"{config.user}:{config.password}".encode()).decode()
             self._credentials["Authorization"] = f"Basic {login}"
 
-    def get(self, endpoint: Endpoint, route: str) -> Any:
+    def get(self, endpoint: Endpoint, route: str, seconds: float = 0.0) -> Any:
         """Return the JSON at a route. Raises DebugError."""
-        with self.opened(endpoint, route) as response:
+        with self.opened(endpoint, route, seconds=seconds) as response:
             return json.loads(response.read(BODY_BYTES_MAX))
 
     def get_from_any(self, route: str) -> Any:

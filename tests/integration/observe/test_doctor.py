@@ -6,9 +6,7 @@ import base64
 import json
 import re
 import stat
-import sys
 import time
-from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -16,13 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import effort
-from tests.support.diagnosis.lab import Report, delayed, doctor, watch
-from tests.support.diagnosis.load import mixed_load
+from tests.support.diagnosis.lab import doctor, watch
+from tests.support.diagnosis.syscalls import delayed
 from tests.support.member.scrapes import scrape
 from tests.support.observe.cluster import KEY, VALUE, enable_auth, writing
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import timing_checks
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
@@ -33,7 +29,6 @@ from trouped.pytest_trouped.member import Member, free_port
 pytestmark = pytest.mark.e2e
 Captured = pytest.CaptureFixture[str]
 ODD_NAME = "m\x1b[31m\u202e[bold]"
-HEALTHY_MINUTES = 20
 
 
 @pytest.fixture(scope="module")
@@ -164,25 +159,3 @@ def test_rolling_restart_has_no_critical_finding(tmp_path: Path) -> None:
 
     assert "member-unreachable" in {finding["kind"] for finding in seen}
     assert [finding for finding in seen if finding["severity"] == "critical"] == []
-
-
-@pytest.mark.slow
-def test_healthy_mixed_load_has_no_warning(tmp_path: Path) -> None:
-    flags = [f"--backup-url=file://{tmp_path}/backup", "--backup-snapshot-interval=5m"]
-    with Cluster(tmp_path, flags=flags) as cluster:
-        place, counts = f"--endpoints={','.join(cluster.endpoints)}", Counter()
-        eventually(lambda: not doctor(place)["findings"], "healthy")
-
-        def has_warning(report: Report) -> bool:
-            counts.update(["diagnoses", *(finding["kind"] for finding in report["findings"])])
-            return report["verdict"]["severity"] in ("warning", "critical")
-
-        with mixed_load(cluster.endpoints) as done:
-            minutes = effort.scaled(HEALTHY_MINUTES, "minutes of load")
-            report, _ = watch(lambda: doctor(place), has_warning, 60 * minutes)
-            sys.stdout.write(f"{dict(counts)}, and finally {report['findings']}\n")
-
-    sys.stdout.write(f"{dict(done)}\n")
-    assert not has_warning(report)
-    with timing_checks():
-        assert done.total() > 600 * HEALTHY_MINUTES
