@@ -136,7 +136,10 @@ SUITES: Final = (
         alone=True,
         workers=3,
     ),
-    Suite("healthy", "A healthy cluster has no finding", "observe/test_doctor.py"),
+    Suite(
+        "blind", "Random faults that harm clients are found", "observe/test_blind.py", alone=True
+    ),
+    Suite("healthy", "A healthy cluster has no finding", "observe/test_healthy.py", alone=True),
     Suite(
         "costs",
         "Requests and maintenance stay within their costs",

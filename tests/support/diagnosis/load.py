@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import random
 import threading
+import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, NamedTuple
 
 from tests.support.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
@@ -16,24 +17,37 @@ from trouped.pytest_trouped.client import Client
 
 KEYS: Final = 500
 CLIENTS_PER_MEMBER: Final = 2
-PAUSE_SECONDS: Final = 0.005
+PHASE_SECONDS: Final = 15.0
 KEPT_REVISIONS: Final = 5000
 ALL: Final = {"key": b"/load/", "range_end": b"/load0"}
 
 
+class Phase(NamedTuple):
+    """A kind of load: the operations' weights, and each client's pause between two of them."""
+
+    weights: dict[Callable[[Client, bytes], None], float]
+    pause_seconds: float
+    members: slice = slice(None)
+    """The members that get this load. The others get a trickle of the usual mix."""
+
+
 @contextmanager
-def mixed_load(endpoints: Sequence[str]) -> Iterator[Counter[str]]:
-    """Run the load. The counter has the operations that succeeded; one that fails raises."""
+def mixed_load(endpoints: Sequence[str], phases: Sequence[Phase]) -> Iterator[Counter[str]]:
+    """Cycle through the phases. The counter has the operations done; one that fails raises."""
     done: Counter[str] = Counter()
-    stop = threading.Event()
+    stop, began = threading.Event(), time.monotonic()
 
     def work(endpoint: str, seed: int) -> Counter[str]:
         chance, own = random.Random(seed), Counter()
         with Client(endpoint) as client:
-            while not stop.wait(PAUSE_SECONDS):
-                (operation,) = chance.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
+            while not stop.is_set():
+                phase = phases[int((time.monotonic() - began) / PHASE_SECONDS) % len(phases)]
+                if endpoint not in endpoints[phase.members]:
+                    phase = TRICKLE
+                (operation,) = chance.choices(list(phase.weights), list(phase.weights.values()))
                 operation(client, b"/load/%d" % chance.randrange(KEYS))
                 own[operation.__name__] += 1
+                stop.wait(phase.pause_seconds)
         return own
 
     clients = [*endpoints] * CLIENTS_PER_MEMBER
@@ -49,6 +63,20 @@ def mixed_load(endpoints: Sequence[str]) -> Iterator[Counter[str]]:
 
 def put(client: Client, key: bytes) -> None:
     client.put(key, bytes(256))
+
+
+def put_large(client: Client, _: bytes) -> None:
+    client.put(b"/large", bytes(200_000))
+
+
+def burst(client: Client, key: bytes) -> None:
+    for answer in [client.begin(pb.PutRequest(key=key)) for _ in range(50)]:
+        assert answer().ok
+
+
+def connect(client: Client, key: bytes) -> None:
+    with Client(client.endpoint) as new:
+        new.get(key)
 
 
 def get(client: Client, key: bytes) -> None:
@@ -88,3 +116,16 @@ def compact(client: Client, key: bytes) -> None:
 
 
 _WEIGHTS: Final = {get: 400, update: 300, put: 250, lease: 30, list_all: 15, watch: 5, compact: 0.2}
+TRICKLE: Final = Phase(_WEIGHTS, 1.0)
+STEADY: Final = Phase(_WEIGHTS, 0.005)
+VARIED: Final = (
+    TRICKLE,
+    STEADY,
+    Phase({get: 1}, 0.005),
+    Phase({list_all: 1}, 0.1, slice(0, 1)),
+    Phase({burst: 1}, 0.5),
+    Phase({put_large: 20, compact: 1}, 0.1, slice(1, 2)),
+    Phase({connect: 10, lease: 10, watch: 1}, 0.05),
+    Phase(_WEIGHTS, 0.0, slice(2, 3)),
+)
+"""Loads that differ between members and from their own past, none of which is a fault."""
