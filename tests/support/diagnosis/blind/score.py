@@ -76,13 +76,16 @@ def _harms(client: str, samples: list[Sample]) -> Iterator[Harm]:
 
 def first_findings(trial: Trial, harm: Harm) -> list[tuple[float, Json]]:
     """Return each report's first new finding, with the time since the harm."""
-    before = {(one["kind"], one["member"]) for one in _troubles(trial.reports[0])}
-    found = []
+    before, found = _earlier(trial), []
     for report in trial.reports[1:]:
         new = [one for one in _troubles(report) if (one["kind"], one["member"]) not in before]
         if new and report["at"] >= harm.at:
             found.append((report["at"] - harm.at, new[0]))
     return found
+
+
+def _earlier(trial: Trial) -> set[tuple[str, str]]:
+    return {(one["kind"], one["member"]) for first in trial.reports[:1] for one in _troubles(first)}
 
 
 def _troubles(report: Json) -> list[Json]:
@@ -131,6 +134,7 @@ def marks(trial: Trial) -> list[str]:
 
 def describe(trial: Trial) -> str:
     lines = [f"{trial.seed} {', '.join(marks(trial)).upper()}: {trial.fault}"]
+    lines += [f"before the fault, {kind} [{member}]" for kind, member in sorted(_earlier(trial))]
     if harm := first_harm(trial):
         lines.append(f"at {harm.at:.1f} s, {harm.text}")
         for seconds, finding in first_findings(trial, harm):
@@ -155,7 +159,6 @@ def summary(trials: Sequence[Trial]) -> tuple[bool, str]:
         and count("wrong cause") <= max(1, harmful * WRONG_CAUSE_PERCENT // 100)
     )
     totals = [f"{count(mark)} {mark}" for mark in ("undetected", "wrong member", "wrong cause")]
-    return (
-        passes,
-        f"{len(trials)} trials, {harmful} harmful: {', '.join(totals)}; {defects} defects",
-    )
+    totals += [f"{defects} defects"]
+    totals += [f"{sum(bool(_earlier(one)) for one in trials)} with a warning before the fault"]
+    return passes, f"{len(trials)} trials, {harmful} harmful: {', '.join(totals)}"
