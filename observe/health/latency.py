@@ -27,6 +27,7 @@ DELAY_SHARE: Final = 0.2
 """The least part of a delay that its cause takes. A request passes most stages several times."""
 BLOCKED_SHARE: Final = 0.08
 SLOW_SYNC_SECONDS: Final = 0.05
+ELECTION_ROUND_TRIPS: Final = 10
 LOSS: Final = 6, 0.03
 """The least number of retransmitted segments, and their least share."""
 _EXPLAIN: Final = "`troupectl explain` there shows the stages of its slowest requests."
@@ -38,8 +39,7 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
     members = cluster.answering
     slow = {one: worst for one in members if (worst := max(_delays(cluster, one), default=None))}
     delay = min((took for took, _ in slow.values()), default=inf)
-    # A slow leader delays the clients of all members, so it is the first suspect.
-    for member in sorted(slow, key=lambda member: (not member.is_leader, -slow[member][0])):
+    for member in sorted(slow, key=lambda member: -slow[member][0]):
         remedy = f"The cause is unknown. {_EXPLAIN}"
         yield _slow(Kind.REQUESTS_SLOW, member, "slow", slow[member][1], remedy)
     limit = DELAY_SHARE * delay
@@ -83,8 +83,8 @@ def _excess(member: Member, stage: str) -> float:
 def _syncs(member: Member, limit: float) -> Iterator[Finding]:
     pace, disk = member.pace, member.vitals.get("disk")
     took = pace["recent"].get("sync", 0)
-    if "pace" not in member.vitals and disk and disk["sync_seconds"] >= 10 * SLOW_SYNC_SECONDS:
-        took = disk["sync_seconds"] / max(1, disk["syncs"])
+    if not took and disk and disk["sync_seconds"] >= 10 * SLOW_SYNC_SECONDS:
+        took = disk["sync_seconds"] / max(1, disk["syncs"])  # few syncs, or release 0.4
     # The time of a sync includes waits for a core: the raft node's, and as much for the kernel's.
     queued = pace["actors"].get("raft-node", {}).get("queued", 0)
     for_core = 2 * queued / max(1, pace["load"].get("sync", 0))
@@ -125,13 +125,14 @@ def _slow_actor(member: Member, actor: str, evidence: str) -> Finding:
 
 def _links(cluster: Cluster, limit: float) -> Iterator[Finding]:
     """Blame a bad link on the end that has more of them, or else on the follower."""
-    pairs = combinations(cluster.answering, 2)
+    pairs = combinations(cluster.members, 2)
     bad = {pair: found for pair in pairs if (found := _link(*pair, limit))}
     for pair, (kind, cause) in bad.items():
         one, other = sorted(
             pair, key=lambda end: (-sum(end in ends for ends in bad), end.is_leader)
         )
-        remedy = f"Check {one.name}'s network for loss and saturation, with `ss -ti` and `mtr`."
+        remedy = f"Check {one.name}'s network for loss and saturation, with `ss -ti` and `mtr`. "
+        remedy += "If the delay is normal, set --election-timeout to at least ten round trips."
         yield _slow(kind, one, f"bad link to {other.name}", cause, remedy, other.name)
 
 
@@ -143,8 +144,11 @@ def _link(one: Member, other: Member, limit: float) -> tuple[Kind, str] | None:
             lost = f"{tcp['resent']} of its last {tcp['sent']} TCP segments to {receiver.name}"
             return Kind.LINK_LOSSY, f"{sender.name} has retransmitted {lost}"
     excess = min(_excess(sender, f"ping {receiver.id}") for sender, receiver in ends)
-    if excess - one.ping_error_seconds - other.ping_error_seconds >= limit:
-        took = seconds(one.pace["recent"][f"ping {other.id}"])
+    views = filter(None, (sender.links.get(receiver.id) for sender, receiver in ends))
+    trips = [view.get("round_trip_min_us") or 0 for view in views if view["state"] == "active"]
+    least, error = min(trips, default=0) / 1e6, one.ping_error_seconds + other.ping_error_seconds
+    if excess - error >= limit or least - error > one.election_seconds / ELECTION_ROUND_TRIPS:
+        took = seconds(max(least, one.pace["recent"].get(f"ping {other.id}", 0)))
         return Kind.LINK_SLOW, f"a round trip between {one.name} and {other.name} takes {took}"
     return None
 

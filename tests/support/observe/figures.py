@@ -26,6 +26,9 @@ class Figures:
     def vitals(self, name: str) -> dict[str, Any]:
         return self.of[name]["vitals"]
 
+    def pace(self, name: str) -> dict[str, Any]:
+        return self.vitals(name)["pace"]
+
     def actor(self, name: str, actor: str) -> dict[str, Any]:
         return self.of[name]["actors"][ACTORS.index(actor)]
 
@@ -65,6 +68,23 @@ class Figures:
         ]
 
 
+def _pace(peers: list[str]) -> dict[str, Any]:
+    actors = "gateway-0", "raft-node", "applier", "transport"
+    usual = {"write": 0.003, "read": 0.001, "sync": 0.001, "commit": 0.0005}
+    usual |= dict.fromkeys([*actors, *(f"ping {peer}" for peer in peers)], 0.001)
+    load = {"write": 20, "read": 20, "sync": 60, "bytes": 6000, "cores": 0.08}
+    shares = {"running": 0.02, "queued": 0.005, "disk": 0, "blocked": 0}
+    return {
+        "recent": dict(usual),
+        "usual": usual,
+        "load": dict(load),
+        "proven_load": load,
+        "actors": {actor: dict(shares) for actor in actors},
+        "long_syncs": 0,
+        "segments": {peer: {"sent": 300, "resent": 0} for peer in peers},
+    }
+
+
 def _healthy(name: str, names: list[str]) -> dict[str, Any]:
     peers = [other for other in names if other != name]
     actor = {"state": "running", "process_state": "S", "pid": 7, "restarts": 0, "used": 0}
@@ -99,6 +119,8 @@ def _healthy(name: str, names: list[str]) -> dict[str, Any]:
             "learners": [],
             "unstarted": [],
             "disk": disk,
+            "pace": _pace(peers),
+            "failed_connections": {"count": 0, "reason": ""},
             "elections": {"count": 0, "seconds": 60},
             "cgroup": cgroup | {"periods": 100, "throttled_periods": 3},
             "space": space | {"growth_bytes_per_second": 0},

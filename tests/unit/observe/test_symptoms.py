@@ -1,0 +1,144 @@
+"""The health model starts from what clients experience, and names a cause only with evidence."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.observe.figures import Figures
+
+
+@pytest.fixture
+def three() -> Figures:
+    return Figures()
+
+
+def slow_down(figures: Figures, *names: str, seconds: float = 0.03) -> None:
+    for name in names or figures.of:
+        figures.pace(name)["recent"]["write"] = seconds
+
+
+def cancel(figures: Figures, name: str, count: int, of: int, expired: int) -> None:
+    failed = {"method": "Put", "code": "Canceled", "count": count, "of": of}
+    figures.vitals(name)["requests"].update(failed=[failed], expired={"Put": expired})
+
+
+def test_slowness_without_evidence_names_only_the_member(three: Figures) -> None:
+    slow_down(three, "m2")
+
+    assert three.findings() == ["warning requests-slow m2"]
+    assert "30.0 ms, against 3.0 ms usually" in three.report()["verdict"]["text"]
+
+
+def test_member_that_was_always_slow_is_compared_with_the_others(three: Figures) -> None:
+    three.pace("m2")["recent"]["write"] = three.pace("m2")["usual"]["write"] = 0.09
+    assert three.findings() == ["warning requests-slow m2"]
+
+    three.pace("m2")["usual"]["ping m1"] = 0.04  # it is far away
+    assert three.findings() == []
+
+
+def test_leader_is_suspected_if_all_members_are_slow(three: Figures) -> None:
+    slow_down(three)
+    slow_down(three, "m3", seconds=0.04)
+    assert three.findings() == ["warning requests-slow m1"]
+
+    three.pace("m1")["recent"]["sync"] = 0.02
+    assert three.findings() == ["warning disk-slow m1"]
+    assert len(three.report()["findings"][0]["symptoms"]) == 3
+
+
+@pytest.mark.parametrize("load", [{"write": 2000}, {"bytes": 5e6}])
+def test_heavier_load_may_be_slower(three: Figures, load: dict[str, float]) -> None:
+    slow_down(three, "m2")
+    three.pace("m2")["load"].update(load)
+
+    assert three.findings() == []
+
+
+def test_slow_stage_is_blamed_on_the_database_only_with_evidence(three: Figures) -> None:
+    slow_down(three, "m2")
+    three.pace("m2")["recent"].update(applier=0.025, commit=0.025)
+    assert three.findings() == ["warning actor-slow m2"]
+    assert three.report()["verdict"]["text"].endswith("the cause is unknown")
+
+    three.pace("m2")["actors"]["applier"]["disk"] = 0.5
+    assert three.findings() == ["warning disk-slow m2"]
+
+
+def test_blocked_gateway_is_reported_although_it_cannot_time_its_own_reads(three: Figures) -> None:
+    three.pace("m3")["actors"]["gateway-0"]["blocked"] = 0.4
+
+    assert three.findings() == ["warning actor-slow m3"]
+
+
+def test_busy_host_is_blamed_on_neither_disk_nor_network(three: Figures) -> None:
+    for name in three.of:
+        pace = three.pace(name)
+        pace["recent"] = dict.fromkeys(pace["recent"], 0.12) | {"write": 0.4}
+        pace["load"].update(write=2, sync=6)
+        for shares in pace["actors"].values():
+            shares["queued"] = 0.4
+    assert three.findings() == ["warning cpu-shortage m1"]
+
+    three.pace("m2")["recent"]["sync"] = 0.35
+    assert three.findings() == ["warning disk-slow m2"]
+
+
+def test_lossy_links_are_blamed_on_their_common_end(three: Figures) -> None:
+    three.pace("m1")["segments"]["m2"]["resent"] = 40
+    assert three.findings() == ["warning link-lossy m2"]
+
+    three.pace("m3")["segments"]["m1"]["resent"] = 40
+    assert three.findings() == ["warning link-lossy m1"]
+
+
+def test_longer_round_trip_is_reported_if_clients_notice(three: Figures) -> None:
+    three.pace("m1")["recent"]["ping m3"] = three.pace("m3")["recent"]["ping m1"] = 0.015
+    assert three.findings() == []
+
+    slow_down(three, "m3")
+    assert three.findings() == ["warning link-slow m3"]
+
+
+@pytest.mark.parametrize(
+    ("of", "expired", "found"),
+    [
+        (100, 0, []),
+        (9000, 8, ["warning requests-failing m2"]),
+        (8, 0, ["critical requests-failing m2"]),
+    ],
+)
+def test_cancelled_calls_count_if_they_timed_out_or_are_the_majority(
+    three: Figures, of: int, expired: int, found: list[str]
+) -> None:
+    cancel(three, "m2", 8, of, expired)
+
+    assert three.findings() == found
+
+
+def test_frozen_applier_is_one_finding_with_its_symptoms(three: Figures) -> None:
+    three.actor("m2", "applier").update(state="frozen", process_state="T", used=1)
+    three.vitals("m2")["requests"]["waiting_seconds"] = 3
+    cancel(three, "m2", 8, 8, 8)
+
+    assert three.findings() == ["critical actor-frozen m2"]
+    assert len(three.report()["findings"][0]["symptoms"]) == 3
+
+
+def test_unrelated_faults_stay_apart(three: Figures) -> None:
+    three.ahead_seconds = {"m2": 60.0}
+    three.vitals("m2")["failed_connections"] = {"count": 9, "reason": "tls: bad certificate"}
+    slow_down(three, "m2")
+
+    kinds = [finding["kind"] for finding in three.report()["findings"]]
+    assert kinds == ["clock-differs", "connections-rejected", "requests-slow"]
+
+
+def test_member_of_release_0_4_is_judged_and_called_partly_unchecked(three: Figures) -> None:
+    assert three.report()["unchecked"] == []
+    del three.vitals("m3")["pace"]
+    three.vitals("m3")["disk"].update(syncs=20, sync_seconds=4)
+
+    assert three.findings() == ["warning disk-slow m3"]
+    assert "retransmissions of m3" in " ".join(three.report()["unchecked"])
+    assert "retransmissions of m1 and m2" in " ".join(three.report()["checked"])
