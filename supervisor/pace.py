@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from trouped.actors.metrics.layout import (
     BUCKET_SECONDS,
     PEER_SLOTS,
-    ApplierMetric,
     DirectMetric,
     GatewayMetric,
     Histogram,
@@ -139,8 +138,6 @@ class PaceSampler:
         nanoseconds["read"] = self._of_gateways(GatewayMetric.READ_NS)
         syncs, seconds = Histogram(shm, "raft-node", RaftMetric.FSYNC).read()
         counts["sync"], nanoseconds["sync"] = sum(syncs), round(seconds * 1e9)
-        commits, seconds = Histogram(shm, "applier", ApplierMetric.COMMIT).read()
-        counts["commit"], nanoseconds["commit"] = sum(commits), round(seconds * 1e9)
         counts["long syncs"], counts["bytes"] = sum(syncs[_LONG_BUCKET:]), self._raft.wal_bytes
         for name in self._actors:
             counts[name] = latency.read(shm, name, Latency.WORK).count

@@ -6,14 +6,20 @@ lose, whichever system call it is in, and however heavy the load is.
 
 from __future__ import annotations
 
+import platform
 from collections import Counter
 from contextlib import suppress
 from typing import Final
 
 from trouped.supervisor.runnable_time import read_text, threads
 
-_IDLE: Final = ("poll", "futex")
+_IDLE: Final = ("poll", "select", "futex")
 """Parts of the names of the kernel functions in which a thread waits for input or for the GIL."""
+_FILE_CALLS: Final = {
+    "x86_64": ("17", "18", "74", "75", "296", "328"),
+    "aarch64": ("67", "68", "82", "83", "70", "287"),
+}.get(platform.machine(), ())
+"""The numbers of pread64, pwrite64, fsync, fdatasync, pwritev and pwritev2."""
 _MAILBOX_THREAD: Final = "ZMQbg/IO"
 
 
@@ -28,7 +34,11 @@ class ThreadWaits:
         self._seen: Counter[str] = Counter()
 
     def look(self) -> str:
-        """Return "disk" or "blocked" if a thread is held up at this moment, and otherwise ""."""
+        """Return what holds a thread up at this moment, or "" if nothing does.
+
+        That is "disk" for an uninterruptible sleep, "files" for another wait in a call on a file,
+        and "blocked" for a wait in any other call.
+        """
         for thread in self._ids:
             function = self._read(thread, "wchan")
             if any(word in function for word in _IDLE):
@@ -39,7 +49,8 @@ class ThreadWaits:
             # The function is "0" if the thread was running, or if the kernel does not tell.
             is_asleep = state == "S" and "0" != function == self._read(thread, "wchan")
             if is_asleep or state in ("t", "T"):
-                return "blocked"
+                call = self._read(thread, "syscall").partition(" ")[0]
+                return "files" if call in _FILE_CALLS else "blocked"
         return ""
 
     def count(self, wait: str) -> None:
@@ -55,7 +66,7 @@ class ThreadWaits:
         return {
             "running": sum(new.ran - old.ran for new, old in pairs) / passed,
             "queued": sum(new.waited - old.waited for new, old in pairs) / passed,
-            **{wait: seen[wait] / max(1, seen.total()) for wait in ("disk", "blocked")},
+            **{wait: seen[wait] / max(1, seen.total()) for wait in ("disk", "files", "blocked")},
         }
 
     def _read(self, thread: str, name: str) -> str:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from enum import Enum, StrEnum
-from typing import Any
+from enum import Enum, StrEnum, auto
+from typing import Any, Final
 
 from trouped.base.records import frozen
+
+_MEMBERSHIP: Final = "operate/clustering.md#changing-the-membership"
+_OVERVIEW: Final = "observe/observing.md#the-whole-cluster-through-one-port"
+_FAULTS: Final = "observe/fault-injection.md#faults-in-actors-disks-and-links"
 
 
 class Severity(StrEnum):
@@ -19,6 +23,17 @@ class Severity(StrEnum):
     """Worth knowing, and possibly intended."""
 
 
+class Role(Enum):
+    """How findings of a kind relate to others, which folding.py acts on."""
+
+    HALT = auto()  # stops the clients of all members
+    FAULT = auto()  # a cause in its own right
+    ABSENCE = auto()  # a member is away, so its clients use another
+    IMPAIRMENT = auto()  # a cause, unless an earlier finding about its member explains it
+    SYMPTOM = auto()  # may also have its cause at another member
+    NOTICE = auto()  # affects no requests until it is critical
+
+
 class Kind(Enum):
     """The kinds of finding, each with its section of the manual.
 
@@ -26,63 +41,68 @@ class Kind(Enum):
     folding.py relies on it. The names are labels of a metric, so never change them.
     """
 
-    NO_ANSWER = "no-answer", "operate/troubleshooting.md#symptoms"
-    SPLIT_BRAIN = "split-brain", "operate/clustering.md#members-with-different-histories"
-    DATA_DIFFERS = "data-differs", "operate/maintenance.md#when-members-differ"
-    CORRUPT = "corrupt", "operate/maintenance.md#corruption-checks"
-    NO_QUORUM = "no-quorum", "operate/clustering.md#recovering-from-a-lost-quorum"
-    DISK_FULL = "disk-full", "operate/maintenance.md#running-out-of-space"
-    QUOTA_EXCEEDED = "quota-exceeded", "operate/maintenance.md#running-out-of-space"
-    DISK_ERRORS = "disk-errors", "operate/troubleshooting.md#exit-codes"
-    DISK_HUNG = "disk-hung", "observe/isolation.md#what-clients-notice"
-    OUT_OF_MEMORY = "out-of-memory", "operate/deployment.md#running-in-a-container"
-    CRASH_LOOP = "crash-loop", "operate/troubleshooting.md#exit-codes"
-    RUN_DIRECTORY_LOST = "run-directory-lost", "operate/troubleshooting.md#symptoms"
-    ACTOR_FROZEN = "actor-frozen", "observe/isolation.md#what-clients-notice"
-    ACTOR_STUCK = "actor-stuck", "observe/isolation.md#what-clients-notice"
-    MEMBER_ISOLATED = "member-isolated", "observe/diagnosis.md#links"
+    NO_ANSWER = "no-answer", "operate/troubleshooting.md#symptoms", Role.FAULT
+    SPLIT_BRAIN = (
+        "split-brain",
+        "operate/clustering.md#members-with-different-histories",
+        Role.FAULT,
+    )
+    DATA_DIFFERS = "data-differs", "operate/maintenance.md#when-members-differ", Role.FAULT
+    CORRUPT = "corrupt", "operate/maintenance.md#corruption-checks", Role.HALT
+    NO_QUORUM = "no-quorum", "operate/clustering.md#recovering-from-a-lost-quorum", Role.HALT
+    DISK_FULL = "disk-full", "operate/maintenance.md#running-out-of-space", Role.FAULT
+    QUOTA_EXCEEDED = "quota-exceeded", "operate/maintenance.md#running-out-of-space", Role.HALT
+    DISK_ERRORS = "disk-errors", "operate/troubleshooting.md#exit-codes", Role.FAULT
+    DISK_HUNG = "disk-hung", "observe/isolation.md#what-clients-notice", Role.FAULT
+    OUT_OF_MEMORY = "out-of-memory", "operate/deployment.md#running-in-a-container", Role.FAULT
+    CRASH_LOOP = "crash-loop", "operate/troubleshooting.md#exit-codes", Role.FAULT
+    RUN_DIRECTORY_LOST = "run-directory-lost", "operate/troubleshooting.md#symptoms", Role.FAULT
+    ACTOR_FROZEN = "actor-frozen", "observe/isolation.md#what-clients-notice", Role.FAULT
+    ACTOR_STUCK = "actor-stuck", "observe/isolation.md#what-clients-notice", Role.FAULT
+    MEMBER_ISOLATED = "member-isolated", "observe/diagnosis.md#links", Role.FAULT
     JOINER_WAITING = "joiner-waiting", "operate/clustering.md#when-a-member-waits-or-refuses"
-    MEMBER_UNREACHABLE = "member-unreachable", "operate/clustering.md#changing-the-membership"
-    MEMBER_UNSTARTED = "member-unstarted", "operate/clustering.md#changing-the-membership"
-    MEMBER_STOPPING = "member-stopping", "operate/troubleshooting.md#exit-codes"
-    MEMBER_STARTING = "member-starting", "operate/troubleshooting.md#symptoms"
-    CPU_THROTTLED = "cpu-throttled", "operate/deployment.md#running-in-a-container"
-    DISK_SLOW = "disk-slow", "observe/observing.md#why-was-a-request-slow"
-    ACTOR_SLOW = "actor-slow", "observe/observing.md#why-was-a-request-slow"
-    ACTOR_RESTARTED = "actor-restarted", "observe/isolation.md#what-clients-notice"
-    LINK_ONE_WAY = "link-one-way", "observe/diagnosis.md#links"
-    LINK_DOWN = "link-down", "observe/diagnosis.md#links"
-    LINK_FLAPPING = "link-flapping", "observe/diagnosis.md#links"
-    LINK_LOSSY = "link-lossy", "observe/diagnosis.md#links"
-    LINK_SLOW = "link-slow", "observe/diagnosis.md#links"
-    MEMORY_LOW = "memory-low", "operate/deployment.md#running-in-a-container"
+    MEMBER_UNREACHABLE = "member-unreachable", _MEMBERSHIP, Role.ABSENCE
+    MEMBER_UNSTARTED = "member-unstarted", _MEMBERSHIP, Role.ABSENCE
+    MEMBER_STOPPING = "member-stopping", "operate/troubleshooting.md#exit-codes", Role.ABSENCE
+    MEMBER_STARTING = "member-starting", "operate/troubleshooting.md#symptoms", Role.ABSENCE
+    CPU_THROTTLED = "cpu-throttled", "operate/deployment.md#running-in-a-container", Role.FAULT
+    MEMORY_LOW = "memory-low", "operate/deployment.md#running-in-a-container", Role.FAULT
+    DISK_SLOW = "disk-slow", "observe/observing.md#why-was-a-request-slow", Role.IMPAIRMENT
+    ACTOR_SLOW = "actor-slow", "observe/observing.md#why-was-a-request-slow", Role.IMPAIRMENT
+    ACTOR_RESTARTED = "actor-restarted", "observe/isolation.md#what-clients-notice", Role.IMPAIRMENT
+    LINK_ONE_WAY = "link-one-way", "observe/diagnosis.md#links", Role.IMPAIRMENT
+    LINK_DOWN = "link-down", "observe/diagnosis.md#links", Role.IMPAIRMENT
+    LINK_FLAPPING = "link-flapping", "observe/diagnosis.md#links", Role.IMPAIRMENT
+    LINK_LOSSY = "link-lossy", "observe/diagnosis.md#links", Role.IMPAIRMENT
+    LINK_SLOW = "link-slow", "observe/diagnosis.md#links", Role.IMPAIRMENT
     DISK_FILLING = "disk-filling", "operate/maintenance.md#running-out-of-space"
     QUOTA_NEAR = "quota-near", "operate/maintenance.md#running-out-of-space"
-    MIGRATION_BROKEN = "migration-broken", "operate/migration.md#when-following-breaks"
-    MIGRATION_COPYING = "migration-copying", "operate/migration.md#the-procedure"
+    MIGRATION_BROKEN = "migration-broken", "operate/migration.md#when-following-breaks", Role.FAULT
+    MIGRATION_COPYING = "migration-copying", "operate/migration.md#the-procedure", Role.FAULT
     BACKUP_FAILING = "backup-failing", "operate/backup.md#when-the-destination-fails"
     BACKUP_STALE = "backup-stale", "operate/backup.md#when-the-destination-fails"
     CERTIFICATE = "certificate", "operate/security.md#tls-for-clients"
     CLOCK_DIFFERS = "clock-differs", "start/guarantees.md#fault-model"
     WATCHERS_SLOW = "watchers-slow", "observe/observing.md#fields-of-troupectl-state-gateway-n"
-    FAULT_INJECTED = "fault-injected", "observe/fault-injection.md#faults-in-actors-disks-and-links"
-    CONNECTIONS_REJECTED = "connections-rejected", "observe/diagnosis.md#findings"
-    CPU_SHORTAGE = "cpu-shortage", "observe/diagnosis.md#slow-requests"
-    ACTOR_BACKLOG = "actor-backlog", "observe/observing.md#why-was-a-request-slow"
-    MEMBER_LAGGING = "member-lagging", "observe/observing.md#the-whole-cluster-through-one-port"
-    NO_LEADER = "no-leader", "observe/diagnosis.md#findings"
-    REQUESTS_FAILING = "requests-failing", "observe/diagnosis.md#findings"
-    PROBE_FAILS = "probe-fails", "observe/diagnosis.md#findings"
-    REQUESTS_SLOW = "requests-slow", "observe/observing.md#why-was-a-request-slow"
-    ENDPOINT_FAILS = "endpoint-fails", "operate/clients.md#troupectl"
+    FAULT_INJECTED = "fault-injected", _FAULTS, Role.FAULT
+    CONNECTIONS_REJECTED = "connections-rejected", "observe/diagnosis.md#findings", Role.FAULT
+    CPU_SHORTAGE = "cpu-shortage", "observe/diagnosis.md#slow-requests", Role.IMPAIRMENT
+    ACTOR_BACKLOG = "actor-backlog", "observe/observing.md#why-was-a-request-slow", Role.SYMPTOM
+    MEMBER_LAGGING = "member-lagging", _OVERVIEW, Role.SYMPTOM
+    NO_LEADER = "no-leader", "observe/diagnosis.md#findings", Role.SYMPTOM
+    REQUESTS_FAILING = "requests-failing", "observe/diagnosis.md#findings", Role.SYMPTOM
+    PROBE_FAILS = "probe-fails", "observe/diagnosis.md#findings", Role.SYMPTOM
+    REQUESTS_SLOW = "requests-slow", "observe/observing.md#why-was-a-request-slow", Role.SYMPTOM
+    ENDPOINT_FAILS = "endpoint-fails", "operate/clients.md#troupectl", Role.IMPAIRMENT
     FLAGS_DIFFER = "flags-differ", "observe/diagnosis.md#flags-that-must-agree"
     RELEASES_DIFFER = "releases-differ", "operate/upgrade.md#upgrade"
-    LEADER_CHANGES = "leader-changes", "observe/observing.md#the-status-page"
-    FIGURES_MISSING = "figures-missing", "observe/observing.md#the-whole-cluster-through-one-port"
-    LEARNER = "learner", "operate/clustering.md#changing-the-membership"
+    LEADER_CHANGES = "leader-changes", "observe/observing.md#the-status-page", Role.SYMPTOM
+    FIGURES_MISSING = "figures-missing", _OVERVIEW, Role.IMPAIRMENT
+    LEARNER = "learner", _MEMBERSHIP
     CLIENT_DOMINATES = "client-dominates", "operate/maintenance.md#who-is-busy"
 
-    def __init__(self, label: str, section: str) -> None:
+    def __init__(self, label: str, section: str, role: Role = Role.NOTICE) -> None:
+        self.role = role
         self.label = label
         self.manual = f"docs/{section}"
 
@@ -108,6 +128,8 @@ class Finding:
     """Whether the member does not count towards a quorum."""
     peer: str = ""
     """The name of the member at the other end, if the finding is about a link."""
+    is_misconfiguration: bool = False
+    """Whether the finding is about a setting, which no slowness can explain."""
     symptoms: tuple[str, ...] = ()
     """What else was observed that this fault explains."""
 

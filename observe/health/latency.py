@@ -1,179 +1,68 @@
-"""Establishes whose requests are slow, and then where their time goes.
-
-A resource is named only if its own figures account for a good part of the delay. Without such
-evidence, the finding names the slowest stage or only the member, and calls the cause unknown.
-"""
+"""Establishes whose requests are slow, whatever the cause. bottlenecks.py then looks for that."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import combinations
 from math import inf
 from typing import Final
 
-from trouped.observe.health.findings import Finding, Kind, Severity
-from trouped.observe.health.members import Cluster, Member, listed
+from trouped.observe.health import bottlenecks
+from trouped.observe.health.findings import Finding, Kind
+from trouped.observe.health.members import Cluster, Member
 from trouped.observe.units import seconds
 
 SLOW_FACTOR: Final = 5
-SLOW_SECONDS_MIN: Final = 0.01
+EXPECTED_SECONDS_MIN: Final = 0.002
 EXPECTED_SECONDS_MAX: Final = 0.1
 PEER_SECONDS_MIN: Final = 0.01
 """Another member that is faster than this sets no higher standard."""
 WAITING_SECONDS: Final = 2.0
-SATURATED_CORES: Final = 0.3
-"""If a member's actors use this much CPU, its requests mostly wait for each other."""
-DELAY_SHARE: Final = 0.2
-"""The least part of a delay that its cause takes. A request passes most stages several times."""
-BLOCKED_SHARE: Final = 0.08
-SLOW_SYNC_SECONDS: Final = 0.05
-ELECTION_ROUND_TRIPS: Final = 10
-LOSS: Final = 6, 0.03
-"""The least number of retransmitted segments, and their least share."""
-_EXPLAIN: Final = "`troupectl explain` there shows the stages of its slowest requests."
-_CHECK_DISK: Final = "Check the disk with `iostat -x 1`. Move {} to a faster or quieter one."
 
 
 def check_cluster(cluster: Cluster) -> Iterator[Finding]:
-    """Yield a finding for each member whose requests are slow, and one for each cause."""
-    members = cluster.answering
-    slow = {one: worst for one in members if (worst := max(_delays(cluster, one), default=None))}
-    delay = min((took for took, _ in slow.values()), default=inf)
-    for member in sorted(slow, key=lambda member: -slow[member][0]):
-        remedy = f"The cause is unknown. {_EXPLAIN}"
-        yield _slow(Kind.REQUESTS_SLOW, member, "slow", slow[member][1], remedy)
-    limit = DELAY_SHARE * delay
-    causes = [found for one in members for found in (*_syncs(one, limit), *_blocked(one, limit))]
-    yield from (
-        [*causes, *_links(cluster, limit)] or _cores(members, delay) or _stage(members, limit)
-    )
-
-
-def _slow(
-    kind: Kind, member: Member, brief: str, cause: str, remedy: str, peer: str = ""
-) -> Finding:
-    effect = f"Requests through {member.name} are slow"
-    return Finding(kind, Severity.WARNING, member.name, brief, effect, cause, remedy, peer=peer)
+    """Yield a finding for each slow kind of request, the slowest first, and one for each cause."""
+    delays = [
+        (took, text, one) for one in cluster.answering for took, text in _delays(cluster, one)
+    ]
+    for _, text, member in sorted(delays, key=lambda delay: -delay[0]):
+        remedy = f"The cause is unknown. {bottlenecks.EXPLAIN}"
+        yield bottlenecks.slowness(Kind.REQUESTS_SLOW, member, "slow", text, remedy)
+    yield from bottlenecks.find(cluster, min((took for took, _, _ in delays), default=inf))
 
 
 def _delays(cluster: Cluster, member: Member) -> Iterator[tuple[float, str]]:
-    """Yield the duration and description of each kind of request that is too slow for the load."""
-    name, pace, cores = member.name, member.pace, member.time_share("running")
-    if cores >= SATURATED_CORES:
-        return
     if (waited := member.vitals.get("requests", {}).get("waiting_seconds", 0)) >= WAITING_SECONDS:
-        yield waited, f"a request to {name} has waited for {seconds(waited)}"
-    growth = [rate / max(1, pace["proven_load"].get(of, 0)) for of, rate in pace["load"].items()]
-    distance = max(pace["usual"].get(f"ping {peer.id}", 0) for peer in cluster.members)
-    for kind in pace["recent"].keys() & {"write", "read"}:
-        took, usual = pace["recent"][kind], pace["usual"][kind]
-        best = min(other.pace["recent"].get(kind, inf) for other in cluster.answering)
-        expected = min(usual * max([1, *growth]), max(best, PEER_SECONDS_MIN), EXPECTED_SECONDS_MAX)
-        work = (cores - pace["proven_load"].get("cores", 0)) / max(1, pace["load"].get(kind, 0))
-        if took >= max(SLOW_SECONDS_MIN, SLOW_FACTOR * max(expected, work, distance)):
-            text = f"{kind}s through {name} take {seconds(took)}, against {seconds(usual)} usually"
-            yield took, text + (f" and {seconds(best)} elsewhere" if 2 * best < took else "")
-
-
-def _excess(member: Member, stage: str) -> float:
-    """Return how much longer a stage takes than twice its usual time."""
-    return member.pace["recent"].get(stage, 0) - 2 * member.pace["usual"].get(stage, 0)
-
-
-def _syncs(member: Member, limit: float) -> Iterator[Finding]:
-    pace, disk = member.pace, member.vitals.get("disk")
-    took = pace["recent"].get("sync", 0)
-    if not took and disk and disk["sync_seconds"] >= 10 * SLOW_SYNC_SECONDS:
-        took = disk["sync_seconds"] / max(1, disk["syncs"])  # few syncs, or release 0.4
-    # The time of a sync includes waits for a core: the raft node's, and as much for the kernel's.
-    queued = pace["actors"].get("raft-node", {}).get("queued", 0)
-    for_core = 2 * queued / max(1, pace["load"].get("sync", 0))
-    if took - for_core >= SLOW_SYNC_SECONDS or _excess(member, "sync") - for_core >= limit:
-        cause = f"{member.name}'s Raft log syncs take {seconds(took)}"
-    elif pace["long_syncs"] > 1 and for_core < SLOW_SYNC_SECONDS:
-        cause = f"{pace['long_syncs']} of {member.name}'s recent Raft log syncs took over 500 ms"
-    else:
-        return
-    yield _slow(Kind.DISK_SLOW, member, "disk slow", cause, _CHECK_DISK.format("--wal-dir"))
-
-
-def _blocked(member: Member, limit: float) -> Iterator[Finding]:
-    """Find actors that neither work nor wait for input. Clients notice that at any load."""
-    if member.vitals.get("faults"):  # these block actors on purpose, and have their own finding
-        return
-    for actor, shares in member.pace["actors"].items():
-        for_disk = shares["disk"] if _excess(member, actor) >= limit else 0
-        if (share := shares["blocked"] + for_disk) < BLOCKED_SHARE:
-            continue
-        evidence = f"is blocked in system calls {share:.0%} of the time"
-        is_database = actor == "applier" and _excess(member, "commit") >= limit
-        if is_database or for_disk > max(shares["blocked"], shares["queued"]):
-            files = "Raft log" if actor == "raft-node" else "database"
-            cause = f"{member.name}'s {files} I/O is slow: its {actor} {evidence}"
-            yield _slow(
-                Kind.DISK_SLOW, member, "disk slow", cause, _CHECK_DISK.format(f"the {files}")
-            )
-        elif shares["blocked"] >= BLOCKED_SHARE:
-            yield _slow_actor(member, actor, evidence)
-
-
-def _slow_actor(member: Member, actor: str, evidence: str) -> Finding:
-    cause = f"{member.name} is slow in its {actor}, which {evidence}; the cause is unknown"
-    remedy = f"`strace -fT -p {member.actors[actor]['pid']}` times its system calls. {_EXPLAIN}"
-    return _slow(Kind.ACTOR_SLOW, member, f"{actor} slow", cause, remedy)
-
-
-def _links(cluster: Cluster, limit: float) -> Iterator[Finding]:
-    """Blame a bad link on the end that has more of them, or else on the follower."""
-    pairs = combinations(cluster.members, 2)
-    bad = {pair: found for pair in pairs if (found := _link(*pair, limit))}
-    for pair, (kind, cause) in bad.items():
-        one, other = sorted(
-            pair, key=lambda end: (-sum(end in ends for ends in bad), end.is_leader)
+        yield waited, f"a request to {member.name} has waited for {seconds(waited)}"
+    for kind, took in member.latencies.items():
+        elsewhere = _at_peers(cluster, member, kind)
+        standard = min(
+            _in_the_past(member, kind), max(elsewhere, PEER_SECONDS_MIN), EXPECTED_SECONDS_MAX
         )
-        remedy = f"Check {one.name}'s network for loss and saturation, with `ss -ti` and `mtr`. "
-        remedy += "If the delay is normal, set --election-timeout to at least ten round trips."
-        yield _slow(kind, one, f"bad link to {other.name}", cause, remedy, other.name)
+        if took >= SLOW_FACTOR * max(standard, _unavoidable(cluster, member, kind)):
+            usual = seconds(member.pace["usual"][kind])
+            text = f"{kind}s through {member.name} take {seconds(took)}, against {usual} usually"
+            yield took, text + (f" and {seconds(elsewhere)} elsewhere" if elsewhere < took else "")
 
 
-def _link(one: Member, other: Member, limit: float) -> tuple[Kind, str] | None:
-    ends = (one, other), (other, one)
-    for sender, receiver in ends:
-        tcp = sender.pace["segments"].get(receiver.id)
-        if tcp and tcp["resent"] >= max(LOSS[0], LOSS[1] * tcp["sent"]):
-            lost = f"{tcp['resent']} of its last {tcp['sent']} TCP segments to {receiver.name}"
-            return Kind.LINK_LOSSY, f"{sender.name} has retransmitted {lost}"
-    excess = min(_excess(sender, f"ping {receiver.id}") for sender, receiver in ends)
-    views = filter(None, (sender.links.get(receiver.id) for sender, receiver in ends))
-    trips = [view.get("round_trip_min_us") or 0 for view in views if view["state"] == "active"]
-    least, error = min(trips, default=0) / 1e6, one.ping_error_seconds + other.ping_error_seconds
-    if excess - error >= limit or least - error > one.election_seconds / ELECTION_ROUND_TRIPS:
-        took = seconds(max(least, one.pace["recent"].get(f"ping {other.id}", 0)))
-        return Kind.LINK_SLOW, f"a round trip between {one.name} and {other.name} takes {took}"
-    return None
+def _in_the_past(member: Member, kind: str) -> float:
+    """Return the usual latency, scaled up by as much as the load has grown."""
+    load, proven = member.pace["load"], member.pace["proven_load"]
+    # More clients of a busy member only queue up, whereas a fault also cuts its throughput.
+    if member.is_busy and member.rate(kind) > proven.get(kind, 0) / 3:
+        return inf
+    growth = [rate / max(1, proven.get(name, 0)) for name, rate in load.items()]
+    return member.pace["usual"][kind] * max([1, *growth])
 
 
-def _cores(members: list[Member], delay: float) -> list[Finding]:
-    def is_short(member: Member) -> bool:
-        queued, load = member.time_share("queued"), member.pace["load"]
-        waiting = min(1, delay * max(1, load.get("write", 0) + load.get("read", 0)))
-        is_cause = delay < inf and queued >= max(member.time_share("running"), waiting / 3)
-        return is_cause or member.is_starved
-
-    if not (short := list(filter(is_short, members))):
-        return []
-    worst = max(short, key=lambda member: member.time_share("queued"))
-    queued, running = (seconds(worst.time_share(state)) for state in ("queued", "running"))
-    cause = f"CPU is short on {listed([member.name for member in short])}: in each second, "
-    cause += f"{worst.name}'s actors together wait {queued} for a core, and run for {running}"
-    remedy = "Find the busy processes on that host with `top`, and move them, or add cores."
-    return [_slow(Kind.CPU_SHORTAGE, worst, "short of CPU", cause, remedy)]
+def _at_peers(cluster: Cluster, member: Member, kind: str) -> float:
+    """Return the best latency among the members that have at least half of this one's load."""
+    alike = [one for one in cluster.answering if 2 * one.rate(kind) >= member.rate(kind)]
+    return min(one.latencies.get(kind, inf) for one in alike)
 
 
-def _stage(members: list[Member], limit: float) -> list[Finding]:
-    stages = [(one, actor) for one in members for actor in one.pace["actors"]]
-    slowest = max(stages, key=lambda stage: _excess(*stage), default=None)
-    if not slowest or _excess(*slowest) < limit or slowest[0].vitals.get("faults"):
-        return []
-    member, actor = slowest
-    return [_slow_actor(member, actor, f"takes {seconds(member.pace['recent'][actor])} a message")]
+def _unavoidable(cluster: Cluster, member: Member, kind: str) -> float:
+    """Return the latency that distant peers explain, or requests that need more CPU than usual."""
+    round_trip = max(member.pace["usual"].get(f"ping {peer.id}", 0) for peer in cluster.members)
+    usual_cores = 0 if member.is_busy else member.pace["proven_load"].get("cores", 0)
+    work = (member.time_share("running") - usual_cores) / member.rate(kind)
+    return max(round_trip, work, EXPECTED_SECONDS_MIN)

@@ -17,8 +17,9 @@ from trouped.observe.health.schema import (
 
 SETTLING_SECONDS: Final = 10.0
 """For how long a member that has started may lack peers or a leader without cause for alarm."""
-STARVED: Final = 0.5, 8
-"""The least wait for a core: in seconds a second, and as a multiple of the time on one."""
+STARVED_SHARE: Final = 0.5
+STARVED_FACTOR: Final = 8
+BUSY_CORES: Final = 0.3
 
 
 class Member:
@@ -33,6 +34,8 @@ class Member:
         self.is_leader = figures["role"] == "leader"
         self.vitals: MemberVitals = figures.get("vitals", {})
         self.pace = self.vitals.get("pace", UNMEASURED)
+        recent = self.pace["recent"]
+        self.latencies = {kind: recent[kind] for kind in ("write", "read") if kind in recent}
         self.actors = {actor["name"]: actor for actor in figures.get("actors", ())}
 
     @property
@@ -82,7 +85,17 @@ class Member:
     @property
     def is_starved(self) -> bool:
         """Whether the actors wait for a core much longer than their own load can explain."""
-        return self.time_share("queued") >= max(STARVED[0], STARVED[1] * self.time_share("running"))
+        least = max(STARVED_SHARE, STARVED_FACTOR * self.time_share("running"))
+        return self.time_share("queued") >= least
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the actors have so much work that requests wait for each other."""
+        return self.time_share("running") >= BUSY_CORES
+
+    def rate(self, kind: str) -> float:
+        """Return how many of "write", "read" or "sync" there are in a second, but at least 1."""
+        return max(1, self.pace["load"].get(kind, 0))
 
     @property
     def ping_error_seconds(self) -> float:
@@ -118,6 +131,9 @@ class Cluster:
         learners = self.replicated.get("learners", ())
         self.voters = [member for member in self.members if member.id not in learners]
         self.quorum = len(self.voters) // 2 + 1
+        self.leader_name = next((one.name for one in self.members if one.is_leader), "")
+        elections = [one.vitals.get("elections", {}).get("count") for one in self.answering]
+        self.had_election = any(elections) or not self.leader_name
 
     def find(self, member_id: str) -> Member | None:
         """Return the member with this ID."""

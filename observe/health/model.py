@@ -15,8 +15,8 @@ from trouped.observe.health import (
     processes,
     storage,
 )
-from trouped.observe.health.findings import Finding, Kind, Severity
-from trouped.observe.health.folding import SHARED, folded
+from trouped.observe.health.findings import Finding, Kind, Role, Severity
+from trouped.observe.health.folding import folded
 from trouped.observe.health.members import Cluster, Member, listed
 from trouped.observe.units import counted, seconds
 
@@ -87,7 +87,7 @@ def judged(
 
 def _checked(cluster: Cluster) -> Iterator[str]:
     for kind in ("write", "read"):
-        timed = {one.name: one.pace["recent"].get(kind) for one in cluster.answering}
+        timed = {one.name: one.latencies.get(kind) for one in cluster.answering}
         if texts := [f"{seconds(took)} at {name}" for name, took in timed.items() if took]:
             yield f"Clients' {kind}s take {listed(texts)}."
     for part, subject in _CHECKS.items():
@@ -100,9 +100,10 @@ def _unchecked(cluster: Cluster) -> Iterator[str]:
     for part, subject in _CHECKS.items():
         if names := [one.name for one in cluster.answering if one.vitals.get(part) is None]:
             yield f"{subject} of {listed(names)}: an older release, or no answer in time."
-    idle = [one for one in cluster.answering if not one.pace["recent"].keys() & {"write", "read"}]
-    if idle:
-        yield f"Clients' latency at {listed([one.name for one in idle])}: too few timed requests."
+    if idle := [one.name for one in cluster.answering if not one.latencies]:
+        yield f"Clients' latency at {listed(idle)}: too few timed requests."
+    if busy := [one.name for one in cluster.answering if one.is_busy]:
+        yield f"Whether latency at {listed(busy)} is normal for so heavy a load."
 
 
 def _verdict(findings: list[Finding], members: int) -> dict[str, str]:
@@ -115,7 +116,7 @@ def _verdict(findings: list[Finding], members: int) -> dict[str, str]:
 def _condition(name: str, faults: list[Finding], found: list[Finding]) -> dict[str, Any]:
     """Return a member's severity and troubles: its faults, or else its symptoms of another's."""
     own = [one for one in faults if one.member == name]
-    own += [one for one in faults if one.kind in SHARED]
+    own += [one for one in faults if one.kind.role is Role.HALT]
     own = own or [one for one in found if one.member == name]
     own += [one for one in found if one.kind is Kind.NO_LEADER and not one.member]
     return {

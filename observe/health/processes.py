@@ -131,7 +131,7 @@ def _not_back(member: Member, actor: ActorFigures) -> Finding | None:
         return None
     cause = f"{member.name}'s {name} exited {seconds(down)} ago ({actor['last_exit']}), and has "
     cause += f"not finished restarting{_WAITS_FOR.get(actor.get('process_state', ''), '')}"
-    remedy = "Check the member's disk with `iostat -x 1`, and see `troupectl crash show`."
+    remedy = "See the member's log, and `troupectl crash show`."
     return _outage(member, name, Kind.ACTOR_STUCK, f"{name} down", cause, remedy)
 
 
@@ -143,6 +143,9 @@ def _stuck(member: Member, actor: ActorFigures) -> Finding | None:
     if member.is_starved and actor.get("process_state") == "R":  # it only waits for a core
         return None
     is_idle = actor["mailbox_depth"] and not (actor["handled_per_second"] or actor["doing"])
+    blocked = [one for one, shares in member.pace["actors"].items() if shares["blocked"] > 0.5]
+    if blocked and name not in blocked:  # its messages may not have left their sender
+        is_idle = False
     if actor["doing_seconds"] >= _limit(name, HUNG_SECONDS):
         cause = f"has spent {seconds(actor['doing_seconds'])} in {actor['doing']}"
     elif is_idle and waited >= _limit(name, UNREAD_SECONDS) and actor["state"] != "starting":
@@ -150,7 +153,7 @@ def _stuck(member: Member, actor: ActorFigures) -> Finding | None:
     else:
         return None
     cause = f"{member.name}'s {name} {cause}{_WAITS_FOR.get(actor.get('process_state', ''), '')}"
-    remedy = f"See `troupectl peek {name}`, and check the member's disk with `iostat -x 1`."
+    remedy = f"See `troupectl peek {name}`. `strace -fTy -p {actor['pid']}` shows what it awaits."
     return _outage(member, name, Kind.ACTOR_STUCK, f"{name} stuck", cause, remedy)
 
 

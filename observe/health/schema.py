@@ -218,14 +218,14 @@ class Pace(TypedDict):
     """What supervisor/pace.py measures. A name is missing if it has too few samples."""
 
     recent: dict[str, float]
-    """The seconds of a `write`, `read`, `sync`, `commit`, `ping ID`, or message to an actor."""
+    """The seconds of a `write`, `read`, `sync`, `ping ID`, or message to an actor."""
     usual: dict[str, float]
     load: dict[str, float]
     """The rates of `write`, `read`, `sync` and the Raft log's `bytes`, and the `cores` in use."""
     proven_load: dict[str, float]
     """The highest rates at which the durations were the usual ones."""
     actors: dict[str, dict[str, float]]
-    """Each actor's shares of time: `running`, `queued` for a core, in `disk` waits, `blocked`."""
+    """Each actor's shares of time: `running`, `queued` for a core, `disk`, `files`, `blocked`."""
     long_syncs: int
     segments: dict[str, Segments]
 

@@ -70,10 +70,10 @@ class Figures:
 
 def _pace(peers: list[str]) -> dict[str, Any]:
     actors = "gateway-0", "raft-node", "applier", "transport"
-    usual = {"write": 0.003, "read": 0.001, "sync": 0.001, "commit": 0.0005}
+    usual = {"write": 0.003, "read": 0.001, "sync": 0.001}
     usual |= dict.fromkeys([*actors, *(f"ping {peer}" for peer in peers)], 0.001)
     load = {"write": 20, "read": 20, "sync": 60, "bytes": 6000, "cores": 0.08}
-    shares = {"running": 0.02, "queued": 0.005, "disk": 0, "blocked": 0}
+    shares = {"running": 0.02, "queued": 0.005, "disk": 0, "files": 0, "blocked": 0}
     return {
         "recent": dict(usual),
         "usual": usual,

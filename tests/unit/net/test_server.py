@@ -373,6 +373,7 @@ def test_more_connections_than_the_limit_are_refused(start: Callable[..., Runnin
         assert receive_until(third, None) == b""
 
     assert running.server.rejected == 1
+    assert "limit" in running.server.last_failure
     for client in clients:
         client.close()
     running.until(lambda: running.server.connections == 0)

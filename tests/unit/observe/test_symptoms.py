@@ -55,9 +55,27 @@ def test_heavier_load_may_be_slower(three: Figures, load: dict[str, float]) -> N
     assert three.findings() == []
 
 
+def test_busy_member_is_slow_only_if_its_throughput_has_fallen_too(three: Figures) -> None:
+    slow_down(three, "m2", seconds=0.1)
+    pace = three.pace("m2")
+    pace["actors"]["gateway-0"]["running"] = 0.4
+    pace["load"]["write"] = pace["proven_load"]["write"] = 9000
+    assert three.findings() == []
+
+    pace["load"]["write"] = 900
+    assert three.findings() == ["warning requests-slow m2"]
+
+
+def test_receiver_is_not_blamed_for_a_blocked_sender(three: Figures) -> None:
+    three.actor("m2", "applier").update(mailbox_depth=1, oldest_seconds=5)
+    three.pace("m2")["actors"]["raft-node"]["blocked"] = 0.9
+
+    assert three.findings() == ["warning actor-slow m2"]
+
+
 def test_slow_stage_is_blamed_on_the_database_only_with_evidence(three: Figures) -> None:
     slow_down(three, "m2")
-    three.pace("m2")["recent"].update(applier=0.025, commit=0.025)
+    three.pace("m2")["recent"].update(applier=0.025)
     assert three.findings() == ["warning actor-slow m2"]
     assert three.report()["verdict"]["text"].endswith("the cause is unknown")
 
