@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import itertools
+import math
 import sys
 from pathlib import Path
 
@@ -16,6 +17,7 @@ def main() -> int:
     parser.add_argument("first", type=int)
     parser.add_argument("last", type=int)
     parser.add_argument("--jobs", type=int, default=2, help="clusters at a time")
+    parser.add_argument("--minutes", type=float, default=math.inf, help="start no trial after this")
     parser.add_argument(
         "--state", type=Path, default=Path("build/blind"), help="saved trials, which are not rerun"
     )
@@ -29,12 +31,14 @@ def main() -> int:
     missing = [seed for seed in seeds if not paths[seed].exists()]
     if options.replay:
         saved, missing = list(map(records.judged_again, saved)), []
-    trials = []
-    for trial in itertools.chain(saved, run_all(missing, options.state, options.jobs)):
+    trials, new = [], run_all(missing, options.state, options.jobs, 60 * options.minutes)
+    for trial in itertools.chain(saved, new):
         trials.append(trial)
         sys.stdout.write(f"{score.describe(trial)}\n")
         sys.stdout.flush()
     passes, totals = score.summary(trials)
+    if left := len(saved) + len(missing) - len(trials):
+        passes, totals = False, f"{totals}; {left} not run"
     sys.stdout.write(f"{'passed' if passes else 'FAILED'}: {totals}\n")
     return int(not passes)
 

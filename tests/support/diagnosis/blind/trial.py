@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import multiprocessing
 import shutil
 import time
@@ -32,13 +33,24 @@ SECOND_LOOK_SECONDS: Final = 4.0
 RECOVERY_SECONDS: Final = 60.0
 
 
-def run_all(seeds: Sequence[int], directory: Path, jobs: int) -> Iterator[Trial]:
-    """Run `jobs` trials at a time. `directory` keeps their records and the members' logs."""
-    with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn")) as pool:
-        yield from pool.map(partial(run, directory=directory.absolute()), seeds)
+def run_all(
+    seeds: Sequence[int], directory: Path, jobs: int, seconds: float = math.inf
+) -> Iterator[Trial]:
+    """Run `jobs` trials at a time, and start none after `seconds`.
+
+    `directory` keeps their records and the members' logs.
+    """
+    run = partial(_run, directory=directory.absolute(), deadline=time.monotonic() + seconds)
+    # A member that lacks memory pages, and so slows the disk of the other trials too.
+    alone = [seed for seed in seeds if faults.draw(seed).kind == "memory"]
+    for group, workers in (([seed for seed in seeds if seed not in alone], jobs), (alone, 1)):
+        with ProcessPoolExecutor(workers, multiprocessing.get_context("spawn")) as pool:
+            yield from filter(None, pool.map(run, group))
 
 
-def run(seed: int, directory: Path) -> Trial:
+def _run(seed: int, directory: Path, deadline: float) -> Trial | None:
+    if time.monotonic() > deadline:
+        return None
     trial, folder = Trial(seed, faults.draw(seed)), directory / str(seed)
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
