@@ -20,6 +20,7 @@ DELAY_SHARE: Final = 0.2
 BLOCKED_SHARE: Final = 0.08
 SLOW_SYNC_SECONDS: Final = 0.05
 ELECTION_ROUND_TRIPS: Final = 10
+QUEUEING_SECONDS: Final = 0.03
 RESENT_MIN: Final = 6
 RESENT_SHARE: Final = 0.03
 EXPLAIN: Final = "`troupectl explain` there shows the stages of its slowest requests."
@@ -114,7 +115,8 @@ def _link(one: Member, other: Member, limit: float) -> tuple[Kind, str] | None:
     views = filter(None, (sender.links.get(receiver.id) for sender, receiver in ends))
     trips = [view.get("round_trip_min_us") or 0 for view in views if view["state"] == "active"]
     least, error = min(trips, default=0) / 1e6, one.ping_error_seconds + other.ping_error_seconds
-    if excess - error >= limit or least - error > one.election_seconds / ELECTION_ROUND_TRIPS:
+    has_grown = excess - error >= min(limit, QUEUEING_SECONDS)
+    if has_grown or least - error > one.election_seconds / ELECTION_ROUND_TRIPS:
         took = seconds(max(least, one.pace["recent"].get(f"ping {other.id}", 0)))
         return Kind.LINK_SLOW, f"a round trip between {one.name} and {other.name} takes {took}"
     return None

@@ -91,7 +91,7 @@ class Kind(Enum):
     MEMBER_LAGGING = "member-lagging", _OVERVIEW, Role.SYMPTOM
     NO_LEADER = "no-leader", "observe/diagnosis.md#findings", Role.SYMPTOM
     REQUESTS_FAILING = "requests-failing", "observe/diagnosis.md#findings", Role.SYMPTOM
-    PROBE_FAILS = "probe-fails", "observe/diagnosis.md#findings", Role.SYMPTOM
+    PROBE_FAILS = "probe-fails", "observe/diagnosis.md#probes", Role.SYMPTOM
     REQUESTS_SLOW = "requests-slow", "observe/observing.md#why-was-a-request-slow", Role.SYMPTOM
     ENDPOINT_FAILS = "endpoint-fails", "operate/clients.md#troupectl", Role.IMPAIRMENT
     FLAGS_DIFFER = "flags-differ", "observe/diagnosis.md#flags-that-must-agree"

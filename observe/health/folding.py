@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from trouped.base.records import replaced
 from trouped.observe.health.findings import Finding, Kind, Role, Severity
 from trouped.observe.health.members import Cluster
 
+_LATE_ANSWERS: Final = Kind.ENDPOINT_FAILS, Kind.FIGURES_MISSING
+
 
 def folded(cluster: Cluster, findings: list[Finding]) -> list[Finding]:
     """Return the findings that no other explains, the most important first."""
+    silent = [member.name for member in cluster.members if member.problem]
 
     def causes_first(finding: Finding) -> tuple[int, bool]:
-        return list(Kind).index(finding.kind), finding.member != cluster.leader_name
+        # A member that answers neither its peers nor a probe is as good as absent.
+        is_down = finding.kind is Kind.PROBE_FAILS and finding.severity is Severity.CRITICAL
+        kind = Kind.MEMBER_STARTING if is_down and finding.member in silent else finding.kind
+        return list(Kind).index(kind), finding.member != cluster.leader_name
 
     roots: list[Finding] = []
     for finding in sorted(findings, key=causes_first):
@@ -22,7 +30,7 @@ def folded(cluster: Cluster, findings: list[Finding]) -> list[Finding]:
             roots[roots.index(causes[0])] = _with_symptom(causes[0], finding)
         else:
             roots.append(finding)
-    return sorted(roots, key=lambda finding: finding.rank)
+    return sorted(roots, key=lambda finding: list(Severity).index(finding.severity))
 
 
 def _affects_requests(finding: Finding) -> bool:
@@ -47,6 +55,8 @@ def _explains_locally(cause: Finding, other: Finding) -> bool:
 
 def _explains_elsewhere(cluster: Cluster, cause: Finding, other: Finding) -> bool:
     """Return whether a finding explains a symptom at another member, or of the whole cluster."""
+    if cause.kind is Kind.CPU_SHORTAGE and other.kind in _LATE_ANSWERS:
+        return bool(other.member)
     is_silent = any(one.problem and one.name == other.member for one in cluster.members)
     is_own = is_silent or other.severity is Severity.INFO or other.is_misconfiguration
     if other.kind.role is not Role.SYMPTOM or is_own or cause.kind is Kind.CONNECTIONS_REJECTED:

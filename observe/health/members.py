@@ -17,6 +17,7 @@ from trouped.observe.health.schema import (
 
 SETTLING_SECONDS: Final = 10.0
 """For how long a member that has started may lack peers or a leader without cause for alarm."""
+REQUEST_KINDS: Final[Sequence[str]] = "write", "read"
 STARVED_SHARE: Final = 0.5
 STARVED_FACTOR: Final = 8
 BUSY_CORES: Final = 0.3
@@ -35,7 +36,7 @@ class Member:
         self.vitals: MemberVitals = figures.get("vitals", {})
         self.pace = self.vitals.get("pace", UNMEASURED)
         recent = self.pace["recent"]
-        self.latencies = {kind: recent[kind] for kind in ("write", "read") if kind in recent}
+        self.latencies = {kind: recent[kind] for kind in REQUEST_KINDS if kind in recent}
         self.actors = {actor["name"]: actor for actor in figures.get("actors", ())}
 
     @property

@@ -17,7 +17,7 @@ from trouped.observe.health import (
 )
 from trouped.observe.health.findings import Finding, Kind, Role, Severity
 from trouped.observe.health.folding import folded
-from trouped.observe.health.members import Cluster, Member, listed
+from trouped.observe.health.members import REQUEST_KINDS, Cluster, Member, listed
 from trouped.observe.units import counted, seconds
 
 OK: Final = "ok"
@@ -86,7 +86,7 @@ def judged(
 
 
 def _checked(cluster: Cluster) -> Iterator[str]:
-    for kind in ("write", "read"):
+    for kind in REQUEST_KINDS:
         timed = {one.name: one.latencies.get(kind) for one in cluster.answering}
         if texts := [f"{seconds(took)} at {name}" for name, took in timed.items() if took]:
             yield f"Clients' {kind}s take {listed(texts)}."

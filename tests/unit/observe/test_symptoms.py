@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.support.observe.figures import Figures
+from trouped.observe.health.findings import Finding, Kind, Severity
+from trouped.observe.health.model import judged
 
 
 @pytest.fixture
@@ -141,6 +143,15 @@ def test_frozen_applier_is_one_finding_with_its_symptoms(three: Figures) -> None
 
     assert three.findings() == ["critical actor-frozen m2"]
     assert len(three.report()["findings"][0]["symptoms"]) == 3
+
+
+def test_silent_member_that_fails_its_probe_comes_before_what_others_suffer(three: Figures) -> None:
+    three.problems["m1"] = "no answer"
+    three.pace("m2")["recent"]["sync"] = 0.1
+    cancel(three, "m2", 8, 8, 8)
+    probe = Finding(Kind.PROBE_FAILS, Severity.CRITICAL, "m1", "", "", "no answer in time", "")
+
+    assert [one["member"] for one in judged(three.overview(), [probe])["findings"]] == ["m1", "m2"]
 
 
 def test_unrelated_faults_stay_apart(three: Figures) -> None:
