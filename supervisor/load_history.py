@@ -17,6 +17,7 @@ from typing import Any, Final
 from trouped.actors.metrics.layout import PEER_SLOTS, PeerMetric, TransportMetric
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
+from trouped.supervisor.request_latency import RequestLatency
 from trouped.transport.shm import latency
 from trouped.transport.shm.latency import Durations, Latency
 from trouped.transport.shm.table import Cell, SharedTable
@@ -26,8 +27,20 @@ SAMPLE_SECONDS: Final = 5
 CHECK_SECONDS: Final = 1.0
 """How often mailbox depths and peers are checked."""
 MARKS_MAX: Final = 500
-COLUMNS: Final = ("ts", "writes_per_second", "mailbox_depth", "wait_p99_ns", "busy")
-"""The values in a sample. The last three are those of the actor for which they are highest."""
+COLUMNS: Final = (
+    "ts",
+    "writes_per_second",
+    "mailbox_depth",
+    "wait_p99_ns",
+    "busy",
+    "request_mean_ns",
+    "request_p99_ns",
+)
+"""The values in a sample.
+
+The depth, the wait and `busy` are those of the actor for which they are highest. The latencies are
+None if no request has succeeded.
+"""
 
 
 class LoadHistory:
@@ -36,13 +49,14 @@ class LoadHistory:
     def __init__(self, shm: SharedTable, now: float) -> None:
         self._shm = shm
         self._actors = [name for name in shm.names if name != "root"]
-        self._samples: deque[tuple[float, ...]] = deque(maxlen=HISTORY_SECONDS // SAMPLE_SECONDS)
+        self._samples: deque[tuple[Any, ...]] = deque(maxlen=HISTORY_SECONDS // SAMPLE_SECONDS)
         self._marks: deque[dict[str, Any]] = deque(maxlen=MARKS_MAX)
         # Tests supervise other actors than a member's, which have no history.
         self._is_member = {"raft-node", "applier", "transport"} <= set(shm.names)
         self._sampled = self._checked = now
         self._deepest = 0
         self._requests = 0
+        self._latency = RequestLatency(shm)
         self._waits: dict[str, Durations] = {}
         self._busy_ns: dict[str, int] = {}
         self._leadership = self._seen_leadership = (0, 0)
@@ -116,5 +130,6 @@ class LoadHistory:
         requests = shm.get("applier", ApplierState.requests.cell)
         writes = round(max(0, requests - self._requests) / seconds, 1)
         share = round(min(1.0, most_busy / 1e9 / seconds), 3)
-        self._samples.append((round(time.time(), 1), writes, self._deepest, longest_wait, share))
+        load = writes, self._deepest, longest_wait, share
+        self._samples.append((round(time.time(), 1), *load, *self._latency.take()))
         self._requests, self._deepest = requests, 0

@@ -2,6 +2,11 @@
 
 The implementation (api/json) is imported on the first request. A request that arrives before the
 member is ready waits, as a gRPC request does.
+
+Like etcd's, these routes refuse a certificate with a Common Name once there are users. The status
+page's key browser therefore has routes of its own, /debug/actors/v3/…, which only read and log in.
+They authenticate as gRPC does. A browser also presents its certificate for the requests of other
+sites, so they require a header that CORS never allows another origin to send.
 """
 
 from __future__ import annotations
@@ -9,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from trouped.base.page_address import PATH
 from trouped.net.backlog import Backlog
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Identify, Intercept, Method
@@ -26,6 +32,20 @@ NAME_IGNORED: Final = Response(
     headers=NO_SNIFFING,
 )
 """etcd's response to a client certificate with a Common Name, which its JSON gateway ignores."""
+PAGE_CALLS: Final = (
+    "kv/range",
+    "watch",
+    "lease/timetolive",
+    "auth/authenticate",
+    "auth/user/get",
+    "auth/role/get",
+)
+NOT_FROM_PAGE: Final = Response(
+    403,
+    b"this route is for the status page, and needs the header Trouped-Page\n",
+    headers=NO_SNIFFING,
+)
+_PROXY_HEADERS: Final = ("forwarded", "x-forwarded-for", "via")
 
 
 class JsonRoutes:
@@ -67,6 +87,17 @@ class JsonRoutes:
         routes.websockets = ("/v3/", "/v3beta/")
         for prefix in routes.websockets:
             routes.add(prefix, self.handle, *VERBS)
+        for path in PAGE_CALLS:
+            routes.add(f"{PATH}/v3/{path}", self._handle_page_call, "POST")
+
+    def _handle_page_call(self, request: Request) -> None:
+        if "trouped-page" not in request.headers:
+            request.reply(NOT_FROM_PAGE)
+            return
+        # A proxy's certificate does not identify the proxy's client.
+        if not any(name in request.headers for name in _PROXY_HEADERS):
+            request.user = request.connection.peer_common_name
+        self.handle(request)
 
     def handle(self, request: Request) -> None:
         """Handle a request, or hold it until the member is ready."""
@@ -76,7 +107,7 @@ class JsonRoutes:
             return
         if request.closed:
             return
-        if request.connection.peer_common_name:
+        if request.connection.peer_common_name and not request.path.startswith(PATH):
             if self._end_lag(guarded(request, self.handle, request)):
                 return
             if self._has_users():
@@ -95,7 +126,7 @@ class JsonRoutes:
                 later=self._loop.call_later,
                 backlog=self._backlog,
             )
-        self._gateway.handle(request)
+        self._gateway.handle(request, PATH)
 
     def release(self) -> None:
         """Handle the requests that were queued while the member was not ready."""

@@ -144,6 +144,11 @@ class JsonCall(Call):
         request.on_close = lambda: self.abandon(Code.CANCELED)
 
     @property
+    def certificate_name(self) -> str:
+        """Empty as in etcd, unless the request's route has accepted the certificate's user."""
+        return self.request.user
+
+    @property
     def unread_bytes(self) -> int:
         """The number of bytes queued for the client."""
         return self.request.connection.queued

@@ -46,7 +46,7 @@ def render(overview: dict[str, Any], width: int) -> RenderableType:
     return Group(
         Text(top.leadership(leader, overview["term"], overview["revision"]), "bold"),
         header(overview),
-        table(COLUMNS, [_cells(member) for member in members], width),
+        table(COLUMNS, [_cells(member, _lag(member, members)) for member in members], width),
         Text(),
         table((Column("member"), *top.COLUMNS), actors, width),
     )
@@ -70,10 +70,19 @@ def show_live(overview: dict[str, Any], fetch: Callable[[], dict[str, Any]]) -> 
                 status = Text(printable(str(error)), "red")
 
 
-def _cells(member: dict[str, Any]) -> tuple[str | Text, ...]:
+def _lag(member: dict[str, Any], members: list[dict[str, Any]]) -> str:
+    """Count the committed entries that a member has yet to receive or apply, as the page does."""
+    raft = member.get("raft", {"commit_index": 0, "applied_index": 0})
+    if "lags" in member["troubles"]:
+        newest = max(one["raft"]["commit_index"] for one in members if not one["problem"])
+        return str(max(1, newest - raft["applied_index"]))
+    unapplied = max(0, raft["commit_index"] - raft["applied_index"])
+    return "-" if member["lag"] is None else str(member["lag"] + unapplied)
+
+
+def _cells(member: dict[str, Any], lag: str) -> tuple[str | Text, ...]:
     role = Text(member["role"], "bold" if member["role"] == "leader" else "")
     identity = member["name"], member["id"], role
-    lag = "-" if member["lag"] is None else str(member["lag"])
     if member["problem"]:
         return *identity, "-", "-", lag, "-", "-", Text(member["problem"], "red")
     raft, troubles = member["raft"], member["troubles"]

@@ -9,6 +9,7 @@ A user is identified by a password (HTTP Basic), by a token, or by the certifica
 for gRPC. Passwords are checked against this member's own database, so that an administrator can
 still sign in when the cluster has no quorum. The page's files hold no data and ask for the
 password, so they need no credentials. `--unsafe-debug-on-metrics-urls` exempts metrics URLs.
+The key browser's calls do not pass through here: they are ordinary RPCs (json_routes.py).
 
 While a source is being copied (--follow), its users may not have arrived yet. Unless they have, and
 authentication is enabled, the routes are refused.
@@ -46,8 +47,8 @@ RECHECK_SECONDS: Final = 0.1
 """How often the credentials of an open stream are checked again."""
 
 
-def _refusal(status: int, text: str, *headers: tuple[str, str]) -> Response:
-    body = json.dumps({"error": text}).encode()
+def _refusal(status: int, text: str, *headers: tuple[str, str], **more: str) -> Response:
+    body = json.dumps({"error": text, **more}).encode()
     headers = (*headers, *NO_SNIFFING, ("Cache-Control", "no-store"))
     return Response(status, body, "application/json", headers, closes=True)
 
@@ -56,13 +57,14 @@ def _refusal(status: int, text: str, *headers: tuple[str, str]) -> Response:
 # attach the password to the requests that other sites make it send.
 _CHALLENGE: Final = ("WWW-Authenticate", 'Bearer realm="trouped"')
 _NEEDS_ROOT: Final = "debug routes need the password or token of a user with the root role"
+_LACKS_ROOT: Final = "permission denied: debug routes need the root role"
 NEEDS_CERTIFICATE: Final = _refusal(403, "debug routes need a client certificate: use an https URL")
 _REFUSALS: Final = {
     USER_EMPTY: _refusal(401, _NEEDS_ROOT, _CHALLENGE),
     USER_NOT_FOUND: _refusal(401, _NEEDS_ROOT, _CHALLENGE),
     AUTH_FAILED: _refusal(401, AUTH_FAILED.text, _CHALLENGE),
     INVALID_AUTH_TOKEN: _refusal(401, INVALID_AUTH_TOKEN.text, _CHALLENGE),
-    PERMISSION_DENIED: _refusal(403, "permission denied: debug routes need the root role"),
+    PERMISSION_DENIED: _refusal(403, _LACKS_ROOT),
 }
 
 
@@ -98,7 +100,11 @@ class _Client:
 
         An overload or a timeout gets 503 because it does not show that the credentials are wrong.
         """
-        self.request.reply(_REFUSALS.get(status) or _refusal(503, status.text))
+        if status == PERMISSION_DENIED and self.login is None and self.identity is None:
+            # The page cannot read its browser's certificate, and needs the name to look up roles.
+            self.request.reply(_refusal(403, _LACKS_ROOT, user=self.certificate_name))
+        else:
+            self.request.reply(_REFUSALS.get(status) or _refusal(503, status.text))
 
 
 class DebugAccess:

@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.observe.chromium import Browser, chromium
 from tests.support.observe.cluster import enable_auth, fault, is_whole, overview_when, writing
-from tests.support.observe.page import count, fill, open_section, shows
+from tests.support.observe.page import count, fill, open_section, shows, texts
 from trouped.base.redaction import escaped
 from trouped.faults import injector
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
@@ -77,6 +77,52 @@ def test_a_healthy_cluster_shows_no_red_or_amber(cluster: Cluster, browser: Brow
 
             browser.until(shows("#verdict .good", "Healthy"))
             browser.until(f"{ALARMING}.length === 0")
+
+
+def show_altered(browser: Browser, change: str) -> None:
+    """Let the page show its figures without findings, after a `change` to `all` or its `first`."""
+    browser.evaluate(f"""{{
+        self.realFetch ??= fetch;
+        self.fetch = async (url, options) => {{
+            const answer = await realFetch(url, options);
+            if (!url.endsWith("cluster.json") || !answer.ok) return answer;
+            const all = {{...await answer.json(), findings: []}}, first = all.members[0];
+            if (first.problem) return self.fetch(url, options);
+            for (const one of all.members) one.troubles = [];
+            {change};
+            return Response.json(all);
+        }};
+    }} 0""")
+
+
+def test_mailboxes_are_in_view_without_findings(cluster: Cluster, browser: Browser) -> None:
+    open_page(browser, cluster.members[0])
+    show_altered(browser, "")
+
+    for width in (1200, 1440, 1920):
+        browser.resize(width, 900)
+        browser.until(
+            "document.querySelector('#diagrams svg').getBoundingClientRect().bottom <= 900"
+        )
+
+
+def test_figures_agree_with_the_findings(cluster: Cluster, browser: Browser) -> None:
+    open_page(browser, cluster.members[0])
+    show_altered(
+        browser,
+        """all.findings = [{severity: "warning", remedy: "", symptoms: ["Puts time out"]}];
+        all.unchecked = ["the backup"];
+        Object.assign(first, {lag: 0, troubles: ["lags"], vitals: {}});
+        for (const one of first.actors)
+            Object.assign(one, {mailbox_depth: 2, has_backlog: true})""",
+    )
+
+    browser.until(f"{shows('.symptoms', 'Puts time out')} && {shows('#coverage', 'the backup')}")
+    assert browser.evaluate(texts("#member-rows [data-label=lag]"))[0] != "0"
+    assert not browser.evaluate(count("#diagrams article:first-child .node.warn"))
+    with writing(cluster.members[0]):
+        browser.until(f"/Request latency.*m1 [\\d.]+ .?s/.test({texts('#charts figure')}[0])")
+    browser.check_no_problems()
 
 
 def test_all_members_appear_through_one_port_and_names_stay_text(

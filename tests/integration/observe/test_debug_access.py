@@ -18,7 +18,7 @@ import pytest
 
 from tests.support.certificates import Authority, Pair
 from tests.support.observe.chromium import Browser, chromium
-from tests.support.observe.page import sign_in
+from tests.support.observe.page import shows, sign_in, texts
 from trouped import __version__
 from trouped.actors.runtime.tap import TAPS_MAX
 from trouped.faults import injector
@@ -267,6 +267,71 @@ def test_certificate_admits_any_client_until_there_are_users(tmp_path: Path) -> 
         assert status(member.tls_port, TREE, tls=alice) == 403
         assert status(member.tls_port, TREE, ROOT, tls=alice) == 200
         assert status(member.client_port, TREE) == 401
+
+
+@pytest.fixture(scope="module")
+def with_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsSite]:
+    """A member with mTLS, users, and the keys `a` and `b`. `alice` may read only `a`."""
+    with TlsSite(tmp_path_factory.mktemp("keys"), "--client-cert-auth") as member:
+        for key in ("YQ==", "Yg=="):
+            assert (
+                status(member.client_port, "/v3/kv/put", body={"key": key, "value": "Zm91bmQ="})
+                == 200
+            )
+        member.enable_auth()
+        member.add_user("alice", is_admin=False)
+        member.call("role/add", name="reader")
+        member.call("role/grant", name="reader", perm={"key": "YQ=="})
+        member.call("user/grant", user="alice", role="reader")
+        yield member
+
+
+def test_certificate_counts_only_for_the_key_browsers_reads(with_keys: TlsSite) -> None:
+    def post(user: str, path: str, headers: Headers, key: str = "YQ==") -> int:
+        tls = with_keys.context(with_keys.authority.issue(user))
+        return status(with_keys.tls_port, path, headers, tls, {"key": key})
+
+    read, marked = f"{PAGE}/v3/kv/range", {"Trouped-Page": "1"}
+    as_alice = marked | {"Authorization": with_keys.token("alice")}
+
+    assert post("alice", read, marked) == 200
+    assert post("alice", read, marked, "Yg==") == post("root", read, as_alice, "Yg==") == 403
+    assert post("root", read, {}) == post("stranger", read, marked) == 403
+    assert post("root", read, marked | {"X-Forwarded-For": "127.0.0.1"}) == 400
+    assert post("root", "/v3/kv/range", marked) == 400
+    assert post("root", f"{PAGE}/v3/kv/put", marked) in (404, 405)
+    assert status(with_keys.metrics_port, read, marked, body={}) == 404
+
+
+@pytest.mark.skipif(
+    not (chromium() and shutil.which("pk12util")), reason="needs Chromium and libnss3-tools"
+)
+@pytest.mark.long
+@pytest.mark.parametrize("user", ["root", "alice", "stranger"])
+def test_key_browser_works_with_a_certificate(with_keys: TlsSite, user: str) -> None:
+    pair, page = with_keys.authority.issue(user), f"https://127.0.0.1:{with_keys.tls_port}{PAGE}"
+    with Browser().with_certificate(with_keys.authority.path, pair.cert, pair.key) as browser:
+        browser.begin()
+        browser.open(f"{page}#keys")
+        if user == "alice":
+            browser.until(shows("#use-certificate", "alice"))
+            browser.click("#use-certificate")
+        elif user == "stranger":
+            sign_in(browser, user="alice", password="secret")
+        browser.click("#key-rows button")
+        browser.until(shows("#key-detail", "found"))
+        assert browser.evaluate(texts("#key-rows button")) == (
+            ["a", "b"] if user == "root" else ["a"]
+        )
+
+        browser.open(f"{with_keys.url}/version")  # another origin, without a security policy
+        browser.until("location.pathname === '/version'")
+        options = {"method": "POST", "credentials": "include", "headers": {"Trouped-Page": "1"}}
+        request = f"fetch('{page}/v3/kv/range', {json.dumps(options)})"
+        browser.evaluate(f"{request}.catch(() => 0).then(one => self.ended = [one]), 0")
+        browser.until("self.ended")
+        assert browser.evaluate("self.ended") == [0]
+        assert "preflight" in str(browser.problems)
 
 
 def test_trusted_ca_alone_protects_and_the_flag_exempts_metrics_urls(tmp_path: Path) -> None:

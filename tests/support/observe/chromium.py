@@ -19,6 +19,19 @@ from trouped.pytest_trouped.member import process_tree
 
 NAMES: Final = ("chromium", "chromium-browser", "google-chrome", "chrome")
 ANSWER_SECONDS: Final = 60.0
+_AIM: Final = """element => {
+    element.scrollIntoView({block: 'center'});
+    const box = element.getBoundingClientRect();
+    self.hasMissed = false;
+    self.aim = new AbortController();
+    addEventListener('click', event => {
+        self.aim.abort();
+        const hasMoved = element.isConnected && element.getBoundingClientRect().y !== box.y;
+        self.hasMissed = hasMoved && !element.contains(event.target);
+        if (self.hasMissed) { event.preventDefault(); event.stopPropagation(); }
+    }, {capture: true, signal: self.aim.signal});
+    return [box.x + box.width / 2, box.y + box.height / 2];
+}"""
 
 
 def chromium() -> str | None:
@@ -31,9 +44,33 @@ class Browser:
 
     def __init__(self) -> None:
         self._folder = tempfile.mkdtemp(prefix="chromium-")
+        self._environ = dict(os.environ)
         self._number = 0
         self._buffer = b""
         self.problems: list[str] = []
+
+    def with_certificate(self, authority: Path, cert: Path, key: Path) -> Self:
+        """Before the start, import a CA and a client certificate as the manual describes."""
+        home = Path(self._folder)
+        self._environ["HOME"] = self._folder
+        (home / ".pki/nssdb").mkdir(parents=True)
+        store = ["-d", "sql:.pki/nssdb"]
+        export = ["-in", str(cert), "-inkey", str(key), "-out", "user.p12", "-passout", "pass:x"]
+        for command in (
+            ["openssl", "pkcs12", "-export", *export],
+            ["certutil", *store, "-N", "--empty-password"],
+            ["certutil", *store, "-A", "-n", "trouped", "-t", "C,,", "-i", str(authority)],
+            ["pk12util", *store, "-i", "user.p12", "-W", "x"],
+        ):
+            subprocess.run(command, cwd=home, check=True, capture_output=True)
+        # A headless browser cannot ask which certificate to present.
+        choice = {
+            "auto_select_certificate": {"https://127.0.0.1:*,*": {"setting": {"filters": [{}]}}}
+        }
+        (home / "Default").mkdir()
+        preferences = {"profile": {"content_settings": {"exceptions": choice}}}
+        (home / "Default/Preferences").write_text(json.dumps(preferences))
+        return self
 
     def __enter__(self) -> Self:
         binary = chromium()
@@ -44,6 +81,7 @@ class Browser:
         command += [f"--user-data-dir={self._folder}", "--remote-debugging-pipe", "about:blank"]
         self._process = subprocess.Popen(
             ["bash", "-c", f'exec "$@" 3<&{orders} 4>&{answers}', "bash", *command],
+            env=self._environ,
             pass_fds=(orders, answers),
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -129,15 +167,20 @@ class Browser:
         self._call("Input.dispatchKeyEvent", type="keyUp", **fields)
 
     def click(self, selector: str) -> None:
-        """Wait for an element, scroll to it, and click its centre with the mouse."""
+        """Wait for an element, scroll to it, and click its centre with the mouse.
+
+        Findings move the page as they come and go. A click that misses for that reason is repeated.
+        """
         element = f"document.querySelector({json.dumps(selector)})"
-        self.until(f"Boolean({element})")
-        x, y = self.evaluate(
-            f"{element}.scrollIntoView({{block: 'center'}}), (box => "
-            f"[box.x + box.width / 2, box.y + box.height / 2])({element}.getBoundingClientRect())"
-        )
-        for kind in ("mousePressed", "mouseReleased"):
-            self._call("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+        while True:
+            self.until(f"Boolean({element})")
+            x, y = self.evaluate(f"({_AIM})({element})")
+            for kind in ("mousePressed", "mouseReleased"):
+                self._call(
+                    "Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1
+                )
+            if not self.evaluate("self.aim?.abort(), self.hasMissed"):
+                return
 
     def screenshot(self, path: Path) -> None:
         """Save a screenshot of the window as PNG."""

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from trouped.actors.metrics.layout import PeerMetric, TransportMetric
+from trouped.actors.metrics.request import gateway_timings
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.supervisor.load_history import COLUMNS, HISTORY_SECONDS, SAMPLE_SECONDS, LoadHistory
@@ -15,11 +16,28 @@ from trouped.transport.shm.table import Cell, Edge, SharedTable
 
 @pytest.fixture
 def shm(tmp_path: Path) -> SharedTable:
-    return SharedTable(tmp_path / "shm", create=("root", "raft-node", "applier", "transport"))
+    return SharedTable(
+        tmp_path / "shm", create=("root", "raft-node", "applier", "transport", "gateway-0")
+    )
 
 
 def marks(history: LoadHistory) -> list[tuple[object, ...]]:
     return [tuple(mark.values())[1:] for mark in history.since(HISTORY_SECONDS)["marks"]]
+
+
+def test_sample_has_the_latency_of_its_own_successful_requests(shm: SharedTable) -> None:
+    history, (requests, _, _) = LoadHistory(shm, 0.0), gateway_timings(shm, "gateway-0")
+    requests.observe(3, 0.003, 90)
+    requests.observe(5, 0.1, 10)
+    history.tick(5.0)
+    requests.observe(2, 0.001)  # a failure
+    history.tick(10.0)
+
+    first, second = (dict(zip(COLUMNS, one, strict=True)) for one in history.since(60)["samples"])
+
+    assert first["request_mean_ns"] == 12_700_000
+    assert 64e6 < first["request_p99_ns"] <= 128e6
+    assert second["request_mean_ns"] is second["request_p99_ns"] is None
 
 
 def test_sample_has_the_write_rate_and_a_backlog_that_has_already_ended(shm: SharedTable) -> None:

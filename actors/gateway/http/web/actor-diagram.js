@@ -12,6 +12,11 @@ const BOXES = {  // centre and width
   lessor: [170, 222, 84], compactor: [268, 222, 92], snapshotter: [370, 222, 94], transport: [130, 306, 124],
 };
 
+// A few messages are a backlog only if a finding names their actor.
+const BACKLOG_DEPTH = 20;
+const hasBacklog = (member, actor) =>
+  actor.mailbox_depth >= BACKLOG_DEPTH || (actor.has_backlog && member.troubles.some(trouble => trouble.includes(actor.name)));
+
 function boxesOf(member) {
   const gateways = member.actors.filter(actor => actor.name.startsWith("gateway-")), step = Math.min(150, WIDTH / gateways.length);
   const placed = gateways.map((actor, i) => [actor.name, [WIDTH / 2 + step * (i - (gateways.length - 1) / 2), 24, Math.min(124, step - 6)]]);
@@ -45,7 +50,7 @@ function route([x1, y1, width1], [x2, y2, width2]) {
 
 function arrow(member, edge, boxes) {
   const [x1, y1, x2, y2] = route(boxes[edge.sender], boxes[edge.receiver]), ends = { x1, y1, x2, y2 };
-  const receiver = member.actors.find(actor => actor.name === edge.receiver), isStuck = edge.depth > 0 && receiver.has_backlog;
+  const receiver = member.actors.find(actor => actor.name === edge.receiver), isStuck = edge.depth > 0 && hasBacklog(member, receiver);
   const isLocal = ![edge.sender, edge.receiver].includes(PEERS), isIdle = !edge.rate && !isStuck;
   const label = `${edge.sender} → ${edge.receiver}: ${edge.rate} messages a second, ${edge.depth} waiting`;
   const width = isIdle ? 1 : 1 + 0.8 * Math.log10(1 + edge.rate), degrees = Math.atan2(y2 - y1, x2 - x1) * 180 / Math.PI;
@@ -62,9 +67,10 @@ function arrow(member, edge, boxes) {
 }
 
 function box(member, actor, [x, y, width]) {
-  const isNarrow = width < 80, isRunning = actor.state === "running", isBacklog = actor.has_backlog, isNew = justRestarted(member, actor);
+  const isNarrow = width < 80, isRunning = actor.state === "running", isBacklog = hasBacklog(member, actor), isNew = justRestarted(member, actor);
   const kind = ["failed", "stopped", "backoff"].includes(actor.state) ? "bad" : !isRunning || isBacklog ? "warn" : isNew ? "restarted" : "";
-  const mailbox = isNarrow ? number(actor.mailbox_depth) : `mailbox ${number(actor.mailbox_depth)}`;
+  const mailbox = isNarrow ? number(actor.mailbox_depth)
+    : isBacklog && actor.mailbox_depth < BACKLOG_DEPTH ? `${actor.mailbox_depth} for ${seconds(actor.oldest_seconds)}` : `mailbox ${number(actor.mailbox_depth)}`;
   const detail = !isRunning ? actor.state + (actor.mailbox_depth ? ` · ${actor.mailbox_depth}` : "") : isNew && !isBacklog ? "restarted" : mailbox;
   const oldest = actor.oldest_seconds ? `, the oldest for ${seconds(actor.oldest_seconds)}` : "";
   const label = `${actor.name} of ${member.name}: ${actor.state}, ${actor.mailbox_depth} waiting${oldest}, ${actor.restarts} restarts`;

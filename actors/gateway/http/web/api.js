@@ -8,7 +8,7 @@ const TIMEOUT_MS = 1200, STREAM_IDLE_MS = 1500, timedOut = new Error("request ti
 // Credentials live only in memory: reloading the page signs out.
 let credentials = {};
 // A user without the root role may not use the debug routes, and gets only the key browser (`keysOnly`).
-export const session = { locked: false, keysOnly: false, failing: 0 };
+export const session = { locked: false, keysOnly: false, failing: 0, certificateUser: "" };
 
 const signOutListeners = [], signInListeners = [];
 // Signing out empties the elements marked data-private. A listener removes any other data.
@@ -28,6 +28,7 @@ async function request(path, { headers, ...options }) {
   const used = credentials;
   const answer = await fetch(base + path, { cache: "no-store", ...options, headers: { ...used, ...headers } });
   const refused = answer.status === 401 || (answer.status === 403 && !/^(faults|demo)/.test(path));
+  if (refused && !used.Authorization && !headers?.Authorization) session.certificateUser = (await answer.clone().json().catch(() => ({}))).user ?? "";
   if (refused && used === credentials && !session.locked) {
     const signedIn = Object.keys(used).length > 0;
     signOut(signedIn ? "These credentials are no longer accepted." : "");

@@ -1,7 +1,7 @@
 // The verdict in the bar, and the list of findings. The member's health model decides both.
 
-import { cluster, members, nameOf, onChange } from "./cluster.js";
-import { $, make, soft, update, visible } from "./dom.js";
+import { cluster, nameOf, onChange } from "./cluster.js";
+import { $, make, update, visible } from "./dom.js";
 import { clock, counted } from "./units.js";
 
 const SHOWN_AT_FIRST = 3;
@@ -14,9 +14,10 @@ export const severityMark = severity =>
   make("i", MARKS[severity], { class: `severity ${SEVERITY_CLASSES[severity]}`, role: "img", "aria-label": severity, title: severity });
 const withCode = text => text.split(/`([^`]*)`/).map((part, i) => i % 2 ? make("code", part) : part);
 
-const item = ({ severity, effect, cause, remedy, manual }) => make("li", [
+const item = ({ severity, effect, cause, remedy, manual, symptoms = [] }) => make("li", [
   severityMark(severity),
   make("div", [make("b", effect, { class: SEVERITY_CLASSES[severity] }), ": ", make("span", cause)]),
+  make("div", symptoms.map(symptom => make("div", withCode(symptom))), { class: "symptoms" }),
   make("div", [withCode(remedy), " ", manual && make("a", "Manual", { href: `actors/${manual}`, target: "_blank" })], { class: "remedy" }),
 ], { class: SEVERITY_CLASSES[severity] });
 
@@ -33,8 +34,14 @@ function tally(findings) {
     count("info") && counted(count("info"), "notice")].filter(Boolean).join(", ");
 }
 
-const nothingFound = () => make("li", [severityMark("ok"), make("b", "No trouble found"),
-  soft(`Quorum, links, disks, space, actors, requests, certificates and backups are checked on ${counted(members().length, "member")}.`, "div")], { class: "good" });
+const sentences = (title, list) => list.length > 0 && [make("h3", title), make("ul", list.map(one => make("li", withCode(one))))];
+
+function drawCoverage({ checked = [], unchecked = [] }) {
+  $("coverage").hidden = !checked.length && !unchecked.length;
+  update($("coverage-summary"), `What was checked${unchecked.length ? `, and ${counted(unchecked.length, "thing")} that could not be` : ""}`);
+  update($("coverage-lists"), [sentences("Checked", checked), sentences("Not checked", unchecked),
+    make("p", withCode("These are the members' own figures. `troupectl doctor` also probes each member as a client."))]);
+}
 
 function draw() {
   const { overview, error } = cluster;
@@ -44,7 +51,9 @@ function draw() {
   document.title = visible(`${severity === "ok" ? "" : `[${severity}] `}trouped${overview ? `: ${nameOf(overview.local)}` : ""}`);
   update($("verdict"), make("a", [severityMark(severity), make("span", text)], { href: "#overview", class: SEVERITY_CLASSES[severity], title: text }));
   update($("tally"), tally(findings));
-  update($("findings"), findings.length ? findings.slice(0, showsAll ? Infinity : SHOWN_AT_FIRST).map(item) : nothingFound());
+  update($("findings"), findings.length ? findings.slice(0, showsAll ? Infinity : SHOWN_AT_FIRST).map(item) : make("li", [severityMark("ok"), make("b", "No trouble found")], { class: "good" }));
+  $("cluster").classList.toggle("no-findings", !findings.length);
+  drawCoverage(error ? {} : overview);
   $("all-findings").hidden = findings.length <= SHOWN_AT_FIRST;
   $("all-findings").textContent = showsAll ? "Show fewer" : `Show all ${findings.length}`;
 }

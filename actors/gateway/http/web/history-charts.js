@@ -7,6 +7,8 @@ import { clock, duration, number, share } from "./units.js";
 
 const RANGES = { 60: "1 min", 300: "5 min", 900: "15 min", [HOUR]: "1 hour" };
 const CHARTS = [
+  { column: "request_mean_ns", title: "Request latency", help: "mean of the requests that succeeded", format: duration, least: 1e6 },
+  { column: "request_p99_ns", title: "Request latency, p99", help: "estimated from a histogram", format: duration, least: 1e6 },
   { column: "writes_per_second", title: "Writes per second", help: "requests that the applier executed", format: value => number(Math.round(value)), least: 1 },
   { column: "mailbox_depth", title: "Deepest mailbox", help: "of any actor, checked every second", format: number, least: 5 },
   { column: "wait_p99_ns", title: "Longest wait", help: "p99 of the time in a mailbox, for the worst actor", format: duration, least: 1e6 },
@@ -29,7 +31,9 @@ function markLine(mark, position) {
     svg("title", {}, `${clock(mark.ts)} ${mark.words}`), svg("line", { ...ends, class: "hit" }), svg("line", ends), svg("circle", { cx: x, cy: 4, r: 3.5 })]);
 }
 
-function chart({ column, title, help, format, least }, series, shownMarks, { start, range, position }) {
+function chart({ column, title, help, format, least }, all, shownMarks, { start, range, position }) {
+  // There is no latency without requests, or from a member of an older release.
+  const series = all.map(({ member, samples }) => ({ member, samples: samples.filter(sample => Number.isFinite(sample[column])) }));
   const most = Math.max(least, ...series.flatMap(({ samples }) => samples.map(sample => sample[column])));
   const moment = start + range * (pointer ?? 1), x = percent(pointer ?? 0);
   const readings = series.map(({ member, samples }) => {

@@ -1,6 +1,6 @@
 // The sign-in form, which replaces the page while the member refuses its requests.
 
-import { fetchJson, onSignOut, signIn, signOut } from "./api.js";
+import { fetchJson, onSignOut, session, signIn, signOut } from "./api.js";
 import { fromText } from "./bytes.js";
 import { $, update } from "./dom.js";
 
@@ -13,9 +13,14 @@ function showForm(locked) {
 onSignOut(reason => {
   showForm(true);
   update($("refusal"), reason); update($("status"), "signed out");
+  update($("certificate-user"), session.certificateUser); $("by-certificate").hidden = !session.certificateUser;
   $("unencrypted").hidden = isSecureContext; $("password").focus();
 });
 $("sign-out").onclick = () => signOut("");
+$("use-certificate").onclick = () => {
+  showForm(false); update($("status"), "signed in");
+  signIn({}, { name: session.certificateUser, token: "", byCertificate: true }, true);
+};
 $("sign-in").onsubmit = async event => {
   event.preventDefault();
   const login = { name: $("user").value, password: $("password").value, token: $("token").value.trim() };

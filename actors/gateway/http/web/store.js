@@ -1,10 +1,10 @@
-// Reads keys through etcd's JSON API with the viewer's own token, so the member checks the permissions
-// as for any client. Keys and values are byte strings (bytes.js); a range is { from, to }, without `to`.
+// Reads keys through etcd's JSON API with the viewer's own token or certificate, so the member checks the
+// permissions as for any client. Keys and values are byte strings (bytes.js); a range is { from, to }, without `to`.
 
 import { onSignIn, onSignOut, session, signOut } from "./api.js";
 import { END } from "./bytes.js";
 
-const base = location.pathname.replace(/debug\/actors$/, "v3/");
+const base = location.pathname + "/v3/";  // see json_routes.py
 const TIMEOUT_MS = 15000;
 export const CODES = { permissionDenied: 7, outOfRange: 11, unavailable: 14, unauthenticated: 16 };
 const EVERYTHING = [{ from: "", to: END }];
@@ -15,8 +15,7 @@ onSignOut(() => { login = null; token = ""; });
 
 async function failure(answer) {
   const text = await answer.text();
-  if (answer.status === 404) return new Error("This URL does not serve the JSON API. Open the page on a client URL of a member that runs with --enable-grpc-gateway");
-  if (text.startsWith("CommonName")) return new Error("With authentication on, the JSON API refuses client certificates that have a Common Name, as in etcd");
+  if ([404, 405].includes(answer.status) || text.includes("debug routes need")) return new Error("This URL does not serve the JSON API. Open the page on a client URL of a member that runs with --enable-grpc-gateway");
   const found = text.startsWith("{") ? JSON.parse(text) : { message: text || answer.statusText };
   return Object.assign(new Error((found.error ?? found).message), { code: found.code });
 }
@@ -24,7 +23,7 @@ async function failure(answer) {
 // Posts one or more requests, and returns the HTTP response.
 async function post(path, requests, signal, authorization = token) {
   const answer = await fetch(base + path, {
-    method: "POST", body: requests.map(one => JSON.stringify(one)).join("\n"), headers: authorization ? { Authorization: authorization } : {},
+    method: "POST", body: requests.map(one => JSON.stringify(one)).join("\n"), headers: { "Trouped-Page": "1", ...authorization && { Authorization: authorization } },
     signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]),
   });
   if (!answer.ok) throw await failure(answer);
@@ -44,12 +43,12 @@ async function renewToken(signal) {
 // A token expires, and may be revoked by a change of users or roles. A password gets a new one.
 async function call(path, request, signal) {
   const attempt = async () => (await post(path, [request], signal)).json();
-  if (login && !token) await renewToken(signal);
+  if (login && !login.byCertificate && !token) await renewToken(signal);
   try {
     return await attempt();
   } catch (error) {
     if (error.code !== CODES.unauthenticated && !error.message.includes("revision of auth store is old")) throw error;
-    if (!login || login.token) { signOut("This token is no longer accepted."); throw error; }
+    if (!login || login.token || login.byCertificate) { signOut("This token is no longer accepted."); throw error; }
     await renewToken(signal);
     return attempt();
   }

@@ -9,7 +9,7 @@ import { failedOf, quotaShare } from "./vitals.js";
 
 const CHIP_CHARACTERS = 16;
 const live = figure => member => member.problem ? "–" : number(figure(member));
-const vital = describe => member => member.problem || !member.vitals ? "–" : describe(member.vitals);
+const vital = describe => member => member.problem || !member.vitals?.requests ? "–" : describe(member.vitals);
 const isInTrouble = member => ["warning", "critical"].includes(member.severity);
 export const health = member => isInTrouble(member) ? SEVERITY_CLASSES[member.severity] : "";
 export const roleOf = member => make("span", member.role, { class: classes("role", member.role === "leader" && "leads") });
@@ -19,6 +19,15 @@ function condition(member) {
   return make("span", text, { class: SEVERITY_CLASSES[member.severity] });
 }
 
+const unapplied = member => Math.max(0, member.raft.commit_index - member.raft.applied_index);
+
+// Members are measured at different moments, so only one that is known to lag is compared with the others.
+function lag(member) {
+  if (member.problem) return member.lag;
+  if (!member.troubles.includes("lags")) return member.lag === null ? null : member.lag + unapplied(member);
+  return Math.max(1, ...members().filter(one => !one.problem).map(one => one.raft.commit_index - member.raft.applied_index));
+}
+
 const showMembers = explainedTable($("members"), "member-rows", [
   { head: "member", help: "The member's --name.",
     cell: member => make("button", [make("i", null, { class: `swatch ${colourOf(member.id)}` }), member.name], { title: `ID ${member.id}`, ...selects("member", member.id) }) },
@@ -26,9 +35,9 @@ const showMembers = explainedTable($("members"), "member-rows", [
   { head: "term", kind: "n", help: "The member's Raft term, which each election increases.", cell: live(member => member.raft.term) },
   { head: "revision", kind: "n", cell: live(member => member.raft.revision),
     help: "The revision of the member's database. Members are measured at slightly different moments." },
-  { head: "lag", kind: "n", cell: member => number(member.lag),
-    help: "Committed Raft entries that the member has not acknowledged, as the leader counts them. A follower that the leader does not need for a quorum gets its entries in batches, a little later." },
-  { head: "unapplied", kind: "n", cell: live(member => Math.max(0, member.raft.commit_index - member.raft.applied_index)),
+  { head: "lag", kind: "n", cell: member => number(lag(member)),
+    help: "Committed Raft entries that the member has yet to receive or to apply. A follower that the leader does not need for a quorum gets its entries in batches, a little later." },
+  { head: "unapplied", kind: "n", cell: live(unapplied),
     help: "Entries that the member knows to be committed, but that its applier has not applied yet." },
   { head: "writes/s", kind: "n", help: "Requests that the member's applier executes per second.", cell: live(member => member.writes_per_second) },
   { head: "failed", kind: "n", help: "Requests to the member that ended with an error in the last seconds.", cell: vital(vitals => number(failedOf(vitals))) },

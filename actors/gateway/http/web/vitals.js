@@ -20,6 +20,9 @@ function requests(reporting) {
   return tile("vital-requests", "Requests", `${number(Math.round(rate))} /s`, `on ${reporting.length} of ${members().length} members`);
 }
 
+// Failures are usually symptoms beneath a finding of another kind.
+const hasFailuresInTrouble = ({ severity, vitals }) => ["warning", "critical"].includes(severity) && failedOf(vitals) > 0;
+
 function failures(reporting) {
   const counts = new Map(), window = Math.max(...reporting.map(({ vitals }) => vitals.requests.seconds));
   for (const { method, code, count } of reporting.flatMap(({ vitals }) => vitals.requests.failed))
@@ -28,7 +31,7 @@ function failures(reporting) {
   const details = make("div", lines.slice(0, FAILURES_SHOWN).map((line, i) =>
     make("div", line + (rest > 0 && i === FAILURES_SHOWN - 1 ? `, ${rest} more` : ""))), { title: lines.join("\n") });
   const figure = [number(sum(reporting, ({ vitals }) => failedOf(vitals))), " ", make("small", `in ${Math.round(window)} s`)];
-  return tile("vital-failures", "Failed requests", figure, details, colour(/request/));
+  return tile("vital-failures", "Failed requests", figure, details, colour(/requests-failing/) ?? (reporting.some(hasFailuresInTrouble) && "warn"));
 }
 
 function space(reporting) {
@@ -48,6 +51,6 @@ function backup(reporting) {
 }
 
 onChange(() => {
-  const reporting = members().filter(member => !member.problem && member.vitals);
+  const reporting = members().filter(member => !member.problem && member.vitals?.requests);  // a frozen gateway reports none
   update($("vitals"), reporting.length > 0 && [requests, failures, space, backup].map(draw => draw(reporting)));
 });
