@@ -64,12 +64,12 @@ def coverage(name: str, probes: list[Probe]) -> tuple[list[str], list[str]]:
     checked, unchecked = [], []
     advertised = [one for one in probes if one.is_advertised]
     if not advertised:
-        unchecked.append(f"{name}'s advertised client URL: no member has reported it")
+        unchecked.append(f"{name}'s advertised client URL: no member has reported it.")
     for one in advertised if any(Step.WRITE in one.seconds for one in advertised) else probes:
         passed = [step for step in (Step.READ, Step.WRITE) if step in one.seconds]
         if passed and not one.has_failed:
-            checked.append(f"{name} served {' and '.join(passed)} at {one.url}")
+            checked.append(f"{name} served {' and '.join(passed)} at {one.url}.")
         if one.outcome not in (Outcome.PASSED, Outcome.FAILED):
-            missing = Step.WRITE.replace("a", "A", 1) if passed else "Requests"
-            unchecked.append(f"{missing} at {name}'s {one.url}: {one.error}")
+            missing = "Writes" if passed else "Requests"
+            unchecked.append(f"{missing} through {name} at {one.url}: {one.error}.")
     return checked, unchecked

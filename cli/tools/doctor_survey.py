@@ -13,9 +13,9 @@ from dataclasses import asdict
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from trouped.cli.debug_client import DebugError
+from trouped.cli.debug_client import DebugError, UnreachableError
 from trouped.cli.tools.attempts import hedged, in_background
-from trouped.cli.tools.doctor_probe import Prober
+from trouped.cli.tools.doctor_probe import SECONDS_MIN, Prober
 from trouped.net.client.config import Endpoint
 from trouped.observe.cluster import overview
 from trouped.observe.health import probes as probe_rules
@@ -65,12 +65,14 @@ class Survey:
         """Return the judged overview."""
         began = time.monotonic()
         self._fetch_views(began + self._timeout)
-        if not self._views:
-            return no_answer("; ".join(map(str, self._answers.values())))
-        has_failed = any(probe.has_failed for probe in self._results())
-        # Figures from before a failure, or before a long wait, may not show its cause yet.
-        is_stale = has_failed or time.monotonic() > began + FRESH_SECONDS
         report = self._judge()
+        # Figures from before a failure, or before a long wait, may not show its cause yet. A frozen
+        # actor is the opposite: the watchdog has replaced it by the time that a probe gives up.
+        has_failed = any(probe.has_failed for probe in self._results())
+        is_stale = has_failed or time.monotonic() > began + FRESH_SECONDS
+        is_late = time.monotonic() > began + max(self._timeout, SECONDS_MIN) + RETRY_SECONDS
+        if is_late or _has(report, Kind.ACTOR_FROZEN):
+            return report
         for _ in range(REFRESHES_MAX):
             has_time = time.monotonic() < began + self._timeout
             if not (is_stale or (has_time and _lacks_figures(report))):
@@ -101,9 +103,10 @@ class Survey:
                     self._start_probes(source.endpoint, answer)
 
     def _refresh_views(self) -> None:
-        pending = {in_background(partial(one.fetch, RETRY_SECONDS)): one for one in self._views}
+        """A member that is slow keeps its old view. One that has stopped meanwhile loses it."""
+        pending = {in_background(partial(one.fetch, 2 * RETRY_SECONDS)): one for one in self._views}
         for future in wait(pending, RETRY_SECONDS).done:
-            if _is_view(future.result()):
+            if isinstance(future.result(), dict | UnreachableError):
                 self._answers[pending[future]] = future.result()
 
     def _start_probes(self, endpoint: Endpoint, view: Report) -> None:
@@ -124,6 +127,8 @@ class Survey:
         return [future.result() for future in self._probes.values()]
 
     def _judge(self) -> Report:
+        if not self._views:
+            return no_answer("; ".join(map(str, self._answers.values())))
         views = [view | {"endpoint": one.endpoint.text} for one, view in self._views.items()]
         combined, probes = overview.combine(views), self._results()
         members = Cluster(combined["members"]).members
@@ -152,7 +157,10 @@ def _is_view(answer: Report | DebugError) -> bool:
     return isinstance(answer, dict)
 
 
+def _has(report: Report, kind: Kind) -> bool:
+    return any(finding["kind"] == kind.label for finding in report["findings"])
+
+
 def _lacks_figures(report: Report) -> bool:
-    kinds = {finding["kind"] for finding in report["findings"]}
     is_late = any(member["problem"] == NO_ANSWER for member in report["members"])
-    return is_late or Kind.FIGURES_MISSING.label in kinds
+    return is_late or _has(report, Kind.FIGURES_MISSING)

@@ -27,7 +27,16 @@ def check(member: Member, probes: Sequence[Probe]) -> Iterator[Finding]:
         effect = f"Clients cannot reach {name} at its advertised URL"
         cause = f"{name} advertises {one.url}: {one.error}"
         remedy = f"Correct {name}'s --advertise-client-urls, or make that URL lead to {name}."
-        yield Finding(Kind.PROBE_FAILS, Severity.WARNING, name, "wrong URL", effect, cause, remedy)
+        yield Finding(
+            Kind.PROBE_FAILS,
+            Severity.WARNING,
+            name,
+            "wrong URL",
+            effect,
+            cause,
+            remedy,
+            is_misconfiguration=True,
+        )
     elif cause := next((text for one in own for text in _slow_steps(member, one, probes)), ""):
         effect = f"Requests through {name} are slow"
         yield Finding(Kind.REQUESTS_SLOW, Severity.WARNING, name, "slow", effect, cause, remedy)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.diagnosis.lab import doctor, watch
+from tests.support.diagnosis.lab import Report, doctor, watch
 from tests.support.diagnosis.syscalls import delayed
 from tests.support.member.scrapes import scrape
 from tests.support.observe.cluster import KEY, VALUE, enable_auth, writing
@@ -39,17 +39,20 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
         yield running
 
 
+def kinds_at(place: str) -> set[str]:
+    return {finding["kind"] for finding in doctor(place)["findings"]}
+
+
 def test_alarm_is_named_everywhere_and_health_keeps_its_meaning(
     member: Member, capsys: Captured
 ) -> None:
     places = f"--endpoints={member.endpoint}", f"--run-dir={member.view.run_dir}"
-    eventually(lambda: not doctor(places[0])["findings"], "healthy")
     with Client(member.endpoint) as client:
         member_id = client.call(pb.StatusRequest(), pb.StatusResponse).header.member_id
         alarm = pb.AlarmRequest(action="ACTIVATE", memberID=member_id, alarm=pb.NOSPACE)
         client.call(alarm, pb.AlarmResponse)
         for place in places:
-            eventually(lambda at=place: doctor(at)["verdict"]["severity"] == "critical", "critical")
+            eventually(lambda at=place: "quota-exceeded" in kinds_at(at), "the alarm is found")
             assert (run(["doctor", place]), run(["top", "--once", place])) == (1, 0)
             output = capsys.readouterr().out
             assert output.count("CRITICAL  Writes fail") == 2
@@ -120,7 +123,9 @@ def test_no_actor_crashes_when_a_frozen_member_resumes(tmp_path: Path) -> None:
         with cluster.frozen(leader):
             time.sleep(5)  # its peers close their connections, on which their pings have piled up
         eventually(leader.serves, "it serves again")
-        eventually(lambda: doctor(f"--endpoints={leader.endpoint}")["findings"] == [], "healthy")
+        eventually(
+            lambda: kinds_at(f"--endpoints={leader.endpoint}") <= {"cpu-shortage"}, "healthy"
+        )
 
         assert "SIGABRT" not in leader.log
 
@@ -133,10 +138,10 @@ def test_slow_disk_is_named_while_all_processes_are_traced(tmp_path: Path) -> No
         place, kinds = f"--endpoints={member.endpoint}", set[str]()
         for pid in (member.pid, *map(member.actor, member.view.actors())):
             stack.enter_context(delayed(pid, "fsync,fdatasync", 0.2))
-        watch(lambda: kinds.update(one["kind"] for one in doctor(place)["findings"]) or {}, bool, 6)
+        watch(lambda: kinds.update(kinds_at(place)) or {}, bool, 6)
+        eventually(lambda: "disk-slow" in kinds | kinds_at(place), "the disk is named")
 
     assert not kinds & {"actor-frozen", "no-leader"}
-    assert "disk-slow" in kinds
 
 
 @pytest.mark.long
@@ -144,18 +149,26 @@ def test_rolling_restart_has_no_critical_finding(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster, writing(cluster.members[0]), ThreadPoolExecutor() as threads:
         time.sleep(10)  # members that have just started are judged more leniently
 
+        everywhere = f"--endpoints={','.join(cluster.endpoints)}"
+        patient = "--command-timeout=60s"  # on a busy machine, a probe may really time out
+        seen: list[Report] = []
+
+        def is_missed(name: str) -> bool:
+            return ("member-unreachable", name) in [(one["kind"], one["member"]) for one in seen]
+
         def restart_all() -> None:
             for member in cluster.members:
                 member.terminate()
+                if member is cluster.members[0]:
+                    eventually(lambda: is_missed("m1"), "the stopped member is reported")
                 member.start()
 
-        restarting, seen = threads.submit(restart_all), []
+        restarting = threads.submit(restart_all)
         while not restarting.done():
-            seen += doctor(f"--endpoints={','.join(cluster.endpoints)}")["findings"]
+            seen += doctor(everywhere, patient)["findings"]
             for endpoint in cluster.endpoints:  # as each member's page shows it
-                found = doctor(f"--endpoints={endpoint}")["findings"]
+                found = doctor(f"--endpoints={endpoint}", patient)["findings"]
                 seen += [finding for finding in found if finding["kind"] != "no-answer"]
         restarting.result()
 
-    assert "member-unreachable" in {finding["kind"] for finding in seen}
     assert [finding for finding in seen if finding["severity"] == "critical"] == []

@@ -85,6 +85,24 @@ def test_wrong_advertised_url_is_named_and_the_endpoint_is_probed(tmp_path: Path
         assert f"Raft log at {member.endpoint}" in str(doctor(*flags)["checked"])
 
 
+def test_learner_is_unchecked_and_not_at_fault(tmp_path: Path) -> None:
+    with Member(tmp_path / "m1") as voter, Client(voter.endpoint) as client:
+        learner = Member(tmp_path / "m2", name="m2")
+        learner.client_port, learner.peer_port = free_port(), free_port()
+        first, second = (f"http://127.0.0.1:{one.peer_port}" for one in (voter, learner))
+        client.call(pb.MemberAddRequest(peerURLs=[second], isLearner=True), pb.MemberAddResponse)
+        learner.flags = [
+            f"--initial-cluster=m1={first},m2={second}",
+            "--initial-cluster-state=existing",
+        ]
+        learner.spawn()
+        try:
+            eventually(lambda: "ready to serve" in learner.log, "the learner has started")
+            eventually(lambda: probe(learner).outcome is Outcome.SKIPPED, "it refuses as a learner")
+        finally:
+            learner.kill()
+
+
 def test_port_that_accepts_and_stays_silent_fails_the_probe() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
