@@ -60,9 +60,9 @@ class CrashReporter:
             self._writing.join(WRITE_SECONDS)
 
     def _write(self, name: str, ended: ExitRecord, shm: SharedTable, now: float) -> None:
-        from trouped.supervisor.logs.crash_file import write
-
         try:
+            from trouped.supervisor.logs.crash_file import write  # fails without a free descriptor
+
             with self._lock:
                 write(self._run_dir, self._data_dir, name, ended, shm, now)
         finally:

@@ -7,6 +7,8 @@ import json
 import os
 import shutil
 import signal
+import sys
+import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -178,6 +180,22 @@ def test_failure_to_write_a_report_is_not_fatal(tmp_path: Path) -> None:
     reporter.settle()
 
     assert crash.names(crash.crash_directory(blocked)) == []
+
+
+def test_reports_resume_after_failed_imports(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fake, reporter, failures = FakeMember(tmp_path), CrashReporter(tmp_path, tmp_path), []
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "trouped.supervisor.logs.crash_file", None)  # its import fails
+        patch.setattr(threading, "excepthook", failures.append)
+        for _ in range(REPORTS_MAX):
+            reporter.report(ended(), fake.shm)
+        eventually(lambda: len(failures) >= REPORTS_MAX, "each report has failed")
+
+    name = reporter.report(ended(), fake.shm)
+
+    eventually(lambda: crash.names(crash.crash_directory(tmp_path)) == [name], "a report")
 
 
 def test_missing_run_directory_produces_no_report(tmp_path: Path) -> None:
