@@ -128,6 +128,8 @@ class Finding:
     """Whether the member does not count towards a quorum."""
     peer: str = ""
     """The name of the member at the other end, if the finding is about a link."""
+    is_background: bool = False
+    """Whether the finding is about an actor for which no request waits."""
     is_misconfiguration: bool = False
     """Whether the finding is about a setting, which no slowness can explain."""
     symptoms: tuple[str, ...] = ()

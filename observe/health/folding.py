@@ -23,7 +23,7 @@ def folded(cluster: Cluster, findings: list[Finding]) -> list[Finding]:
 
     roots: list[Finding] = []
     for finding in sorted(findings, key=causes_first):
-        suspects = list(filter(_affects_requests, roots))
+        suspects = [one for one in roots if _may_explain(one, finding)]
         causes = [one for one in suspects if _explains_locally(one, finding)]
         causes += [one for one in suspects if _explains_elsewhere(cluster, one, finding)]
         if causes:
@@ -33,10 +33,12 @@ def folded(cluster: Cluster, findings: list[Finding]) -> list[Finding]:
     return sorted(roots, key=lambda finding: list(Severity).index(finding.severity))
 
 
-def _affects_requests(finding: Finding) -> bool:
-    if finding.kind.role is Role.NOTICE:
-        return finding.severity is Severity.CRITICAL
-    return finding.severity is not Severity.INFO
+def _may_explain(cause: Finding, other: Finding) -> bool:
+    if cause.is_background:
+        return other.is_background
+    if cause.kind.role is Role.NOTICE:
+        return cause.severity is Severity.CRITICAL
+    return cause.severity is not Severity.INFO
 
 
 def _explains_locally(cause: Finding, other: Finding) -> bool:

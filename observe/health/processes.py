@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from trouped.base.records import replaced
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Member
 from trouped.observe.health.schema import (
@@ -26,6 +27,7 @@ THROTTLED_SHARE: Final = 0.25
 THROTTLED_PERIODS_MIN: Final = 10
 MEMORY_SHARE: Final = 0.9
 _ESSENTIAL: Final = ("raft-node", "applier")
+_BACKGROUND: Final = ("compactor", "snapshotter", "archiver")
 _WAITS_FOR: Final = {"D": ", and waits for the disk", "t": ", and a tracer holds it"}
 _MORE_MEMORY: Final = "Give the member more memory. `troupectl top` shows each actor's share."
 _EFFECTS: Final = {
@@ -48,17 +50,27 @@ def check(member: Member) -> Iterator[Finding]:
     supervisor = member.figures.get("supervisor_process")
     if supervisor == "T" or (supervisor == "D" and "disk" not in member.vitals):
         yield _supervisor_frozen(member)
-    stalls = {name: _stall(member, actor) for name, actor in member.actors.items()}
-    yield from filter(None, stalls.values())
     for name, actor in member.actors.items():
-        if actor["used"]:
-            yield _restarts(member, actor)
-        if not stalls[name] and actor["oldest_seconds"] >= _limit(name, BACKLOG_SECONDS):
-            yield _backlog(member, actor)
+        for finding in _of_actor(member, actor):
+            yield replaced(finding, is_background=name in _BACKGROUND)
     yield from _other_kills(member)
     if member.is_starting:
         remedy = "Wait. If it does not become ready, its log says why."
         yield _in_transit(member, Kind.MEMBER_STARTING, "starting", remedy)
+
+
+def _of_actor(member: Member, actor: ActorFigures) -> Iterator[Finding]:
+    name = actor["name"]
+    # On a busy host these actors yield to the others, which the finding about the CPU covers.
+    is_yielding = name in _BACKGROUND and member.is_starved and actor["state"] != "frozen"
+    if actor["used"] and not (is_yielding and _watchdog_kill(member, name)):
+        yield _restarts(member, actor)
+    if is_yielding:
+        return
+    if stall := _stall(member, actor):
+        yield stall
+    elif actor["oldest_seconds"] >= _limit(name, BACKLOG_SECONDS):
+        yield _backlog(member, actor)
 
 
 def _in_transit(member: Member, kind: Kind, state: str, remedy: str) -> Finding:

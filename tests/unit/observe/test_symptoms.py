@@ -154,6 +154,15 @@ def test_silent_member_that_fails_its_probe_comes_before_what_others_suffer(thre
     assert [one["member"] for one in judged(three.overview(), [probe])["findings"]] == ["m1", "m2"]
 
 
+def test_stuck_background_actor_explains_no_slow_request(three: Figures) -> None:
+    three.actor("m2", "snapshotter").update(doing="Tick", doing_seconds=12)
+    slow_down(three, "m2")
+    assert three.findings() == ["warning actor-stuck m2", "warning requests-slow m2"]
+
+    three.pace("m2")["actors"]["applier"]["queued"] = 0.9
+    assert three.findings() == ["warning cpu-shortage m2"]
+
+
 def test_unrelated_faults_stay_apart(three: Figures) -> None:
     three.ahead_seconds = {"m2": 60.0}
     three.vitals("m2")["failed_connections"] = {"count": 9, "reason": "tls: bad certificate"}
