@@ -22,16 +22,9 @@ JOINING_SECONDS: Final = 3.0
 def check_cluster(cluster: Cluster, causes: Sequence[Finding]) -> Iterator[Finding]:
     """Yield the findings about consensus. `causes` are those of all other rules."""
     failed = {finding.member: finding.brief for finding in causes if finding.stops_raft}
-    disabled = {
-        one.member for one in causes if one.disables and one.kind is not Kind.MEMBER_STARTING
-    }
-    # A start excuses a member only for a while, and while it replays its Raft log.
-    unaffected = [
-        member
-        for member in cluster.answering
-        if member.name not in disabled
-        and (not member.is_starting or (_has_waited(member) and member.raft["role"] != "starting"))
-    ]
+    starting = {one.name for one in cluster.answering if one.is_starting and not one.is_settled}
+    excused = starting | {one.member for one in causes if _excuses(one)}
+    unaffected = [member for member in cluster.answering if member.name not in excused]
     # Raft deposes a leader that has lost its quorum, so a working leader proves that there is one.
     if any(member.is_leader and member.name not in failed for member in cluster.members):
         for member in unaffected:
@@ -40,6 +33,12 @@ def check_cluster(cluster: Cluster, causes: Sequence[Finding]) -> Iterator[Findi
         yield from _leaderless(cluster, failed, unaffected)
     yield from _elections(cluster)
     yield from _joiners(cluster)
+
+
+def _excuses(cause: Finding) -> bool:
+    """Return whether a finding explains why its member lacks a leader, however long it lasts."""
+    is_outage = cause.disables and cause.kind is not Kind.MEMBER_STARTING
+    return is_outage or cause.kind is Kind.LINK_FLAPPING
 
 
 def _has_waited(member: Member) -> bool:
@@ -105,17 +104,20 @@ def _left_behind(cluster: Cluster, member: Member) -> Iterator[Finding]:
     """Check a member of a cluster that has a leader."""
     name, behind = member.name, member.vitals.get("behind_seconds", 0)
     leader = next(one for one in cluster.members if one.is_leader)
-    if _has_waited(member):
-        silent = [link["name"] for link in member.links.values() if link["state"] != "active"]
-        waited = seconds(member.vitals["leaderless_seconds"])
-        error, remedy = link_error(member, leader)
+    silent = [link["name"] for link in member.links.values() if link["state"] != "active"]
+    error, remedy = link_error(member, leader)
+    # A member that hears the leader, but cannot answer, never finishes its start.
+    is_cut_off = bool(error) if member.is_starting else _has_waited(member)
+    if is_cut_off:
+        waited = seconds(member.vitals.get("leaderless_seconds", 0))
+        state = "cannot become ready" if member.is_starting else f"has known no leader for {waited}"
         yield Finding(
             Kind.MEMBER_ISOLATED,
             Severity.CRITICAL,
             name,
             brief="knows no leader",
             effect=f"Writes and linearizable reads through {name} fail",
-            cause=f"{name} has known no leader for {waited}, although {leader.name} leads"
+            cause=f"{name} {state}, although {leader.name} leads"
             + (f"; it cannot reach {listed(silent)}{error}" if silent else ""),
             remedy=remedy,
             disables=True,

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import combinations
+from math import inf
 from os import EX_IOERR
 from statistics import median_low
 from typing import Final
 
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member, listed
-from trouped.observe.health.schema import Link
 from trouped.observe.member_view import RUN_DIRECTORY_LOST
 from trouped.observe.units import seconds
 from trouped.transport.local.exit_notice import FILE_SIZE_LIMIT
@@ -20,6 +20,8 @@ from trouped.transport.peers.link_failure import Failure
 
 HEARD_SECONDS: Final = 0.5
 """A peer that gets no answers pings ten times a second."""
+STALE_SECONDS: Final = 2.0
+"""For this long, some figures may show a member that has died as running."""
 CLOCK_SECONDS: Final = 1.0
 CRASH_LOOP_EXITS: Final = 3
 RECOVERED_SECONDS: Final = 30.0
@@ -53,10 +55,10 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
         is_in_transit = member.is_stopping or (member.is_starting and not member.is_settled)
         if cluster.is_alive(member) and not is_in_transit:
             steady.append(member)
-    for rule in (_broken_link, _flapping_link):
-        affected = [pair for pair in combinations(steady, 2) if any(rule(*pair))]
-        for pair in affected:  # the end with more affected links is the suspect
-            yield from rule(*sorted(pair, key=lambda end: -sum(end in ends for ends in affected)))
+    affected = [pair for pair in combinations(steady, 2) if any(_link(*pair))]
+    for pair in affected:  # the suspect is the end with more affected links, or else the follower
+        ranks = {end: (-sum(end in ends for ends in affected), end.is_leader) for end in pair}
+        yield from _link(*sorted(pair, key=lambda end: ranks[end]))
     yield from _clocks(cluster)
 
 
@@ -147,43 +149,37 @@ def _silence(member: Member, observers: list[Member]) -> str:
     return f"{text}, and was last heard {seconds(min(seen))} ago" if seen else text
 
 
-def _views(one: Member, other: Member) -> list[Link]:
-    """Return what each end of a link reports about it, as far as it reports."""
-    return [view for view in (one.links.get(other.id), other.links.get(one.id)) if view]
-
-
 def _hears(listener: Member, speaker: Member, within_seconds: float = HEARD_SECONDS) -> bool:
     link = listener.links.get(speaker.id)
     heard = link.get("last_seen_seconds") if link else None
     return heard is not None and heard < within_seconds
 
 
-def _broken_link(one: Member, other: Member) -> Iterator[Finding]:
-    # A member whose transport is down answers no pings, which is not the link's fault.
-    has_transports = all(end.problem or end.links for end in (one, other))
-    if not has_transports or all(view["state"] == "active" for view in _views(one, other)):
-        return
-    kind, state = Kind.LINK_DOWN, "down"
-    if _hears(one, other) != _hears(other, one):
-        one, other = (one, other) if _hears(one, other) else (other, one)
-        kind, state = Kind.LINK_ONE_WAY, f"one-way: {one.name}'s messages do not arrive"
+def _link(one: Member, other: Member) -> Iterator[Finding]:
+    views = [view for view in (one.links.get(other.id), other.links.get(one.id)) if view]
+    silent = [view for view in views if view["state"] != "active"]
+    longest = max((view.get("last_seen_seconds") or inf for view in silent), default=0)
+    outages = max(((view.get("history") or {}).get("outages", 0) for view in views), default=0)
+    link = f"the link between {one.name} and {other.name}"
     error, remedy = link_error(one, other)
-    yield _link_finding(kind, one, other, f"is {state}{error}", remedy)
-
-
-def _flapping_link(one: Member, other: Member) -> Iterator[Finding]:
-    histories = [history for view in _views(one, other) if (history := view.get("history"))]
-    if (outages := max((each["outages"] for each in histories), default=0)) >= FLAPPING_OUTAGES:
-        state = f"has failed and recovered {outages} times within {seconds(OUTAGES_SECONDS)}"
+    if outages >= FLAPPING_OUTAGES:
+        kind = Kind.LINK_FLAPPING
+        cause = f"{link} has failed and recovered {outages} times in {seconds(OUTAGES_SECONDS)}"
         remedy = "Check the cables, switches and routes between them, and `ip -s link` on both."
-        yield _link_finding(Kind.LINK_FLAPPING, one, other, state, remedy)
-
-
-def _link_finding(kind: Kind, one: Member, other: Member, state: str, remedy: str) -> Finding:
+    elif longest < STALE_SECONDS or not all(end.problem or end.links for end in (one, other)):
+        return  # a member whose transport is down answers no pings, which is not the link's fault
+    elif len(views) == 1 and views[0].get("failure") == Failure.SILENT:
+        one, other = (one, other) if one.problem else (other, one)
+        kind, cause = Kind.MEMBER_UNREACHABLE, _silence(one, [other]) + error
+    elif _hears(one, other) != _hears(other, one):
+        one, other = (one, other) if _hears(one, other) else (other, one)
+        kind = Kind.LINK_ONE_WAY
+        cause = f"{link} is one-way: {one.name}'s messages do not arrive{error}"
+    else:
+        kind, cause = Kind.LINK_DOWN, f"{link} is down, although both run{error}"
     brief = f"cannot reach {other.name}"
     effect = f"Requests through {one.name} or {other.name} fail while the other leads"
-    cause = f"{one.name} and {other.name} both run, but the link between them {state}"
-    return Finding(kind, Severity.WARNING, one.name, brief, effect, cause, remedy, peer=other.name)
+    yield Finding(kind, Severity.WARNING, one.name, brief, effect, cause, remedy, peer=other.name)
 
 
 def _clocks(cluster: Cluster) -> Iterator[Finding]:

@@ -12,6 +12,8 @@ from typing import Any, Final
 
 RESTARTS_SECONDS: Final = 300.0
 OUTAGES_SECONDS: Final = 60.0
+OUTAGE_SECONDS_MIN: Final = 1.2
+"""Packet loss fails connections too, but rarely silences a peer for this long."""
 EXIT_SECONDS: Final = 30.0
 """The reason for an exit is forgotten if the peer answers this much later."""
 EVENTS_MAX: Final = 100
@@ -28,9 +30,9 @@ class History:
         self._exit = 0, ""
         self._exited_at = 0.0
 
-    def connect_failed(self) -> None:
-        """Record that no connection to the peer could be opened."""
-        self._was_unreachable = True
+    def connect_failed(self, silent_seconds: float) -> None:
+        """Record that no connection could be opened to a peer that has been silent for so long."""
+        self._was_unreachable |= silent_seconds >= OUTAGE_SECONDS_MIN
 
     def answered(self, session: int, now: float) -> None:
         """Record the answer to a ping. `session` identifies the peer's transport process."""

@@ -452,7 +452,8 @@ class Peers:
         link = self.links[member_id]
         link.failures += 1
         if connection is link.connections[0]:
-            link.history.connect_failed()
+            heard = max(link.heard, self.heard_directly(member_id))
+            link.history.connect_failed(time.monotonic() - heard)
         if connection is link.connections[0] and link.closed_at is not None:
             link.closed_at = None
             self.lost.append(member_id)

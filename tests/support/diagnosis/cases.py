@@ -612,7 +612,7 @@ def wrong_ca(lab: Lab) -> Steps:
     cluster.members[1].kill()
     Authority(authority.folder, "other", days=365).issue("m2", days=365)
     cluster.spawn()
-    yield "m2", "unknown authority"
+    yield "m2", "local issuer certificate"
     authority.issue("m2", days=365)
 
 

@@ -111,11 +111,30 @@ def test_one_endpoint_shows_a_peer_of_another_origin() -> None:
     assert rest.findings()[0] == "critical split-brain m3"
 
 
-def test_start_stops_excusing_a_member_that_reaches_no_peer() -> None:
+def test_member_that_has_just_died_is_no_broken_link() -> None:
+    three = Figures()
+    three.problems["m3"] = "not connected"
+    three.silence("m1", "m3", last_seen_seconds=0.2)
+
+    assert three.findings() == ["info figures-missing m3"]
+
+
+def test_silent_member_that_accepts_connections_is_no_broken_link() -> None:
+    three = Figures()
+    three.problems["m3"] = "no answer"
+    three.silence("m1", "m3")
+    three.vitals("m1")["links"]["m3"]["failure"] = "silent"
+
+    assert three.findings() == ["warning member-unreachable m3"]
+
+
+@pytest.mark.parametrize("hears_leader", [False, True])
+def test_start_stops_excusing_a_member_that_reaches_no_peer(hears_leader: bool) -> None:
     alone, rest = sides()
     seen_by_peers(rest, "m3", failure="silent", error="no pings")
     alone.vitals("m3")["links"]["m1"].update(failure="dns", error="lookup m1: no such host")
-    alone.lose_leader(5)
+    if not hears_leader:
+        alone.lose_leader(5)
     alone.vitals("m3").update(is_ready=False, uptime_seconds=5)
     assert first(alone, rest)["kind"] == "member-starting"
 

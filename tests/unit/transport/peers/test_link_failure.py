@@ -47,9 +47,10 @@ def test_error_of_a_lookup_is_passed_on(tmp_path: Path, monkeypatch: pytest.Monk
 def test_history_tells_an_outage_from_a_restart_and_forgets_both() -> None:
     history = History()
     for now, session in enumerate((7, 7, 8, 9)):
-        history.connect_failed()
+        history.connect_failed(2)
         history.answered(session, now)
     history.exited(74, "why", 4)
+    history.connect_failed(0.5)
     history.answered(9, 5)
     assert history.table(5) == {"restarts": 2, "outages": 1, "exit_code": 74, "exit_reason": "why"}
 
