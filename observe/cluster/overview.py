@@ -11,9 +11,7 @@ from trouped.observe.cluster.members import SLOW_ANSWER_SECONDS, MemberAnswer, M
 from trouped.observe.health.divergence import contradiction
 from trouped.observe.health.members import Member
 from trouped.observe.health.model import judged
-from trouped.observe.health.schema import (
-    Clock,
-)
+from trouped.observe.health.schema import Clock, MemberFigures
 
 BUNDLE_HISTORY_SECONDS: Final = 3600
 _MERGED: Final = ("id", "name", "problem", "role", "lag")
@@ -68,7 +66,8 @@ def combine(overviews: Sequence[dict[str, Any]]) -> dict[str, Any]:
     it are not merged, and become its `rivals`.
     """
     known = max(map(_answering, overviews), key=len)
-    agreeing, rivals = [], {}
+    agreeing = []
+    rivals: dict[str, MemberFigures] = {}
     for view in overviews:
         others = [
             member

@@ -14,6 +14,7 @@ from trouped.observe.units import counted, seconds
 LEADERLESS_ELECTION_TIMEOUTS: Final = 4
 """An election that has to be repeated once is over by then."""
 ELECTIONS_MAX: Final = 2
+CONNECTING_SECONDS: Final = 5.0
 BEHIND_SECONDS: Final = 3.0
 JOINING_SECONDS: Final = 3.0
 """A joiner that nothing keeps waiting is admitted within this time."""
@@ -100,15 +101,22 @@ def _why_undecided(cluster: Cluster, failed: dict[str, str]) -> tuple[str, str]:
     return "although a quorum is running", remedy
 
 
+def _is_cut_off(member: Member, leader: Member) -> bool:
+    """A starting member is judged by its pings, as it may hear a leader that it cannot answer."""
+    link = member.links.get(leader.id)
+    if member.is_starting and link and (history := link.get("history")):
+        return history["unanswered_seconds"] >= CONNECTING_SECONDS and link["state"] != "active"
+    is_loading = member.is_starting and not (link and link.get("error"))
+    return _has_waited(member) and not is_loading
+
+
 def _left_behind(cluster: Cluster, member: Member) -> Iterator[Finding]:
     """Check a member of a cluster that has a leader."""
     name, behind = member.name, member.vitals.get("behind_seconds", 0)
     leader = next(one for one in cluster.members if one.is_leader)
     silent = [link["name"] for link in member.links.values() if link["state"] != "active"]
     error, remedy = link_error(member, leader)
-    # A member that hears the leader, but cannot answer, never finishes its start.
-    is_cut_off = bool(error) if member.is_starting else _has_waited(member)
-    if is_cut_off:
+    if _is_cut_off(member, leader):
         waited = seconds(member.vitals.get("leaderless_seconds", 0))
         state = "cannot become ready" if member.is_starting else f"has known no leader for {waited}"
         yield Finding(

@@ -284,7 +284,7 @@ class Link:
 
     def table(self, now: float) -> dict[str, Any]:
         """Return the link's statistics, for display. Any thread may call this."""
-        active = self.active_since
+        active, unanswered = self.active_since, now - max(self.created, self.answered)
         failure, error = self._failure() if active is None else ("", "")
         return {
             "id": f"{self.member.id:x}",
@@ -297,7 +297,7 @@ class Link:
             "round_trip_min_us": round(min(self._recent_round_trips.copy(), default=0) * 1e6),
             "error": error,
             "failure": str(failure),
-            "history": self.history.table(now),
+            "history": self.history.table(now) | {"unanswered_seconds": round(unanswered, 1)},
             "token_key_differs": self.token_key_differs and active is not None,
             "sent_bytes": self.sent_bytes,
             "received_bytes": self.received_bytes,

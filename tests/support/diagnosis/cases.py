@@ -468,7 +468,7 @@ def packet_loss(lab: Lab) -> Steps:
 def narrow_link(lab: Lab) -> Steps:
     cluster, network = lab.networked()
     client, victim = cluster.client(cluster.leader()), cluster.followers()[1]
-    request = pb.PutRequest(key=b"large", value=bytes(20_000))
+    request = pb.PutRequest(key=b"large", value=bytes(30_000))
     with (
         links.slow(network, cluster.members.index(victim), bits_per_second=1e6),
         repeating(lambda: client.answer(request), 0.2),
