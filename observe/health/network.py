@@ -56,9 +56,13 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
         if cluster.is_alive(member) and not is_in_transit:
             steady.append(member)
     affected = [pair for pair in combinations(steady, 2) if any(_link(*pair))]
-    for pair in affected:  # the suspect is the end with more affected links, or else the follower
-        ranks = {end: (-sum(end in ends for ends in affected), end.is_leader) for end in pair}
-        yield from _link(*sorted(pair, key=lambda end: ranks[end]))
+
+    def innocence(end: Member, peer: Member) -> tuple[int, bool, bool]:
+        """Suspect the end with more bad links, or else the follower, or else the unheard one."""
+        return -sum(end in pair for pair in affected), end.is_leader, _hears(peer, end)
+
+    for pair in affected:
+        yield from _link(*min(pair, pair[::-1], key=lambda ends: innocence(*ends)))
     yield from _clocks(cluster)
 
 
@@ -172,9 +176,8 @@ def _link(one: Member, other: Member) -> Iterator[Finding]:
         one, other = (one, other) if one.problem else (other, one)
         kind, cause = Kind.MEMBER_UNREACHABLE, _silence(one, [other]) + error
     elif _hears(one, other) != _hears(other, one):
-        one, other = (one, other) if _hears(one, other) else (other, one)
-        kind = Kind.LINK_ONE_WAY
-        cause = f"{link} is one-way: {one.name}'s messages do not arrive{error}"
+        kind, unheard = Kind.LINK_ONE_WAY, one if _hears(one, other) else other
+        cause = f"{link} is one-way: {unheard.name}'s messages do not arrive{error}"
     else:
         kind, cause = Kind.LINK_DOWN, f"{link} is down, although both run{error}"
     brief = f"cannot reach {other.name}"

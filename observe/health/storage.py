@@ -25,7 +25,7 @@ _FREE_SPACE: Final = (
     "delete keys, run `etcdctl compact --physical REVISION` with the revision that `etcdctl "
     "endpoint status -w json` then shows, and `etcdctl defrag --cluster`"
 )
-_MORE_SPACE: Final = "Enlarge the volume, or delete other files on it"
+_MORE_SPACE: Final = "Enlarge the volume or clear other files from it"
 _MORE_QUOTA: Final = "Restart each member with a higher --quota-backend-bytes"
 
 

@@ -637,7 +637,7 @@ def other_jwt_key(lab: Lab) -> Steps:
     victim.restart()
 
 
-@case("a member advertises the wrong client URL", Kind.ENDPOINT_FAILS)
+@case("a member advertises the wrong client URL", Kind.PROBE_FAILS)
 def wrong_client_url(lab: Lab) -> Steps:
     victim, closed = lab.cluster().followers()[0], lab.enter_context(socket.socket())
     closed.bind(("127.0.0.1", 0))

@@ -194,6 +194,15 @@ def test_member_at_the_end_of_all_odd_links_is_blamed(details: Any, found: list[
     assert three.findings()[:1] == found
 
 
+def test_follower_that_does_not_hear_the_leader_is_the_suspect() -> None:
+    three = Figures()
+    three.silence("m1", "m2", last_seen_seconds=0.1)
+    three.silence("m2", "m1")
+
+    assert three.findings() == ["warning link-one-way m2"]
+    assert "m1's messages do not arrive" in first(three)["cause"]
+
+
 def test_lost_run_directory_is_named() -> None:
     three = Figures()
     three.problems["m2"] = f"/run/m2: {RUN_DIRECTORY_LOST}"
