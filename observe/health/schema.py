@@ -65,6 +65,7 @@ class PeerHistory(TypedDict, total=False):
 
     restarts: int
     outages: int
+    unanswered_seconds: float
     exit_code: int
     exit_reason: str
 

@@ -11,7 +11,7 @@ import pytest
 from tests.compat.upgrade.releases import install
 from tests.support.diagnosis import table
 from tests.support.diagnosis.cases import CASES
-from tests.support.diagnosis.lab import Lab, Report, watch
+from tests.support.diagnosis.lab import Lab, Report, faults_in, watch
 from tests.support.timing import timing_checks
 
 FOUND_SECONDS: Final = 15.0
@@ -44,7 +44,7 @@ def test_first_finding_names_the_fault(
                 (first["kind"], first["severity"], first["member"])
                 == (case.kind.label, case.severity, member)
                 and words in first["cause"]
-                for first in report["findings"][:1]
+                for first in faults_in(report)[:1]
             )
 
         report, found_after = watch(lab.examine, is_right, 4 * FOUND_SECONDS)
@@ -56,7 +56,7 @@ def test_first_finding_names_the_fault(
         clear_after = lab.wait_until_healthy()
 
     if request.config.getoption("--rewrite"):
-        table.write_row(case, report["findings"][0], found_after, clear_after)
+        table.write_row(case, faults_in(report)[0], found_after, clear_after)
 
 
 def test_manual_has_a_row_for_each_fault() -> None:

@@ -44,6 +44,12 @@ def doctor(*arguments: str) -> Report:
     return report
 
 
+def faults_in(report: Report) -> list[dict[str, Any]]:
+    """Return the findings without a warning about the test machine's own lack of CPU."""
+    busy = "cpu-shortage", "warning"
+    return [one for one in report["findings"] if (one["kind"], one["severity"]) != busy]
+
+
 def watch(
     examine: Callable[[], Report], holds: Callable[[Report], object], seconds: float
 ) -> tuple[Report, float | None]:
@@ -91,7 +97,7 @@ class Lab(ExitStack):
 
     def wait_until_healthy(self) -> float:
         """Wait until there is no finding, and return how long that took."""
-        report, seconds = watch(self.examine, lambda now: not now["findings"], CLEAR_SECONDS)
+        report, seconds = watch(self.examine, lambda now: not faults_in(now), CLEAR_SECONDS)
         assert seconds is not None, report["findings"]
         return seconds
 
