@@ -116,7 +116,8 @@ def _link(one: Member, other: Member, limit: float) -> tuple[Kind, str] | None:
     trips = [view.get("round_trip_min_us") or 0 for view in views if view["state"] == "active"]
     least, error = min(trips, default=0) / 1e6, one.ping_error_seconds + other.ping_error_seconds
     has_grown = excess - error >= min(limit, QUEUEING_SECONDS)
-    if has_grown or least - error > one.election_seconds / ELECTION_ROUND_TRIPS:
+    # The best of several pings has waited less for a core than the typical one.
+    if has_grown or least - error / 2 > one.election_seconds / ELECTION_ROUND_TRIPS:
         took = seconds(max(least, one.pace["recent"].get(f"ping {other.id}", 0)))
         return Kind.LINK_SLOW, f"a round trip between {one.name} and {other.name} takes {took}"
     return None

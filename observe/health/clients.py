@@ -44,17 +44,19 @@ def check(member: Member) -> Iterator[Finding]:
         if is_frequent and code not in ORDINARY.get(method, ()):
             is_outage = is_most and code != "ResourceExhausted"  # which a client can provoke
             severity = Severity.CRITICAL if is_outage else Severity.WARNING
+            which = "Requests" if is_ours and is_outage else f"{method} requests"
             yield Finding(
                 Kind.REQUESTS_FAILING,
                 severity if is_ours else Severity.INFO,
                 name,
                 brief=f"{method} fails",
-                effect=f"{method} requests through {name} fail",
+                effect=f"{which} through {name} fail",
                 cause=f"{count} of {failed['of']} {method} calls to {name} ended with {code} in "
                 f"the last {seconds(requests['seconds'])}",
                 remedy="See the error in the client's log, and `troupectl explain` there."
                 if is_ours
                 else "Look up the error in the client's log. `troupectl hot` lists the clients.",
+                is_misconfiguration=code == "ResourceExhausted" and not member.vitals["alarms"],
             )
     refused = member.vitals.get("failed_connections")
     if refused and refused["count"] >= FAILED_CONNECTIONS_MIN:

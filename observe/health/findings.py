@@ -131,7 +131,7 @@ class Finding:
     is_background: bool = False
     """Whether the finding is about an actor for which no request waits."""
     is_misconfiguration: bool = False
-    """Whether the finding is about a setting, which no slowness can explain."""
+    """Whether the finding is about a setting or limit, which no slowness can explain."""
     symptoms: tuple[str, ...] = ()
     """What else was observed that this fault explains."""
 

@@ -163,6 +163,14 @@ def test_stuck_background_actor_explains_no_slow_request(three: Figures) -> None
     assert three.findings() == ["warning cpu-shortage m2"]
 
 
+def test_lack_of_cpu_does_not_explain_requests_over_a_limit(three: Figures) -> None:
+    three.pace("m2")["actors"]["applier"]["queued"] = 0.9
+    failed = {"method": "Put", "code": "ResourceExhausted", "count": 30, "of": 70}
+    three.vitals("m2")["requests"]["failed"] = [failed]
+
+    assert three.findings() == ["warning cpu-shortage m2", "warning requests-failing m2"]
+
+
 def test_unrelated_faults_stay_apart(three: Figures) -> None:
     three.ahead_seconds = {"m2": 60.0}
     three.vitals("m2")["failed_connections"] = {"count": 9, "reason": "tls: bad certificate"}
