@@ -78,6 +78,10 @@ def _conduct(trial: Trial, folder: Path) -> None:
             began = time.monotonic()
             with fault():
                 _observe(trial, cluster, clients, began)
+        if trial.fault.calls == "pread64" and trial.fault.error:
+            # An unreadable page quarantines the member. Its log gives this advice for a repair.
+            victim = cluster.members[trial.fault.member]
+            (victim.data_dir / "member/damaged").unlink(missing_ok=True)
         _recover(cluster, {key for each in clients.values() for key in each.acknowledged})
 
 
