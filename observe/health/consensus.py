@@ -10,6 +10,7 @@ from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import SETTLING_SECONDS, Cluster, Member, listed
 from trouped.observe.health.network import link_error
 from trouped.observe.units import counted, seconds
+from trouped.transport.peers.link_failure import Failure
 
 LEADERLESS_ELECTION_TIMEOUTS: Final = 4
 """An election that has to be repeated once is over by then."""
@@ -23,7 +24,7 @@ JOINING_SECONDS: Final = 3.0
 def check_cluster(cluster: Cluster, causes: Sequence[Finding]) -> Iterator[Finding]:
     """Yield the findings about consensus. `causes` are those of all other rules."""
     failed = {finding.member: finding.brief for finding in causes if finding.stops_raft}
-    starting = {one.name for one in cluster.answering if one.is_starting and not one.is_settled}
+    starting = {one.name for one in cluster.answering if _is_finding_peers(one)}
     excused = starting | {one.member for one in causes if _excuses(one)}
     unaffected = [member for member in cluster.answering if member.name not in excused]
     # Raft deposes a leader that has lost its quorum, so a working leader proves that there is one.
@@ -34,6 +35,12 @@ def check_cluster(cluster: Cluster, causes: Sequence[Finding]) -> Iterator[Findi
         yield from _leaderless(cluster, failed, unaffected)
     yield from _elections(cluster)
     yield from _joiners(cluster)
+
+
+def _is_finding_peers(member: Member) -> bool:
+    """Return whether a member has just started, and has no error that waiting will hardly cure."""
+    failures = {link.get("failure") for link in member.links.values()}
+    return member.is_starting and not (member.is_settled or failures & {Failure.DNS, Failure.TLS})
 
 
 def _excuses(cause: Finding) -> bool:

@@ -142,7 +142,7 @@ def test_start_stops_excusing_a_member_that_reaches_no_peer(hears_leader: bool) 
     history = alone.vitals("m3")["links"]["m1"]["history"] = QUIET | {"unanswered_seconds": 1}
     assert first(alone, rest)["kind"] == "member-starting"  # its transport was slow to start
 
-    history["unanswered_seconds"] = 5
+    history["unanswered_seconds"] = alone.vitals("m3")["uptime_seconds"] = 5
     found = first(alone, rest)
     assert (found["kind"], found["member"]) == ("member-isolated", "m3")
     assert "(m3: lookup m1: no such host)" in found["cause"]
