@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from trouped.kv.errors import STOPPED
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Member
 from trouped.observe.probe import SLOW_SECONDS, Outcome, Probe, Step
@@ -19,7 +20,7 @@ def check(member: Member, probes: Sequence[Probe]) -> Iterator[Finding]:
     remedy = f"Read {name}'s log, and see `troupectl explain`."
     if one := next((one for one in own if one.outcome is Outcome.FAILED), None):
         is_down = member.is_settled and all(each.has_failed for each in own)
-        severity = Severity.CRITICAL if is_down else Severity.WARNING
+        severity = Severity.CRITICAL if is_down and one.error != STOPPED.text else Severity.WARNING
         effect = f"Requests through {name} hang or fail"
         cause = f"{one.step} at {one.url} failed twice: {one.error}"
         yield Finding(Kind.PROBE_FAILS, severity, name, "probe fails", effect, cause, remedy)

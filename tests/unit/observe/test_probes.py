@@ -25,6 +25,10 @@ def sharing(url: str) -> list[Probe]:
 
 CASES = {
     "call fails": ([probe("a", Outcome.FAILED)], "critical probe fails"),
+    "member stops": (
+        [Probe("a", "", True, Outcome.FAILED, "etcdserver: server stopped")],
+        "warning probe fails",
+    ),
     "no credentials": ([probe("a", Outcome.SKIPPED), probe("b")], ""),
     "one name is wrong": ([probe("a", UNREACHABLE), probe("b")], "warning wrong URL"),
     "outside the network": ([probe("a", UNREACHABLE), probe("b", UNREACHABLE)], ""),
