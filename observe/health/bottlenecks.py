@@ -70,8 +70,9 @@ def _blocked(member: Member, limit: float) -> Iterator[Finding]:
     if member.vitals.get("faults"):  # these block actors on purpose, and have their own finding
         return
     for actor, shares in member.pace["actors"].items():
-        # A healthy actor waits for its disk too, and on a busy host for the kernel's locks.
-        is_disk_late = _excess(member, actor) >= limit and shares["disk"] > shares["queued"]
+        # A healthy actor waits for its disk too, and on a busy host the kernel's I/O lacks a core.
+        has_cores = not member.is_starved and shares["disk"] > shares["queued"]
+        is_disk_late = has_cores and _excess(member, actor) >= limit
         in_files = shares.get("files", 0) + (shares["disk"] if is_disk_late else 0)
         if (share := in_files + shares["blocked"]) < BLOCKED_SHARE:
             continue

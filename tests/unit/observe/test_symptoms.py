@@ -97,7 +97,7 @@ def test_busy_host_is_blamed_on_neither_disk_nor_network(three: Figures) -> None
         pace["recent"] = dict.fromkeys(pace["recent"], 0.12) | {"write": 0.4}
         pace["load"].update(write=2, sync=6)
         for shares in pace["actors"].values():
-            shares["queued"] = 0.4
+            shares.update(queued=0.4, disk=0.5)
     assert three.findings() == ["warning cpu-shortage m1"]
 
     three.pace("m2")["recent"]["sync"] = 0.35
