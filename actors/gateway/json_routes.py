@@ -4,9 +4,10 @@ The implementation (api/json) is imported on the first request. A request that a
 member is ready waits, as a gRPC request does.
 
 Like etcd's, these routes refuse a certificate with a Common Name once there are users. The status
-page's key browser therefore has routes of its own, /debug/actors/v3/…, which only read and log in.
+page's key browser therefore has routes of its own, /v3/page/…, which only read and log in.
 They authenticate as gRPC does. A browser also presents its certificate for the requests of other
-sites, so they require a header that CORS never allows another origin to send.
+sites, so they require a header that CORS never allows another origin to send. They are not below
+/debug/, so that a proxy which publishes only the page does not publish keys with its certificate.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from trouped.base.page_address import PATH
 from trouped.net.backlog import Backlog
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Identify, Intercept, Method
@@ -32,6 +32,7 @@ NAME_IGNORED: Final = Response(
     headers=NO_SNIFFING,
 )
 """etcd's response to a client certificate with a Common Name, which its JSON gateway ignores."""
+PAGE_PREFIX: Final = "/v3/page/"
 PAGE_CALLS: Final = (
     "kv/range",
     "watch",
@@ -88,7 +89,7 @@ class JsonRoutes:
         for prefix in routes.websockets:
             routes.add(prefix, self.handle, *VERBS)
         for path in PAGE_CALLS:
-            routes.add(f"{PATH}/v3/{path}", self._handle_page_call, "POST")
+            routes.add(PAGE_PREFIX + path, self._handle_page_call, "POST")
 
     def _handle_page_call(self, request: Request) -> None:
         if "trouped-page" not in request.headers:
@@ -107,7 +108,9 @@ class JsonRoutes:
             return
         if request.closed:
             return
-        if request.connection.peer_common_name and not request.path.startswith(PATH):
+        page_call = request.path.removeprefix(PAGE_PREFIX)
+        is_from_page = page_call in PAGE_CALLS
+        if request.connection.peer_common_name and not is_from_page:
             if self._end_lag(guarded(request, self.handle, request)):
                 return
             if self._has_users():
@@ -126,7 +129,7 @@ class JsonRoutes:
                 later=self._loop.call_later,
                 backlog=self._backlog,
             )
-        self._gateway.handle(request, PATH)
+        self._gateway.handle(request, page_call if is_from_page else "")
 
     def release(self) -> None:
         """Handle the requests that were queued while the member was not ready."""

@@ -66,9 +66,9 @@ class JsonGateway:
         self._later = later
         self._backlog = backlog or Backlog()
 
-    def handle(self, request: Request, root: str = "") -> None:
-        """Serve a request whose path below `root` starts with /v3/ or the legacy /v3beta/."""
-        rpc = PATHS.get(request.path.removeprefix(root)[1:].partition("/")[2])
+    def handle(self, request: Request, call: str = "") -> None:
+        """Serve `call`, by default the request's path after /v3/ or the legacy /v3beta/."""
+        rpc = PATHS.get(call or request.path[1:].partition("/")[2])
         if request.offers_websocket:
             self._serve_websocket(request, rpc)
         elif rpc is None:

@@ -291,7 +291,7 @@ def test_certificate_counts_only_for_the_key_browsers_reads(with_keys: TlsSite) 
         tls = with_keys.context(with_keys.authority.issue(user))
         return status(with_keys.tls_port, path, headers, tls, {"key": key})
 
-    read, marked = f"{PAGE}/v3/kv/range", {"Trouped-Page": "1"}
+    read, marked = "/v3/page/kv/range", {"Trouped-Page": "1"}
     as_alice = marked | {"Authorization": with_keys.token("alice")}
 
     assert post("alice", read, marked) == 200
@@ -299,7 +299,7 @@ def test_certificate_counts_only_for_the_key_browsers_reads(with_keys: TlsSite) 
     assert post("root", read, {}) == post("stranger", read, marked) == 403
     assert post("root", read, marked | {"X-Forwarded-For": "127.0.0.1"}) == 400
     assert post("root", "/v3/kv/range", marked) == 400
-    assert post("root", f"{PAGE}/v3/kv/put", marked) in (404, 405)
+    assert post("root", "/v3/page/kv/put", marked) == 400
     assert status(with_keys.metrics_port, read, marked, body={}) == 404
 
 
@@ -327,7 +327,7 @@ def test_key_browser_works_with_a_certificate(with_keys: TlsSite, user: str) -> 
         browser.open(f"{with_keys.url}/version")  # another origin, without a security policy
         browser.until("location.pathname === '/version'")
         options = {"method": "POST", "credentials": "include", "headers": {"Trouped-Page": "1"}}
-        request = f"fetch('{page}/v3/kv/range', {json.dumps(options)})"
+        request = f"fetch('{page.removesuffix(PAGE)}/v3/page/kv/range', {json.dumps(options)})"
         browser.evaluate(f"{request}.catch(() => 0).then(one => self.ended = [one]), 0")
         browser.until("self.ended")
         assert browser.evaluate("self.ended") == [0]

@@ -4,7 +4,7 @@
 import { onSignIn, onSignOut, session, signOut } from "./api.js";
 import { END } from "./bytes.js";
 
-const base = location.pathname + "/v3/";  // see json_routes.py
+const base = location.pathname.replace(/debug\/actors$/, "v3/page/");  // see json_routes.py
 const TIMEOUT_MS = 15000;
 export const CODES = { permissionDenied: 7, outOfRange: 11, unavailable: 14, unauthenticated: 16 };
 const EVERYTHING = [{ from: "", to: END }];
@@ -15,7 +15,7 @@ onSignOut(() => { login = null; token = ""; });
 
 async function failure(answer) {
   const text = await answer.text();
-  if ([404, 405].includes(answer.status) || text.includes("debug routes need")) return new Error("This URL does not serve the JSON API. Open the page on a client URL of a member that runs with --enable-grpc-gateway");
+  if (answer.status === 404) return new Error("This URL does not serve the JSON API. Open the page on a client URL of a member that runs with --enable-grpc-gateway");
   const found = text.startsWith("{") ? JSON.parse(text) : { message: text || answer.statusText };
   return Object.assign(new Error((found.error ?? found).message), { code: found.code });
 }
