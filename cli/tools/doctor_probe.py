@@ -17,7 +17,6 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final
 
 from trouped.cli.etcdctl.config import parse_endpoint, tls_context
@@ -69,12 +68,21 @@ class Prober:
         except CommandError as error:
             return replace(blank, outcome=Outcome.SKIPPED, error=str(error))
 
+        attempts: list[_Attempt] = []
+
         def attempt(seconds: float) -> Probe:
-            return _Attempt(self._config, endpoint, tls, blank).run(seconds)
+            attempts.append(one := _Attempt(self._config, endpoint, tls, blank))
+            return one.run(seconds)
+
+        def run(seconds: float) -> Probe:
+            late = replace(blank, outcome=Outcome.UNREACHABLE, error="no connection in time")
+            found = hedged(attempt, lambda one: not one.has_failed, seconds, late)
+            if found.outcome is not Outcome.UNREACHABLE:
+                return found
+            # If any attempt has connected, the URL is right and the member is slow.
+            return next((one.timed_out() for one in attempts if one.has_connected), found)
 
         deadline = time.monotonic() + self._seconds
-        late = replace(blank, outcome=Outcome.UNREACHABLE, error="no connection in time")
-        run = partial(hedged, attempt, lambda one: not one.has_failed, late=late)
         probe = run(self._seconds)
         for _ in range(TIMINGS_MAX - 1):
             left = deadline - time.monotonic()
@@ -122,6 +130,7 @@ class _Attempt:
         self._step = Step.HANDSHAKE
         self._seconds: dict[Step, float] = {}
         self._round_trip = 0.0
+        self.has_connected = False
 
     def run(self, seconds: float) -> Probe:
         began = time.monotonic()
@@ -132,15 +141,19 @@ class _Attempt:
         except OSError as error:
             return self._ended(Outcome.UNREACHABLE, str(error.strerror or error))
         self._round_trip = time.monotonic() - began
+        self.has_connected = True
         with link:
             try:
                 return asyncio.run(asyncio.wait_for(self._run(link), seconds - self._round_trip))
             except TimeoutError:
-                return self._ended(Outcome.FAILED, "no answer in time")
+                return self.timed_out()
             except OSError as error:
                 return self._handshake_failed(error)
             except CallError as error:
                 return self._call_failed(error)
+
+    def timed_out(self) -> Probe:
+        return self._ended(Outcome.FAILED, "no answer in time")
 
     def _connect(self, seconds: float) -> socket.socket:
         """Connect without TLS, to tell an address that is out of reach from a member that hangs."""
@@ -216,5 +229,5 @@ class _Attempt:
 
     def _ended(self, outcome: Outcome, error: str) -> Probe:
         return replace(
-            self._blank, outcome=outcome, error=error, step=self._step, seconds=self._seconds
+            self._blank, outcome=outcome, error=error, step=self._step, seconds={**self._seconds}
         )

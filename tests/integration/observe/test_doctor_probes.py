@@ -103,11 +103,15 @@ def test_learner_is_unchecked_and_not_at_fault(tmp_path: Path) -> None:
             learner.kill()
 
 
-def test_port_that_accepts_and_stays_silent_fails_the_probe() -> None:
+def test_port_that_accepts_and_stays_silent_fails_the_probe(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # As on a busy machine, the attempts do not get to report their own timeouts.
+    monkeypatch.setattr("trouped.cli.tools.attempts.GRACE_SECONDS", -0.5)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
 
-        assert Prober(ClientConfig(()), {}).probe("1", url).has_failed
+        assert Prober(ClientConfig(()), {}).probe("1", url).outcome is Outcome.FAILED
 
 
 def test_view_that_does_not_come_is_asked_for_again(member: Member) -> None:
