@@ -435,14 +435,14 @@ def isolated_member(lab: Lab) -> Steps:
     network.heal()
 
 
-@case("iptables drops large packets to a follower", Kind.MEMBER_LAGGING)
-def lagging_member(lab: Lab) -> Steps:
+@case("iptables drops large packets to a follower", Kind.LINK_LOSSY, "critical")
+def dropped_large_packets(lab: Lab) -> Steps:
     cluster, network = lab.networked()
     leader, victim = cluster.leader(), cluster.followers()[0]
     rule = "-m", "length", "--length", "1000:"
     network.drop(*map(cluster.members.index, (victim, leader)), matching=rule)
     cluster.client(leader).put(b"large", bytes(20_000))
-    yield victim.name, "behind"
+    yield victim.name, "retransmitted"
     network.heal()
 
 
@@ -464,11 +464,11 @@ def packet_loss(lab: Lab) -> Steps:
         yield victim.name, "retransmitted"
 
 
-@case("a follower's links carry 1 Mbit/s", Kind.LINK_SLOW)
+@case("a follower's links carry 1 Mbit/s", Kind.LINK_SLOW, "critical")
 def narrow_link(lab: Lab) -> Steps:
     cluster, network = lab.networked()
     client, victim = cluster.client(cluster.leader()), cluster.followers()[1]
-    request = pb.PutRequest(key=b"large", value=bytes(30_000))
+    request = pb.PutRequest(key=b"large", value=bytes(50_000))
     with (
         links.slow(network, cluster.members.index(victim), bits_per_second=1e6),
         repeating(lambda: client.answer(request), 0.2),
