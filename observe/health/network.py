@@ -9,6 +9,7 @@ from os import EX_IOERR
 from statistics import median_low
 from typing import Final
 
+from trouped.observe.health.bottlenecks import RESENT_MIN
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member, listed
 from trouped.observe.member_view import RUN_DIRECTORY_LOST
@@ -59,7 +60,9 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
 
     def innocence(end: Member, peer: Member) -> tuple[int, bool, bool]:
         """Suspect the end with more bad links, or else the follower, or else the unheard one."""
-        return -sum(end in pair for pair in affected), end.is_leader, _hears(peer, end)
+        bad = {one.id for pair in affected if end in pair for one in pair if one is not end}
+        bad |= {one for one, tcp in end.pace["segments"].items() if tcp["resent"] >= RESENT_MIN}
+        return -len(bad), end.is_leader, _hears(peer, end)
 
     for pair in affected:
         yield from _link(*min(pair, pair[::-1], key=lambda ends: innocence(*ends)))

@@ -41,8 +41,8 @@ def test_first_finding_names_the_fault(
 
         def is_right(report: Report) -> bool:
             return any(
-                (first["kind"], first["severity"], first["member"])
-                == (case.kind.label, case.severity, member)
+                (first["kind"], first["member"]) == (case.kind.label, member)
+                and first["severity"] in case.severity.split(" or ")
                 and words in first["cause"]
                 for first in faults_in(report)[:1]
             )

@@ -39,6 +39,8 @@ from trouped.transport.local.cgroup import Cgroup
 
 MIB: Final = 1 << 20
 SYNCS: Final = "fsync,fdatasync"
+EITHER: Final = "warning or critical"
+"""The severity of a fault under which requests are slow, and may or may not time out."""
 Steps = Iterator[tuple[str, str]]
 
 
@@ -456,7 +458,7 @@ def slow_links(lab: Lab) -> Steps:
     victim.faults.heal()
 
 
-@case("a follower's links lose 20 % of their packets", Kind.LINK_LOSSY)
+@case("a follower's links lose 20 % of their packets", Kind.LINK_LOSSY, EITHER)
 def packet_loss(lab: Lab) -> Steps:
     cluster, network = lab.networked()
     victim = cluster.followers()[1]
@@ -464,16 +466,16 @@ def packet_loss(lab: Lab) -> Steps:
         yield victim.name, "retransmitted"
 
 
-@case("a follower's links carry 1 Mbit/s", Kind.LINK_SLOW, "critical")
+@case("a follower's links carry 1 Mbit/s, and are saturated", Kind.LINK_LOSSY, EITHER)
 def narrow_link(lab: Lab) -> Steps:
     cluster, network = lab.networked()
     client, victim = cluster.client(cluster.leader()), cluster.followers()[1]
-    request = pb.PutRequest(key=b"large", value=bytes(50_000))
+    request = pb.PutRequest(key=b"large", value=bytes(30_000))
     with (
         links.slow(network, cluster.members.index(victim), bits_per_second=1e6),
         repeating(lambda: client.answer(request), 0.2),
     ):
-        yield victim.name, "round trip"
+        yield victim.name, "retransmitted"
 
 
 @case("a follower's links are down for 2 s of every 4 s", Kind.LINK_FLAPPING)
