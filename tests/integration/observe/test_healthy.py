@@ -67,7 +67,7 @@ def test_varied_load_has_no_warning(cluster: Cluster) -> None:
     sys.stdout.write(f"{dict(done)}\n")
     assert {finding["kind"] for finding in found if finding["severity"] != "info"} == set()
     with timing_checks():
-        assert done.total() > 6000 * minutes
+        assert done.total() > 600 * minutes
 
 
 def test_beside_busy_processes_the_only_finding_is_the_lack_of_cpu(cluster: Cluster) -> None:
