@@ -28,7 +28,7 @@ WRONG_MEMBER_PERCENT: Final = 10
 WRONG_CAUSE_PERCENT: Final = 5
 SYMPTOMS: Final = re.compile(
     "requests-.*|probe-fails|endpoint-fails|watchers-slow|figures-missing|no-leader|leader-changes"
-    "|member-(unreachable|lagging|stopping|starting)"
+    "|connections-rejected|member-(unreachable|lagging|stopping|starting)"
 )
 ACTOR_KINDS: Final = re.compile("actor-.*|crash-loop")
 ACTORS: Final = re.compile("raft.node|applier|gateway|transport|snapshotter|lessor|compactor")
@@ -111,8 +111,6 @@ def _true_kinds(fault: Fault) -> str:
         return "disk-(errors|full)"
     if fault.calls in FILE_CALLS:
         return "disk-errors" if fault.error else "disk-(slow|hung)"
-    if fault.kind == "descriptors" or fault.error in ("EMFILE", "ENFILE"):
-        return "(descriptors|connections)-.*"
     limits = {"cpu": "cpu-.*", "memory": ".*memory.*", "file-size": "disk-errors"}
     return limits.get(fault.kind, "")
 
