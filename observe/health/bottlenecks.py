@@ -128,7 +128,7 @@ def _cores(members: list[Member], delay: float) -> list[Finding]:
     def is_short(member: Member) -> bool:
         """Compare the actors' wait for a core with the share of time in which clients wait."""
         clients_wait = min(1, delay * max(member.rate("write"), member.rate("read")))
-        enough = max(member.time_share("running"), clients_wait / 3)
+        enough = max(member.time_share("running"), clients_wait / 2)
         return member.is_starved or (delay < inf and member.time_share("queued") >= enough)
 
     if not (short := list(filter(is_short, members))):

@@ -59,6 +59,10 @@ def _explains_elsewhere(cluster: Cluster, cause: Finding, other: Finding) -> boo
     """Return whether a finding explains a symptom at another member, or of the whole cluster."""
     if cause.kind is Kind.CPU_SHORTAGE and other.kind in _LATE_ANSWERS:
         return bool(other.member)
+    if cause.kind is Kind.CPU_SHORTAGE and other.severity is Severity.CRITICAL:
+        is_starved = any(one.is_starved and one.name == other.member for one in cluster.members)
+        if cause.severity is Severity.WARNING and not is_starved:
+            return False  # a member that still serves its own clients does not stop another's
     is_silent = any(one.problem and one.name == other.member for one in cluster.members)
     is_own = is_silent or other.severity is Severity.INFO or other.is_misconfiguration
     if other.kind.role is not Role.SYMPTOM or is_own or cause.kind is Kind.CONNECTIONS_REJECTED:

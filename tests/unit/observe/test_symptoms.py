@@ -171,6 +171,13 @@ def test_lack_of_cpu_does_not_explain_requests_over_a_limit(three: Figures) -> N
     assert three.findings() == ["warning cpu-shortage m2", "warning requests-failing m2"]
 
 
+def test_lack_of_cpu_at_a_serving_leader_explains_no_outage_elsewhere(three: Figures) -> None:
+    three.pace("m1")["actors"]["applier"]["queued"] = 0.9
+    cancel(three, "m2", 8, 8, 8)
+
+    assert three.findings() == ["critical requests-failing m2", "warning cpu-shortage m1"]
+
+
 def test_unrelated_faults_stay_apart(three: Figures) -> None:
     three.ahead_seconds = {"m2": 60.0}
     three.vitals("m2")["failed_connections"] = {"count": 9, "reason": "tls: bad certificate"}
