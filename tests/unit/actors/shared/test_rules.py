@@ -61,6 +61,8 @@ DISPLAY = (
     "actors/runtime/stub_actors.py",
     "supervisor/startup/member.py",
     "supervisor/load_history.py",
+    "supervisor/pace.py",
+    "supervisor/request_latency.py",
     "supervisor/vitals.py",
     "supervisor/logs/audit_writer.py",
     "supervisor/logs/crash_file.py",
