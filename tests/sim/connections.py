@@ -56,6 +56,10 @@ class End:
         """Return what is watched."""
         return self
 
+    def getsockopt(self, level: int, option: int, size: int) -> bytes:
+        """It has no TCP statistics."""
+        return bytes(size)
+
     def getpeername(self) -> str:
         """It has no address."""
         return ""
