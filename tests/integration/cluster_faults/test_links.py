@@ -18,6 +18,7 @@ from tests.support.cluster_faults.links import keyed
 from tests.support.cluster_faults.load import Load, Probe
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
+from tests.support.supervisor.toys import eventually
 from tests.support.timing import timing_checks
 from trouped.faults.injector import inject
 from trouped.observe.member_view import MemberView, ObserveError
@@ -292,12 +293,14 @@ def test_a_member_with_a_wrong_key_stays_outside(tmp_path: Path) -> None:
         term = cluster.term()
         cluster.spawn([outsider])
 
+        eventually(
+            lambda: any(ask(member, "peers")["rejected"]["key_unknown"] for member in inside),
+            "its key is refused",
+        )
         with pytest.raises(MemberError):
             outsider.wait_ready(3.0)
         assert cluster.client(inside[0]).put(b"without", b"it") > 1
         assert cluster.term() == term
-        refused = [ask(member, "peers")["rejected"]["key_unknown"] for member in inside]
-        assert sum(refused) > 0
         assert outsider.running
     finally:
         cluster.stop()
