@@ -85,7 +85,9 @@ def _become(path: Path) -> bool:
     if found.st_uid == 0:
         return False
     from trouped.cli.root_imports import RootImports
+    from trouped.storage.fs.checksum_vfs import base_vfs
 
+    base_vfs()  # loads a library of root's Python, which the user may be unable to read
     importer = RootImports()
     group, groups = _groups(found.st_uid, found.st_gid)
     try:

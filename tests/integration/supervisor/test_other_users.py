@@ -148,6 +148,17 @@ def test_symlink_does_not_make_root_read_its_own_files(
     assert "for root only" not in done.stdout + done.stderr
 
 
+def test_checksums_work_if_only_root_can_read_its_python(folder: Path, tmp_path: Path) -> None:
+    done = python(
+        "import shutil; from trouped.cli.privileges import become_owner\n"
+        "from trouped.storage.fs import checksum_vfs as vfs\n"
+        f"vfs._EXTENSION = pathlib.Path(shutil.copy(vfs._EXTENSION, {str(tmp_path)!r}))\n"
+        f"become_owner(pathlib.Path({str(folder)!r})); print(os.geteuid(), vfs.can_checksum())"
+    )
+
+    assert done.stdout == f"{OWNER} True\n", done.stderr
+
+
 @pytest.mark.long
 def test_defrag_by_root_leaves_only_the_users_files(folder: Path) -> None:
     with UnprivilegedMember(folder) as member:
