@@ -8,9 +8,8 @@ of an actor's process, and is numbered. The protocol is:
 1. The receiver chooses a stream id and sends a Hello message, which it repeats until it is
    answered. The Hello is outside any stream. It holds the receiver's incarnation, the stream id,
    and a number that tells the sender where to resume.
-2. The sender closes its old socket, connects to the incarnation named in the Hello, and sends a
-   Welcome message as message 0 of the new stream. The sender sends nothing before it has received a
-   Hello.
+2. The sender connects to the incarnation named in the Hello, and sends a Welcome message as message
+   0 of the new stream. The sender sends nothing before it has received a Hello.
 3. The receiver drops messages that do not carry the current stream id. On a gap in the sequence,
    the receiver opens a new stream that resumes from what it has received, so it never skips a
    message. Messages that an ended stream did not deliver are counted as lost (`SharedTable.lost`).
@@ -18,6 +17,8 @@ of an actor's process, and is numbered. The protocol is:
    so that the stream in the opposite direction is reopened too.
 5. Sends never block. A message that does not fit into the socket's queue is dropped and counted,
    and the receiver detects the gap.
+6. If a receiver reads its mailbox but gets nothing of what was sent, the sender connects again and
+   makes the gap visible. libzmq silently stops writing to a connection after an error like ENOBUFS.
 
 Invariants: there is at most one incoming and one outgoing stream per neighbour. Sequence numbers
 start at 0 and increase by 1. A stream id is (receiver incarnation << 32) + epoch, where the epoch
@@ -58,6 +59,8 @@ HELLO_SECONDS_MIN: Final = 0.004
 HELLO_SECONDS_MAX: Final = 0.2
 HELLO_NEW_STREAM_AFTER: Final = 8
 SEND_HWM: Final = 10_000
+CHECK_SECONDS: Final = 1.0
+STALLED_CHECKS: Final = 4
 
 
 @message
@@ -116,6 +119,22 @@ class _Outgoing:
         self.sequence = 0
         self.dropped = 0
         self.socket: zmq.Socket[bytes] | None = None
+        self._handled = self._checks = self._stalls = 0
+
+    def has_stalled(self, *, awaits_welcome: bool) -> bool:
+        """Return whether messages have failed to arrive during several of the receiver's checks.
+
+        A receiver that is frozen or busy makes no checks, so its backlog is left alone.
+        """
+        counters = self.counters
+        handled = counters[Edge.HANDLED_ENDED] + counters[Edge.HANDLED]
+        is_waiting = awaits_welcome or self.sequence > counters[Edge.HANDLED]
+        if handled != self._handled or not is_waiting or self._stalls == STALLED_CHECKS:
+            self._stalls = 0
+        elif counters[Edge.CHECKS] != self._checks:
+            self._stalls += 1
+        self._handled, self._checks = handled, counters[Edge.CHECKS]
+        return self._stalls == STALLED_CHECKS
 
 
 def has_more(socket: zmq.Socket[bytes]) -> bool:
@@ -175,6 +194,7 @@ class Links:
         self._welcome = welcome
         self._clock = clock
         self._epoch = 0
+        self._next_check = 0.0
         self._position = shm.position(name)
         self._incoming = {peer: _Incoming(_counters(shm, peer, name)) for peer in neighbours}
         self._outgoing = {
@@ -205,7 +225,10 @@ class Links:
         return min(times, default=None)
 
     def tick(self, now: float) -> None:
-        """Repeat unanswered stream requests (Hello), and send fault-delayed frames, if due."""
+        """Replace stalled connections, send fault-delayed frames, and repeat Hellos, if due."""
+        if now >= self._next_check:
+            self._next_check = now + CHECK_SECONDS
+            self._check_connections()
         if self.faults is not None:
             self.faults.release(now, {peer: out.stream for peer, out in self._outgoing.items()})
             if self.faults.idle:
@@ -332,6 +355,17 @@ class Links:
                 out.socket.close(linger=0)
         self.socket.close(linger=0)
 
+    def _check_connections(self) -> None:
+        for peer, state in self._incoming.items():
+            state.counters[Edge.CHECKS] += 1
+            out = self._outgoing[peer]
+            if self.faults is None and out.has_stalled(awaits_welcome=not state.answered):
+                self._connect(peer, out.incarnation)
+                if out.stream:  # a message after a gap makes the receiver open a new stream
+                    out.sequence += 1
+                    out.dropped += 1
+                    self.send(peer, Welcome(self._name, self._incarnation, []), 0)
+
     def _open_incoming(self, peer: str) -> None:
         state = self._incoming[peer]
         self._epoch += 1
@@ -377,8 +411,8 @@ class Links:
         out.socket.connect(mailbox_address(self._run_dir, peer, incarnation))
         # The backend's method, because pyzmq's Python wrapper adds only options that are not used.
         out.transmit = partial(zmq.backend.Socket.send, out.socket, flags=int(zmq.NOBLOCK))
-        out.incarnation = incarnation
-        out.stream = 0
+        if incarnation != out.incarnation:
+            out.incarnation, out.stream = incarnation, 0
 
     def _on_hello(self, hello: Hello) -> None:
         peer = hello.sender

@@ -94,6 +94,7 @@ class Edge(IntConstants):
     HANDLED_ITEMS = 10
     HANDLED_ENDED = 11  # messages received from streams that have ended
     GAPS = 12
+    CHECKS = 13  # advances about once a second while the receiver reads its mailbox
 
 
 class SharedTable:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +11,7 @@ import zmq
 
 from trouped.actors.messages import AppliedTo, Prune
 from trouped.actors.wire import codec
-from trouped.transport.local.streams import HELLO_NEW_STREAM_AFTER, Links, Welcome
+from trouped.transport.local.streams import HELLO_NEW_STREAM_AFTER, STALLED_CHECKS, Links, Welcome
 from trouped.transport.shm.table import Cell, Edge, SharedTable
 
 pytestmark = pytest.mark.thorough
@@ -215,6 +215,53 @@ def test_gap_is_never_skipped(pair: ActorPair, monkeypatch: pytest.MonkeyPatch) 
     edge = pair.shm.edge("applier", "compactor")
     assert pair.shm.slots[edge + Edge.GAPS] == 1
     assert pair.shm.lost("applier", "compactor") == 3
+
+
+def run_until(pair: ActorPair, condition: Callable[[], bool]) -> None:
+    """Let both actors run, a second of their clock at a time."""
+    for _ in range(TIMEOUT_MS // 10):
+        if condition():
+            return
+        pair.now += 1.0
+        for links in pair.open_links:
+            links.tick(pair.now)
+            receive(links, 10)
+    pytest.fail("the actors did not get there")
+
+
+def is_settled(pair: ActorPair) -> bool:
+    is_open = all(links.next_hello() is None for links in pair.open_links)
+    return is_open and not (pair.shm.depth("applier") or pair.shm.depth("compactor"))
+
+
+@pytest.mark.parametrize("both_ways", [False, True])
+def test_connection_that_stops_writing_is_replaced(pair: ActorPair, both_ways: bool) -> None:
+    applier, compactor = pair.start("applier", 1), pair.start("compactor", 1)
+    run_until(pair, lambda: is_settled(pair))
+    applier._outgoing["compactor"].transmit = lambda frame: None
+    if both_ways:
+        compactor._outgoing["applier"].transmit = lambda frame: None
+    pair.opened.clear()
+
+    applier.send("compactor", Prune(1, 0))
+    run_until(pair, lambda: ("applier", "compactor", 0) in pair.opened and is_settled(pair))
+    applier.send("compactor", Prune(2, 0))
+
+    while (accepted := compactor.accept(*frames(compactor, 1))) is None:
+        pass
+    assert accepted[0] == Prune(2, 0)
+
+
+def test_backlog_of_a_frozen_receiver_is_kept(pair: ActorPair) -> None:
+    applier = pair.start("applier", 1)
+    pair.start("compactor", 1)
+    run_until(pair, lambda: is_settled(pair))
+
+    applier.send("compactor", Prune(1, 0))
+    for second in range(3 * STALLED_CHECKS):
+        applier.tick(pair.now + second)
+
+    assert pair.shm.depth("compactor") == 1
 
 
 def test_a_restarted_sender_is_asked_for_a_new_stream(pair: ActorPair) -> None:
