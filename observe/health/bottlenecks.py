@@ -6,7 +6,7 @@ evidence, the finding names the slowest stage or only the member, and calls the 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import combinations
 from math import inf
 from typing import Final
@@ -92,14 +92,20 @@ def _slow_actor(member: Member, actor: str, evidence: str) -> Finding:
     return slowness(Kind.ACTOR_SLOW, member, f"{actor} slow", cause, remedy)
 
 
+def innocence(end: Member, pairs: Iterable[tuple[Member, Member]]) -> tuple[int, bool]:
+    """Sort first the end with more bad links, in `pairs` or in its own view, then the follower."""
+    bad = {one.id for pair in pairs if end in pair for one in pair if one is not end}
+    bad |= {one for one, tcp in end.pace["segments"].items() if tcp["resent"] >= RESENT_MIN}
+    bad |= {one for one, link in end.links.items() if link["state"] != "active"}
+    bad |= {one for one in end.links if _excess(end, f"ping {one}") >= QUEUEING_SECONDS}
+    return -len(bad), end.is_leader
+
+
 def _links(cluster: Cluster, limit: float) -> Iterator[Finding]:
-    """Blame a bad link on the end that has more of them, or else on the follower."""
     pairs = combinations(cluster.answering, 2)
     bad = {pair: found for pair in pairs if (found := _link(*pair, limit))}
     for pair, (kind, cause) in bad.items():
-        one, other = sorted(
-            pair, key=lambda end: (-sum(end in ends for ends in bad), end.is_leader)
-        )
+        one, other = sorted(pair, key=lambda end: innocence(end, bad))
         remedy = f"Check {one.name}'s network for loss and saturation, with `ss -ti` and `mtr`. "
         remedy += "If the delay is normal, set --election-timeout to at least ten round trips."
         yield slowness(kind, one, f"bad link to {other.name}", cause, remedy, other.name)

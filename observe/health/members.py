@@ -34,6 +34,7 @@ class Member:
         """Why the figures are missing, or ""."""
         self.is_leader = figures["role"] == "leader"
         self.vitals: MemberVitals = figures.get("vitals", {})
+        self.flags = self.vitals.get("flags", {})
         self.pace = self.vitals.get("pace", UNMEASURED)
         recent = self.pace["recent"]
         self.latencies = {kind: recent[kind] for kind in REQUEST_KINDS if kind in recent}
@@ -66,7 +67,7 @@ class Member:
     @property
     def election_seconds(self) -> float:
         """The member's --election-timeout."""
-        return float(self.vitals.get("flags", {}).get("election-timeout", 1000)) / 1000
+        return float(self.flags.get("election-timeout", 1000)) / 1000
 
     @property
     def links(self) -> dict[str, Link]:

@@ -102,6 +102,9 @@ def _unchecked(cluster: Cluster) -> Iterator[str]:
             yield f"{subject} of {listed(names)}: an older release, or no answer in time."
     if idle := [one.name for one in cluster.answering if not one.latencies]:
         yield f"Clients' latency at {listed(idle)}: too few timed requests."
+    signing = [one for one in cluster.answering if one.flags.get("auth-token") == "jwt"]
+    if any(link.get("token_key_differs") is None for one in signing for link in one.links.values()):
+        yield "Whether JWT keys match: a peer is away or older, or an HMAC secret needs peer TLS."
     if busy := [one.name for one in cluster.answering if one.is_busy]:
         yield f"Whether latency at {listed(busy)} is normal for so heavy a load."
 

@@ -9,7 +9,7 @@ from os import EX_IOERR
 from statistics import median_low
 from typing import Final
 
-from trouped.observe.health.bottlenecks import RESENT_MIN
+from trouped.observe.health.bottlenecks import innocence
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member, listed
 from trouped.observe.member_view import RUN_DIRECTORY_LOST
@@ -57,15 +57,9 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
         if cluster.is_alive(member) and not is_in_transit:
             steady.append(member)
     affected = [pair for pair in combinations(steady, 2) if any(_link(*pair))]
-
-    def innocence(end: Member, peer: Member) -> tuple[int, bool, bool]:
-        """Suspect the end with more bad links, or else the follower, or else the unheard one."""
-        bad = {one.id for pair in affected if end in pair for one in pair if one is not end}
-        bad |= {one for one, tcp in end.pace["segments"].items() if tcp["resent"] >= RESENT_MIN}
-        return -len(bad), end.is_leader, _hears(peer, end)
-
     for pair in affected:
-        yield from _link(*min(pair, pair[::-1], key=lambda ends: innocence(*ends)))
+        unheard_first = sorted(pair, key=lambda end: any(_hears(other, end) for other in pair))
+        yield from _link(*sorted(unheard_first, key=lambda end: innocence(end, affected)))
     yield from _clocks(cluster)
 
 

@@ -7,11 +7,8 @@ from typing import Final
 
 from trouped.base.records import replaced
 from trouped.observe.health.findings import Finding, Kind, Severity
-from trouped.observe.health.members import Member
-from trouped.observe.health.schema import (
-    ActorFigures,
-    SupervisorEvent,
-)
+from trouped.observe.health.members import Member, listed
+from trouped.observe.health.schema import ActorFigures, SupervisorEvent
 from trouped.observe.units import counted, seconds, size
 
 HUNG_SECONDS: Final = 2.0
@@ -161,12 +158,19 @@ def _stuck(member: Member, actor: ActorFigures) -> Finding | None:
     if actor["doing_seconds"] >= _limit(name, HUNG_SECONDS):
         cause = f"has spent {seconds(actor['doing_seconds'])} in {actor['doing']}"
     elif is_idle and waited >= _limit(name, UNREAD_SECONDS) and actor["state"] != "starting":
-        cause = f"handles no messages, although {actor['mailbox_depth']} wait in its mailbox"
+        cause = f"is idle, but {_unhandled(member, actor)}"
     else:
         return None
     cause = f"{member.name}'s {name} {cause}{_WAITS_FOR.get(actor.get('process_state', ''), '')}"
     remedy = f"See `troupectl peek {name}`. `strace -fTy -p {actor['pid']}` shows what it awaits."
     return _outage(member, name, Kind.ACTOR_STUCK, f"{name} stuck", cause, remedy)
+
+
+def _unhandled(member: Member, actor: ActorFigures) -> str:
+    """Name the senders too, because a message counts as waiting even if it has not left them."""
+    edges = [one for one in member.figures.get("edges", ()) if one["receiver"] == actor["name"]]
+    senders = listed([one["sender"] for one in edges if one["depth"]]) or "other actors"
+    return f"has yet to receive {counted(actor['mailbox_depth'], 'message')} from {senders}"
 
 
 def _last_exit(member: Member, actor: str) -> SupervisorEvent | None:
@@ -227,8 +231,8 @@ def _backlog(member: Member, actor: ActorFigures) -> Finding:
         member.name,
         brief=f"backlog in {name}",
         effect=f"Requests through {member.name} may be slow",
-        cause=f"{member.name}'s {name} has {counted(actor['mailbox_depth'], 'message')} in its "
-        f"mailbox, the oldest for {seconds(actor['oldest_seconds'])}",
+        cause=f"{member.name}'s {name} {_unhandled(member, actor)}, the oldest sent "
+        f"{seconds(actor['oldest_seconds'])} ago",
         remedy=f"`troupectl peek {name}` lists them, and `troupectl hot` the busiest clients.",
     )
 

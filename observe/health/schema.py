@@ -39,6 +39,14 @@ class ActorFigures(TypedDict):
     doing_seconds: float
 
 
+class EdgeFigures(TypedDict):
+    """The `depth` messages that one actor has sent, and another has not handled."""
+
+    sender: str
+    receiver: str
+    depth: int
+
+
 class SupervisorEvent(TypedDict):
     """Something that happened to a process. The optional fields depend on `event`."""
 
@@ -332,6 +340,7 @@ class MemberFigures(TypedDict, total=False):
     supervisor_process: str
     raft: RaftStatus
     actors: list[ActorFigures]
+    edges: list[EdgeFigures]
     peers: list[Link]
     events: list[SupervisorEvent]
     vitals: MemberVitals

@@ -69,7 +69,7 @@ def _no_space(member: Member | None, member_id: str) -> Finding:
     if member and (space := vitals.get("space")) and (disk := vitals.get("disk")):
         limit, fitting = space["quota_bytes"], space["db_bytes"] + disk["room_bytes"]
         cause += f"; its database uses {size(space['in_use_bytes'])}"
-        if 0 < limit <= fitting or not vitals["flags"].get("manage-space"):
+        if 0 < limit <= fitting or not member.flags.get("manage-space"):
             cause += f" of its quota of {size(limit)}" if limit > 0 else ""
         else:
             limit, remedy = fitting, f"{_MORE_SPACE}, or {_FREE_SPACE}. Then"
@@ -105,9 +105,8 @@ def _shortage(member: Member) -> tuple[str, str]:
         remedy = "Raise the user's or project's disk quota (`quota`), or check the storage pool."
         return f"writes get no space, although {_free(member, volume)}", remedy
     is_log = volume and volume["flag"] == "wal-dir"  # which no compaction of keys shrinks
-    return _free(
-        member, volume
-    ), f"{_MORE_SPACE}." if is_log else f"{_MORE_SPACE}, or {_FREE_SPACE}."
+    remedy = f"{_MORE_SPACE}." if is_log else f"{_MORE_SPACE}, or {_FREE_SPACE}."
+    return _free(member, volume), remedy
 
 
 def _corrupt(member: Member | None, member_id: str) -> Finding:
@@ -162,7 +161,7 @@ def _limits(member: Member) -> Iterator[Finding]:
 
 def _when_full(member: Member, limit_bytes: int) -> str:
     """Say when the database will reach a limit, or return "" if it is not near that."""
-    space, flags = member.vitals["space"], member.vitals.get("flags", {})
+    space, flags = member.vitals["space"], member.flags
     used, growth = space["in_use_bytes"], space["growth_bytes_per_second"]
     left = max(0, limit_bytes - used) / growth if growth > 0 else inf
     # A database that is compacted regularly grows in between, and then shrinks again.

@@ -630,7 +630,8 @@ class Peers:
             link.applied_index, link.release = probe.applied_index, probe.release
             link.takes_direct, link.tls_only = bool(probe.takes_direct), bool(probe.tls_only)
             link.takes_debug, link.state_report = bool(probe.takes_debug), probe.state_report
-            link.token_key_differs = len({self.token_key_check, probe.token_key_check} - {0}) > 1
+            checks = {self.token_key_check, probe.token_key_check}
+            link.token_key_differs = None if 0 in checks else len(checks) > 1
             if header.lane == PING:
                 self._probe(link, PONG, probe.sent_ns, now)
             else:

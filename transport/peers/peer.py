@@ -139,7 +139,7 @@ class Link:
         self.failures = 0
         self.disconnected = 0
         """How many times the peer has stopped answering pings."""
-        self.token_key_differs = False
+        self.token_key_differs: bool | None = None  # None if the keys were not compared
         """Whether the peer verifies JWTs with another key or method than this member."""
         self.history = History()
         self._trial = ConnectTrial()
@@ -298,7 +298,7 @@ class Link:
             "error": error,
             "failure": str(failure),
             "history": self.history.table(now) | {"unanswered_seconds": round(unanswered, 1)},
-            "token_key_differs": self.token_key_differs and active is not None,
+            "token_key_differs": None if active is None else self.token_key_differs,
             "sent_bytes": self.sent_bytes,
             "received_bytes": self.received_bytes,
             "dropped": self.dropped,

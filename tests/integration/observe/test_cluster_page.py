@@ -205,7 +205,7 @@ def test_backlog_and_cut_link_are_marked_and_can_be_healed(
         browser.until(shows("#outcome", "suspend applier: done"), 30)
         browser.until(count(f"{actor_box(ids[m2.name], 'applier')}.warn"))
         browser.until(count("#diagrams .edge.backlog"))
-        browser.until(shows("#findings", "in its mailbox"))
+        browser.until(shows("#findings", "has yet to receive"))
     browser.click(f'#ring [data-member="{ids[m1.name]}"][data-target="{ids[m2.name]}"]')
     browser.click("[data-verb=cut]:enabled")
     browser.until(shows("#ring .edge.broken text", "cut"))

@@ -194,6 +194,36 @@ def test_member_at_the_end_of_all_odd_links_is_blamed(details: Any, found: list[
     assert three.findings()[:1] == found
 
 
+def test_leader_with_one_slow_and_one_dead_link_has_one_finding() -> None:
+    three = Figures()
+    three.silence("m1", "m2")
+    three.silence("m2", "m1")
+    three.pace("m1")["recent"]["ping m3"] = three.pace("m3")["recent"]["ping m1"] = 0.6
+
+    assert three.findings() == ["warning link-down m1"]
+
+
+def test_jwt_keys_that_were_not_compared_are_listed_as_unchecked() -> None:
+    three = Figures()
+    for name in three.of:
+        three.vitals(name)["flags"]["auth-token"] = "jwt"
+    assert "JWT keys" in str(three.report()["unchecked"])
+
+    for name in three.of:
+        seen_by_peers(three, name, token_key_differs=False)
+    assert "JWT keys" not in str(three.report()["unchecked"])
+
+
+def test_messages_that_do_not_arrive_name_their_sender() -> None:
+    three = Figures()
+    three.actor("m2", "applier").update(mailbox_depth=60, oldest_seconds=3)
+    three.of["m2"]["edges"] = [{"sender": "raft-node", "receiver": "applier", "depth": 60}]
+
+    (finding,) = three.report()["findings"]
+
+    assert finding["cause"].endswith("is idle, but has yet to receive 60 messages from raft-node")
+
+
 def test_follower_that_does_not_hear_the_leader_is_the_suspect() -> None:
     three = Figures()
     three.silence("m1", "m2", last_seen_seconds=0.1)

@@ -58,9 +58,9 @@ def test_history_tells_an_outage_from_a_restart_and_forgets_both() -> None:
     assert not any(history.table(5 + RESTARTS_SECONDS).values())
 
 
-@pytest.mark.parametrize(("check", "differs"), [(5, False), (6, True), (0, False), (-6, False)])
+@pytest.mark.parametrize(("check", "differs"), [(5, False), (6, True), (0, None), (-6, None)])
 def test_only_public_key_checks_cross_a_plaintext_link(
-    tmp_path: Path, check: int, differs: bool
+    tmp_path: Path, check: int, differs: bool | None
 ) -> None:
     with World(tmp_path) as world:
         world[1].token_key_check, world[2].token_key_check = 5, check
