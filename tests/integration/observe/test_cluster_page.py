@@ -287,7 +287,7 @@ def test_screenshots(cluster: Cluster, browser: Browser, request: pytest.Fixture
             open_page(browser, m1)
             time.sleep(0 if dark else 40)  # the graphs show a minute
             fault(m1, m2.name, verb="suspend", target="applier", **{"for": 5})
-            browser.until(f"{count('#diagrams .edge.backlog')} && {shows('#findings', 'mailbox')}")
+            browser.until(f"{count('#diagrams .edge.backlog')} && {shows('#findings', 'applier')}")
             browser.until(count("#timeline .lane"))
             last = "#ring" if dark else "#requests"  # the image ends below it
             bottom = f"document.querySelector('{last}').getBoundingClientRect().bottom"
