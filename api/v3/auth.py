@@ -290,6 +290,7 @@ class _Authentication:
         self._call = call
         self._name, self._password = request.name, request.password
         self._letters = ""
+        self.peer = call.peer
 
     @property
     def closed(self) -> bool:

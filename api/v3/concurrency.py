@@ -188,6 +188,7 @@ class _StepAnswer:
         self._runner = runner
         self.is_write = is_write
         self.closed = False
+        self.peer = runner.call.peer
         self.identity = runner.call.identity
         self.certificate_name = runner.call.certificate_name
 

@@ -19,12 +19,14 @@ from trouped.actors.runtime.helper_process import memory_note, start_helper
 from trouped.api.backend import Waiter
 from trouped.api.v3.auth import PASSWORD_BYTES_MAX
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, TIMEOUT
+from trouped.net.client_names import client_of, connection_of
 from trouped.net.containment import guarded
+from trouped.policy.fair_queue import FairQueue
 from trouped.transport.local.log import Logger
 
 PROGRAM: Final = "trouped.actors.gateway.admin.password_hasher"
 WAITING_MAX: Final = 100_000
-IN_FLIGHT_MAX: Final = 16
+IN_FLIGHT_MAX: Final = 2
 VERIFIED_MAX: Final = 10_000
 HASH_BYTES_MAX: Final = 255
 """The longest password hash that a request to the bcrypt child process can carry.
@@ -45,14 +47,19 @@ hash.
 """
 
 
+def _client(job: Job) -> str:
+    _, _, asker, _ = job
+    return client_of(asker)
+
+
 class Passwords:
-    """The queue of bcrypt jobs of one gateway. Jobs whose call has closed are skipped."""
+    """The bcrypt jobs of one gateway. Clients take turns, and closed calls are skipped."""
 
     def __init__(self, cost: int, loop: asyncio.AbstractEventLoop, log: Logger) -> None:
         self._cost = cost if cost in COSTS else DEFAULT_COST
         self._loop = loop
         self._log = log
-        self._waiting: deque[Job] = deque()
+        self._waiting = FairQueue(_client)
         self._in_flight: deque[Job] = deque()
         self._process: subprocess.Popen[bytes] | None = None
         self._received = b""
@@ -87,14 +94,17 @@ class Passwords:
 
     def _add(self, job: bytes, done: Done, asker: Waiter, digest: bytes = b"") -> None:
         if len(self._waiting) >= WAITING_MAX:
-            asker.fail(REQUEST_TOO_MANY_REQUESTS)
-            return
-        self._waiting.append((job, done, asker, digest))
+            if (shed := self._waiting.shed(connection_of(asker))) is None:
+                asker.fail(REQUEST_TOO_MANY_REQUESTS)
+                return
+            _, _, loser, _ = shed
+            loser.fail(REQUEST_TOO_MANY_REQUESTS)
+        self._waiting.push(connection_of(asker), (job, done, asker, digest))
         self._send_waiting()
 
     def _send_waiting(self) -> None:
         while self._waiting and len(self._in_flight) < IN_FLIGHT_MAX:
-            frame, done, asker, digest = job = self._waiting.popleft()
+            frame, done, asker, digest = job = self._waiting.pop()
             if asker.closed:
                 continue
             if digest in self._verified:  # verified for another client while this one waited
@@ -141,7 +151,7 @@ class Passwords:
         self._send_waiting()
 
     def _ended(self, process: Any) -> None:
-        """Reap the bcrypt child process after it has exited, and requeue its unfinished jobs."""
+        """Reap the bcrypt child process after it has exited, and resend its unfinished jobs."""
         self._loop.remove_reader(process.stdout.fileno())
         process.stdin.close()
         process.stdout.close()
@@ -154,8 +164,9 @@ class Passwords:
                 + memory_note(process)
             )
             return
-        self._waiting.extendleft(reversed(self._in_flight))
-        self._in_flight.clear()
+        for frame, _, _, _ in list(self._in_flight):
+            if self._in_flight:  # it is empty if a new child has failed to start
+                self._send(frame)
         self._send_waiting()
 
     def _fail_all(self, reason: str) -> None:
@@ -164,7 +175,7 @@ class Passwords:
         self._deaths = 0
         jobs = [*self._in_flight, *self._waiting]
         self._in_flight.clear()
-        self._waiting.clear()
+        self._waiting = FairQueue(_client)
         for _, _, asker, _ in jobs:
             if not asker.closed:
                 asker.fail(TIMEOUT)

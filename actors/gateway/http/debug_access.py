@@ -78,6 +78,7 @@ class _Client:
     def __init__(self, request: Request, guard: Authenticator, *, on_metrics_url: bool) -> None:
         self.request = request
         self.on_metrics_url = on_metrics_url
+        self.peer = request.peer
         self.certificate_name = request.connection.peer_common_name
         self.login = basic_credentials(request.headers.get("authorization", ""))
         self.is_root = False

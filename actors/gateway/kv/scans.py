@@ -25,8 +25,10 @@ from trouped.api.backend import Answer, Backend
 from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, RESPONSE_TOO_LARGE, EtcdError
+from trouped.net.client_names import client_of, connection_of
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
+from trouped.policy.fair_queue import FairQueue
 from trouped.storage.read.reader import Reader, View
 from trouped.storage.read.scan import STEP_SECONDS, HashScan, Scan
 from trouped.storage.read.txn_scan import TxnScan
@@ -96,7 +98,7 @@ class Job(Protocol):
 
 
 class Scans:
-    """Runs a gateway's large reads round robin, one short step per event-loop iteration."""
+    """Runs a gateway's large reads, one short step per event-loop iteration. Clients take turns."""
 
     def __init__(
         self,
@@ -111,8 +113,8 @@ class Scans:
         self._reader = reader
         self._header = header
         self._call_soon = call_soon
-        self._jobs: deque[tuple[Call, Job]] = deque()
-        self._backlog: deque[tuple[Call, Job]] = deque()
+        self._jobs = FairQueue(_client)
+        self._backlog = FairQueue(_client)
         self._scheduled = False
         self._stalled = 0
         self._slow: dict[Call, object] = {}  # the connection of each call that has stalled
@@ -224,20 +226,20 @@ class Scans:
         if len(self._backlog) >= BACKLOG_MAX and not isinstance(job, _WriteResponseJob):
             job.close()
             raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
-        self._backlog.append((call, job))
+        _push(self._backlog, call, job)
         self._began[call] = monotonic()
         self._schedule()
 
     def _schedule(self) -> None:
         while self._backlog and len(self._jobs) + self._stalled - len(self._slow) < SCANS_MAX:
-            self._jobs.append(self._backlog.popleft())
+            _push(self._jobs, *self._backlog.pop())
         if self._jobs and not self._scheduled:
             self._scheduled = True
             self._call_soon(self._run_slice)
 
     def _run_slice(self) -> None:
         self._scheduled = False
-        call, job = self._jobs.popleft()
+        call, job = self._jobs.pop()
         read = job.read
         if call.closed:
             self._end(call, job)
@@ -258,7 +260,7 @@ class Scans:
             if job.read is not None:
                 self._account(job.read)
             if not is_done:
-                self._jobs.append((call, job))
+                _push(self._jobs, call, job)
                 return
             if job.read is not None:
                 self._lists.end(job.read)  # the response counts as unsent output from here on
@@ -311,10 +313,19 @@ class Scans:
         def resume() -> None:
             call.on_drain = call.on_close = None
             self._stalled -= 1
-            self._jobs.append((call, job))
+            _push(self._jobs, call, job)
             self._schedule()
 
         call.on_drain = call.on_close = resume
+
+
+def _push(queue: FairQueue[tuple[Call, Job]], call: Call, job: Job) -> None:
+    queue.push(connection_of(call), (call, job))
+
+
+def _client(queued: tuple[Call, Job]) -> str:
+    call, _ = queued
+    return client_of(call)
 
 
 def _is_available(revision: int, view: View) -> bool:

@@ -21,6 +21,7 @@ class Caller:
         self.closed = False
         self.identity: object = None
         self.certificate_name = ""
+        self.peer = ""
         self.context: object = None
         self.method = SimpleNamespace(is_unary=True)
         self.reads = True

@@ -39,6 +39,7 @@ class Caller:
         self.closed = False
         self.identity: object = None
         self.certificate_name = ""
+        self.peer = ""
         self.writable = True
         self.outcomes: list[Any] = []
         self.on_close: Callable[[], None] | None = None

@@ -168,3 +168,19 @@ def test_a_hash_that_is_too_long_does_not_run_into_the_password(
 
     assert run_job(jobs[0]) == b"\0"
     assert compared == [(b"password", (RIGHT + b"x" * 256)[:255])]
+
+
+def test_a_login_overtakes_another_clients_flood() -> None:
+    async def scenario(passwords: Passwords) -> None:
+        order: list[bool] = []
+        flooder: Any = Asker()
+        flooder.peer = "10.0.0.9:4000"
+        for number in range(50):
+            passwords.check(f"wrong {number}", RIGHT, order.append, flooder)
+
+        assert await check(passwords, "right")
+        assert len(order) < 10
+        flooder.closed = True
+        assert not await check(passwords, "the last job")
+
+    with_passwords(scenario)

@@ -202,6 +202,19 @@ def stall(harness: Harness, count: int, connection: object) -> list[tuple[Caller
     return stalled
 
 
+def test_a_client_with_many_scans_gets_only_its_share(harness: Harness) -> None:
+    for _ in range(100):
+        harness.start(Job(1000))
+    modest: Any = Caller()
+    modest.peer = "10.0.0.2:4000"
+    harness.scans.start(modest, Job(10))
+
+    for _ in range(21):
+        harness.loop.run_once()
+
+    assert modest.outcome == "done"
+
+
 def test_scans_over_the_limit_are_queued(harness: Harness) -> None:
     for _ in range(SCANS_MAX):
         harness.start(Job(3))

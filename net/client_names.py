@@ -1,0 +1,19 @@
+"""Says whose turn a request takes in a fair queue (policy/fair_queue.py).
+
+A *waiter* is a call, or an object that stands in for one. Those without a `peer` share one turn.
+These names only order work, and never grant access.
+"""
+
+from __future__ import annotations
+
+
+def connection_of(waiter: object) -> str:
+    """Return the address and port of a waiter's connection."""
+    return getattr(waiter, "peer", "")
+
+
+def client_of(waiter: object) -> str:
+    """Return the user of a waiter's verified token or certificate, or else its address."""
+    identity = getattr(waiter, "identity", None)
+    user = identity.caller[0] if identity else getattr(waiter, "certificate_name", "")
+    return user or connection_of(waiter).rpartition(":")[0]
