@@ -75,6 +75,10 @@ SCENES: Final = {
     "keys": Scene("keys", *_PODS, "list {keys} keys without values"),
     "count": Scene("count", *_SMALL, "count {keys} keys"),
     "first": Scene("list", *_SMALL, "list the first {limit} of {keys} keys", limit=1),
+    "sorted": Scene("sorted", *_SMALL, "the newest {limit} of {keys} keys", workers=8, limit=10),
+    "replay": Scene("replay", *_SMALL, "watch {limit} old events", workers=8, limit=20_000),
+    "fanout": Scene("fanout", "watched", 1, 256, "put, with 50 watchers a worker", workers=20),
+    "churn": Scene("churn", *_SMALL, "50 txns of {limit} puts, and a delete", workers=8, limit=100),
 }
 
 

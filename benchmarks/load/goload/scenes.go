@@ -22,6 +22,7 @@ var (
 	valueBytes = flag.Int("bytes", 256, "size of a written value")
 	limit      = flag.Int("limit", 0, "keys in a range, a page or a transaction; 0 is all of a range")
 	writeRate  = flag.Int("writes", 0, "puts of random keys per second, beside the workers")
+	rest       = flag.Duration("rest", 0, "a worker's pause after each operation")
 )
 
 const (
@@ -41,6 +42,8 @@ var operations = map[string]func(worker) func() error{
 	"namespace": listNamespace, "list": listAll(), "keys": listAll(etcd.WithKeysOnly()),
 	"count": listAll(etcd.WithCountOnly()), "pages": listInPages,
 	"lock": lockAndUnlock, "register": register,
+	"sorted": listAll(etcd.WithSort(etcd.SortByModRevision, etcd.SortDescend)),
+	"modest": renewAndPublish, "fanout": putWatched, "replay": replayHistory, "churn": fillAndDelete,
 }
 
 func setPrefix() string {
@@ -247,6 +250,7 @@ func runScene() any {
 			for began := start; began.Sub(start).Seconds() < *seconds; began = time.Now() {
 				check(step())
 				took.add(time.Since(began))
+				time.Sleep(*rest)
 			}
 		})
 	}
@@ -255,5 +259,6 @@ func runScene() any {
 	return struct {
 		summary
 		Rate float64 `json:"ops_per_second"`
-	}{took.summary(), float64(len(took.all)) / elapsed}
+		Lost int64   `json:"lost_leases"`
+	}{took.summary(), float64(len(took.all)) / elapsed, lostLeases.Load()}
 }

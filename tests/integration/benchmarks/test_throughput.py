@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import throughput
+from benchmarks import neighbours, throughput
 from benchmarks.load import scenes
 from benchmarks.servers.clusters import Cluster
 from benchmarks.servers.members import MemberError, Server
@@ -62,3 +62,14 @@ def test_every_scene_runs(tmp_path: Path) -> None:
 
     assert all(run["count"] for each in measured for runs in each["runs"] for run in runs)
     assert len(throughput.render({"scenes": measured}).splitlines()) == 2 + len(names)
+
+
+@pytest.mark.slow
+@pytest.mark.e2e
+@pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
+def test_modest_client_is_timed_beside_a_greedy_one(capsys: pytest.CaptureFixture[str]) -> None:
+    neighbours.main(["--etcd=trouped", "--members=1", "--quick", "--seconds=0.2", "put2,keys=10"])
+
+    row = capsys.readouterr().out.strip().splitlines()[-1]
+    assert row.startswith("| `put2,keys=10` |")
+    assert row.endswith("| 0 / 0 |")
