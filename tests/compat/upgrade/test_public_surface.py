@@ -10,6 +10,7 @@ import json
 import re
 import subprocess
 import sys
+import time
 from contextlib import closing
 from functools import cache
 from http.client import HTTPConnection
@@ -174,6 +175,7 @@ def metrics(cluster):
     client = cluster.client(leader := cluster.leader())
     client.put(b"key", b"value")
     client.get(b"key")
+    assert is_served(leader, "/readyz")  # its series appear with the first check
     with closing(HTTPConnection(leader.endpoint, timeout=SECONDS)) as connection:
         connection.request("GET", "/metrics")
         families = list(text_string_to_metric_families(connection.getresponse().read().decode()))
@@ -204,10 +206,14 @@ def present(tmp_path_factory):
 )
 def test_routes_and_metrics(released, version, present, tmp_path):
     with of_release(with_features(tmp_path, version), released(version)) as old:
-        routes = {path for path in possible_routes(version) if is_served(old.members[0], path)}
+        leader = old.leader()
+        routes = {path for path in possible_routes(version) if is_served(leader, path)}
         series = metrics(old)
 
     assert {"/health", "/debug/actors/tree.json"} <= routes
-    lost = {path for path in routes if not is_served(present.members[0], path)}
-    lost |= set(map(" ".join, series - metrics(present)))
+    leader, deadline = present.leader(), time.monotonic() + SECONDS
+    lost = {path for path in routes if not is_served(leader, path)}
+    while series and time.monotonic() < deadline:  # findings appear some time after a scrape
+        series -= metrics(present)
+    lost |= set(map(" ".join, series))
     assert not lost, "\n".join(sorted(lost))
