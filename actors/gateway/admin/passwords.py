@@ -98,7 +98,8 @@ class Passwords:
                 asker.fail(REQUEST_TOO_MANY_REQUESTS)
                 return
             _, _, loser, _ = shed
-            loser.fail(REQUEST_TOO_MANY_REQUESTS)
+            if not loser.closed:
+                loser.fail(REQUEST_TOO_MANY_REQUESTS)
         self._waiting.push(connection_of(asker), (job, done, asker, digest))
         self._send_waiting()
 
