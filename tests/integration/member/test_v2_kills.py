@@ -35,12 +35,15 @@ class Workload:
         with V2Client(endpoints[0]) as client:
             index = client.put("/kills", dir=True).index + 1
         self.watchers = [ResumingWatcher(endpoint, "/kills", index) for endpoint in endpoints]
-        self.persistent = QueueWriters(endpoints, "/kills/lasting", paused=self._is_behind)
-        self.expiring = QueueWriters(endpoints, "/kills/mortal", TTL_SECONDS, self._is_behind)
+        self.persistent = QueueWriters(endpoints, "/kills/lasting")
+        self.expiring = QueueWriters(endpoints, "/kills/mortal", TTL_SECONDS)
+        self.persistent.paused = self.expiring.paused = self._is_behind
 
     def _is_behind(self) -> bool:
-        slowest = min(watcher.index for watcher in self.watchers)
-        return max(watcher.index for watcher in self.watchers) - slowest > BEHIND_MAX
+        """Count the events that the slowest watcher lacks, with the expiries that are to come."""
+        slowest = min(self.watchers, key=lambda watcher: watcher.index)
+        due = len(self.persistent.done) + 2 * len(self.expiring.done)
+        return due - len(slowest.events) > BEHIND_MAX
 
     def wait_for(self, more: int) -> None:
         for load in (self.persistent, self.expiring):

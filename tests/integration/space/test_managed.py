@@ -63,9 +63,9 @@ def status(client: Client) -> pb.StatusResponse:
     return client.call(pb.StatusRequest(), pb.StatusResponse)
 
 
-def write_watched(endpoint: str, options: Options, watched: str = "") -> LoadResult:
+def write_watched(endpoint: str, options: Options) -> LoadResult:
     """Run a load of puts, and check that a watcher receives every one of them in order."""
-    with Watches(watched or endpoint) as watches:
+    with Watches(endpoint) as watches:
         stream = watches.stream()
         first = stream.watch(b"/", b"0").header.revision + 1
         result = load(endpoint, options, errors_allowed=True)
@@ -99,9 +99,10 @@ def test_live_data_that_fills_the_quota_is_named_and_kept(tmp_path: Path) -> Non
 
         eventually(lambda: not alarms(client), "the alarm is cleared")
         client.put(b"more", VALUE)
-        assert min(actions(member)[name] for name in ("compact", "clear_alarm", "report_full"))
+        taken = "compact", "clear_alarm", "report_full"
+        eventually(lambda: all(actions(member)[name] for name in taken), "the actions are counted")
+        eventually(lambda: bool(logged(member, "clearing the NOSPACE alarm")), "the log line")
         assert logged(member, "compacting history")
-        assert logged(member, "clearing the NOSPACE alarm")
 
 
 def test_history_within_the_window_is_kept_and_writes_are_refused(tmp_path: Path) -> None:
@@ -128,8 +129,8 @@ def test_writes_resume_when_history_has_aged_and_the_file_shrinks(tmp_path: Path
         client.answer(pb.CompactionRequest(revision=status(client).header.revision))
 
         eventually(lambda: status(client).dbSize < MIB // 4, "the file shrinks")
-        assert actions(member)["defragment"] == 1
-        assert logged(member, "returning free pages to the disk")
+        eventually(lambda: actions(member)["defragment"] == 1, "one defragmentation is counted")
+        eventually(lambda: bool(logged(member, "returning free pages to the disk")), "the log line")
 
 
 @pytest.mark.long
@@ -138,6 +139,7 @@ def test_corrupt_alarm_stays_and_that_of_an_unknown_member_is_cleared(tmp_path: 
         own = status(client).header.member_id
         raise_alarm(client, 42, NOSPACE)
         eventually(lambda: not alarms(client), "the alarm is cleared")
+        eventually(lambda: bool(actions(member)["clear_alarm"]), "that is counted")
         before = actions(member)
 
         raise_alarm(client, own, CORRUPT)
@@ -175,12 +177,19 @@ def test_follower_with_the_smallest_quota_keeps_the_cluster_writable(tmp_path: P
         if cluster.leader() is small:
             target = cluster.status(cluster.members[1]).header.member_id
             cluster.client(small).call(pb.MoveLeaderRequest(targetID=target), pb.MoveLeaderResponse)
-        count = 20 * quota // len(VALUE)
-        options = Options(op="put", in_flight=8, rate=500, count=count, keys=20, value_bytes=20_000)
+        client = cluster.client(small)
+        puts = [{"request_put": {"key": b"/%d" % n, "value": VALUE}} for n in range(20)]
 
-        write_watched(small.endpoint, options, cluster.members[2].endpoint)
+        # A fixed rate could outrun the compactor or the watcher whenever the machine stalls.
+        with Watches(cluster.members[2].endpoint) as watches:
+            stream = watches.stream()
+            stream.watch(b"/", b"0")
+            for _ in range(20 * quota // (len(puts) * len(VALUE))):
+                revision = client.call(pb.TxnRequest(success=puts), pb.TxnResponse).header.revision
+                assert [one.kv.mod_revision for one in stream.next().events] == [revision] * 20
+                eventually(lambda: status(client).dbSizeInUse < 0.8 * quota, "there is room")
 
-        assert actions(small)["compact"] >= 20
+        eventually(lambda: actions(small)["compact"] >= 20, "the compactions are counted")
         assert len(cluster.hashes()) == 1
         assert cluster.client(small).range(pb.RangeRequest(key=b"/", range_end=b"0")).count == 20
 

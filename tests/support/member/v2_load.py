@@ -19,20 +19,16 @@ class QueueWriters:
     """Client threads that post unique values to a queue, and never retry a value.
 
     After a failed request, a thread moves to the next endpoint. No request starts while `paused()`
-    is true.
+    is true, unless `wait_for` needs it.
     """
 
-    def __init__(
-        self,
-        endpoints: Sequence[str],
-        path: str = "/queue",
-        ttl: int = 1000,
-        paused: Callable[[], bool] = lambda: False,
-    ) -> None:
+    def __init__(self, endpoints: Sequence[str], path: str = "/queue", ttl: int = 1000) -> None:
+        self.paused: Callable[[], bool] = lambda: False
         self.done: dict[str, str] = {}  # acknowledged value -> its key
         self.doubtful: list[str] = []
         self.index = 0  # the highest store index in any response
-        self._endpoints, self._path, self._ttl, self._paused = endpoints, path, ttl, paused
+        self._endpoints, self._path, self._ttl = endpoints, path, ttl
+        self._goal = 0
         self._stop = threading.Event()
         self._fault: BaseException | None = None
         self._threads = [
@@ -52,7 +48,7 @@ class QueueWriters:
         number, position = 0, own
         client = V2Client(self._endpoints[position % len(self._endpoints)], TIMEOUT_SECONDS)
         while not self._stop.is_set():
-            if self._paused():
+            if len(self.done) >= self._goal and self.paused():
                 time.sleep(0.01)
                 continue
             number += 1
@@ -71,8 +67,8 @@ class QueueWriters:
             self.index = max(self.index, answer.index)
 
     def wait_for(self, more: int) -> None:
-        goal, deadline = len(self.done) + more, time.monotonic() + TIMEOUT_SECONDS
-        while len(self.done) < goal:
+        self._goal, deadline = len(self.done) + more, time.monotonic() + TIMEOUT_SECONDS
+        while len(self.done) < self._goal:
             assert self._fault is None, self._fault
             assert time.monotonic() < deadline, "clients are not answered"
             time.sleep(0.01)
