@@ -25,7 +25,7 @@ from trouped.transport.peers.frame import encode_frame
 
 pytestmark = pytest.mark.e2e
 
-ROUNDS = 20
+CONNECTIONS_MIN = 60
 ATTACK_SECONDS = 1.5
 LOG_LINES_A_SECOND = 1
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x01"  # of ZMTP 3.1, up to its mechanism
@@ -128,7 +128,7 @@ def test_garbage_at_the_peer_ports_changes_nothing(
             ) as load,
             Probe(history, cluster.endpoints, CALM_SECONDS) as probe,
         ):
-            while (elapsed := time.monotonic() - begun) < ATTACK_SECONDS:
+            while len(kept) < CONNECTIONS_MIN or time.monotonic() < begun + ATTACK_SECONDS:
                 for member in cluster.members:
                     attack(member, chance.choice(ATTACKS)(chance), kept)
                 time.sleep(0.01)

@@ -79,7 +79,7 @@ def test_without_a_majority_no_keys_are_served_until_one_decides(tmp_path) -> No
         cluster.wait_for(lambda: alarms(cluster, right) == [(0, pb.CORRUPT)], "the alarm is raised")
         with V2Client(wrong.endpoint) as v2:
             assert CORRUPT in v2.get("/").text
-        assert first_finding(right) == ("data-differs", "")
+        cluster.wait_for(lambda: first_finding(right) == ("data-differs", ""), "it is reported")
 
         witness.spawn()
         assert wrong.process.wait(60) == 74

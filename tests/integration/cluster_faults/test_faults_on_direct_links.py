@@ -45,7 +45,9 @@ def test_raft_stays_on_its_direct_connections_during_faults(cluster: Cluster) ->
     cluster.wait_for(lambda: sent()[0] >= direct + 2 * puts, "the messages are counted", 10)
     assert sent()[1] == relayed
     assert are_joined(cluster)
-    assert all(fault["hits"] for fault in faults.active(all_kinds=True))
+    cluster.wait_for(
+        lambda: all(fault["hits"] for fault in faults.active(all_kinds=True)), "hits are counted"
+    )
     faults.heal()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from tests.support.cluster_faults.forging import ChunkForger, Forger
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load
 from tests.support.cluster_faults.snapshots import fill, installed, metric, write_until_compacted
-from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, STEADY
+from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, STEADY
 from tests.support.supervisor.toys import eventually
 from trouped.actors.peering.codec import encode_peer
 from trouped.etcdpb import rpc_pb2 as pb
@@ -116,7 +117,7 @@ def test_removed_member_is_rejected_when_it_returns(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path, timed: bool) -> None:
-    flags = [*FAST, "--snapshot-count=500", "--snapshot-catchup-entries=10"]
+    flags = [*STEADY, "--snapshot-count=500", "--snapshot-catchup-entries=10"]
     cluster = Cluster(tmp_path, flags=flags)
     if not cluster.is_trouped:
         pytest.skip("forges the chunks of trouped's snapshotters")
@@ -155,10 +156,10 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path, timed: boo
 
             cluster.wait_for(lambda: bool(lines(victim, REJECTED_CHUNKS)), "chunks are rejected")
             cluster.wait_for(lambda: bool(lines(victim, REJECTED_FRAMES)), "frames are rejected")
-            chunks = metric(victim, "trouped_snapshot_rejected_total")
+            chunks = partial(metric, victim, "trouped_snapshot_rejected_total")
             written = [len(lines(victim, name)) for name in (REJECTED_FRAMES, REJECTED_CHUNKS)]
             print(  # noqa: T201
-                f"{forger.forged}: {chunks:.0f} chunks rejected, log lines {written}, "
+                f"{forger.forged}: {chunks():.0f} chunks rejected, log lines {written}, "
                 f"caught up after {elapsed:.1f} s"
             )
             cluster.wait_applied()
@@ -170,6 +171,6 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path, timed: boo
             if timed:
                 assert installed(victim) == 1
                 assert (cluster.leader(), cluster.term()) == (leader, term)
-                assert chunks >= FORGED  # a busy link may lose some
+                eventually(lambda: chunks() >= FORGED, "the rejected chunks are counted")
                 assert rejected(victim, "stale") == rejected(victim, "malformed") == FORGED
                 assert max(written) <= elapsed + 2

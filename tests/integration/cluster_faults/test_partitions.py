@@ -91,6 +91,7 @@ def under_load(
     """Run clients at all members; after the block heal and check the history."""
     cluster, history = divided.cluster, divided.history
     checked = history.checked
+    cluster.wait_ready()  # a link that TCP still backs off from would add to the next fault
     with ExitStack() as stack:
         load = stack.enter_context(
             Load(

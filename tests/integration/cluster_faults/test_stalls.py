@@ -6,6 +6,7 @@ import os
 import resource
 import signal
 import socket
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -26,7 +27,8 @@ from trouped.pytest_trouped.faults import Faults
 pytestmark = pytest.mark.e2e
 LONG = pytest.mark.long
 HANG_SECONDS = 120.0  # longer than `eventually` waits
-SLOW_SYNC_SECONDS = 3 * ELECTION_SECONDS
+SLOW_SYNC_SECONDS = 2.4 * ELECTION_SECONDS
+"""Longer than any randomized election timeout. A write's four syncs fit into its timeout of 6 s."""
 
 
 @pytest.fixture(scope="module")
@@ -122,8 +124,7 @@ def test_a_lease_outlives_a_stuck_transport_on_the_leader(cluster: Cluster) -> N
     ask = pb.LeaseTimeToLiveRequest(ID=lease)
 
     with cluster.frozen(leader, "transport"):
-        frozen = Stopwatch()
-        eventually(lambda: frozen.seconds > 4, "the lease's time is over")
+        time.sleep(4)  # longer than the TTL; after 6 s the leader would hand over
         left = cluster.client(leader).call(ask, pb.LeaseTimeToLiveResponse).TTL
 
     assert left >= 0

@@ -55,7 +55,7 @@ def test_damage_that_a_read_meets_keeps_the_member_down_until_repaired(tmp_path:
         path.write_bytes(whole)
         (member.data_dir / "member" / "damaged").unlink()
         member.start()
-        assert cluster.client(member).answer(READ, 30.0).message.kvs[0].value == VALUE
+        assert cluster.client(member).answer(READ, 30.0, wait=True).message.kvs[0].value == VALUE
 
 
 @pytest.mark.long

@@ -40,6 +40,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         running.wait_for(
             lambda: all(READY in member.log for member in running.members), "all are ready"
         )
+        running.wait_applied()  # each member knows the names that the others have published
         yield running
 
 

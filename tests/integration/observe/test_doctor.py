@@ -17,7 +17,7 @@ import pytest
 from tests.support.diagnosis.lab import Report, doctor, watch
 from tests.support.diagnosis.syscalls import delayed
 from tests.support.member.scrapes import scrape
-from tests.support.observe.cluster import KEY, VALUE, enable_auth, writing
+from tests.support.observe.cluster import KEY, VALUE, enable_auth, is_whole, overview_when, writing
 from tests.support.supervisor.toys import eventually
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
@@ -71,7 +71,7 @@ def test_bundle_has_details_but_no_keys_values_or_secrets(member: Member, tmp_pa
     with Client(member.endpoint) as client:
         client.put(KEY, VALUE)
     member.faults.crash("compactor")
-    injector.inject(member.view, "delay-calls", "", ms=1, prefix=KEY.decode())
+    injector.inject(member.view, "delay-calls", "", ms=1, prefix=KEY.decode(), **{"for": 600})
     eventually(lambda: any(member.data_dir.glob("member/crash/*.json")), "a crash report")
 
     for place in (f"--endpoints={member.endpoint}", f"--run-dir={member.view.run_dir}"):
@@ -162,6 +162,8 @@ def test_rolling_restart_has_no_critical_finding(tmp_path: Path) -> None:
                 if member is cluster.members[0]:
                     eventually(lambda: is_missed("m1"), "the stopped member is reported")
                 member.start()
+                for other in cluster.members:  # or else one of them would miss two members at once
+                    overview_when(other, is_whole, "the member is back")
 
         restarting = threads.submit(restart_all)
         while not restarting.done():

@@ -266,7 +266,7 @@ def test_killed_or_stopped_standby_does_not_affect_clients(
 
     with Client(member.endpoint) as client:
         assert client.answer(pb.PutRequest(key=b"a"), wait=True).ok
-        assert clients_of(view, GATEWAY) == 1
+        eventually(lambda: clients_of(view, GATEWAY) == 1, "it is at the main gateway")
         writer = threading.Thread(target=write, args=(client,))
         writer.start()
         try:

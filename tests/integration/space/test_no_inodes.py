@@ -51,8 +51,8 @@ def test_puts_are_refused_and_all_else_continues(tmp_path, volume, flag):
                 pass
             assert answer.text == NO_SPACE.text
             assert client.get(b"first") == b"kept"
-        assert "NOSPACE" in troupectl("health", endpoints).stdout
-        assert "inodes" in troupectl("doctor", endpoints).stdout
+        eventually(lambda: "NOSPACE" in troupectl("health", endpoints).stdout, "it is unhealthy")
+        eventually(lambda: "inodes" in troupectl("doctor", endpoints).stdout, "the cause is named")
 
         member.restart()
 
