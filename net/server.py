@@ -196,6 +196,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
     def received(self, nbytes: int) -> None:
         """Pass the first `nbytes` of the server's buffer to the connection."""
         server = self._server
+        server.on_activity()
         server.bytes_received += nbytes
         data = server.buffer[:nbytes]
         connection = self.connection
@@ -495,6 +496,8 @@ class ClientServer:
         """The connections that were refused or broken, other than by a client that went away."""
         self.last_failure = ""
         self.on_rejected: Callable[[str, str], None] | None = None
+        self.on_activity: Callable[[], object] = bool
+        """Called before a client's input is handled, and when a connection has ended."""
         self.may_accept: Callable[[int], bool] | None = None
         self.intercept: Intercept | None = None
         self.identify: Identify | None = None
@@ -619,6 +622,7 @@ class ClientServer:
 
     def forget(self, protocol: ClientProtocol) -> None:
         """Unregister a connection that has ended."""
+        self.on_activity()
         self._protocols.discard(protocol)
         self.backlog.remove(protocol)
 

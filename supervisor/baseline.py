@@ -29,12 +29,13 @@ class Baseline:
         self._unusual: dict[str, int] = defaultdict(int)
         self._loads: deque[Values] = deque(maxlen=USUAL_SAMPLES)
 
-    def add(self, now: float, durations: Values, load: Values) -> None:
-        """Record one second's mean durations and its load."""
+    def add(self, now: float, durations: Values, load: Values) -> bool:
+        """Record one second's mean durations and its load. Return whether all were usual."""
         self._recent.append((now, durations))
         admitted = [self._admit(name, seconds) for name, seconds in durations.items()]
         if all(admitted):
             self._loads.append(load)
+        return all(admitted)
 
     def _admit(self, name: str, seconds: float) -> bool:
         past = self._usual[name]

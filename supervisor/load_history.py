@@ -90,6 +90,11 @@ class LoadHistory:
             self._sample(now - self._sampled)
             self._sampled = now
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether no change of leader waits for the next tick to confirm it."""
+        return self._leadership == self._seen_leadership
+
     def _check_leader(self) -> None:
         # Term and leader are written separately, so a pair counts once it has been read twice.
         seen = (

@@ -2,6 +2,9 @@
 
 The supervisor reads shared memory and /proc during its own ticks, and only while the member has
 work. observe/health/schema.py describes the result, and observe/health/latency.py judges it.
+
+Those ticks are slow while all is well. A thread that is held up, an unusual or long duration, or a
+reader asks for the full rate, which the shares of the threads' waits need.
 """
 
 from __future__ import annotations
@@ -33,6 +36,8 @@ if TYPE_CHECKING:
     from trouped.observe.health.schema import Pace
 
 LONG_SYNCS_SECONDS: Final = 20
+NOTABLE_SECONDS: Final = 0.05
+"""A mean duration that is worth a closer look even if it is usual."""
 _LONG_BUCKET: Final = BUCKET_SECONDS.index(0.512) + 1
 _SERVING: Final = ("gateway-", "raft-node", "applier", "lessor", "transport")
 """The actors for which clients wait."""
@@ -55,7 +60,7 @@ class PaceSampler:
         self._gateways = [name for name in shm.names if name.startswith("gateway-")]
         self._waits: dict[str, ThreadWaits] = {}
         self._work = 0
-        self._worked_at = self._sampled_at = -inf
+        self._worked_at = self._sampled_at = self._alerted_at = -inf
         self._counts, self._nanoseconds = self._totals()
         self._lock = threading.Lock()
         self._baseline = Baseline()
@@ -73,12 +78,19 @@ class PaceSampler:
             was_syncing, wait = self._raft.sync_since_ns, waits.look()
             is_sync = name == "raft-node" and (was_syncing or self._raft.sync_since_ns)
             waits.count("" if is_sync else wait)  # syncs are timed exactly
+            if wait and not is_sync:
+                self._alerted_at = now
         if now >= self._sampled_at + 1:
             self._sample(now)
             self._follow_restarts(now)
 
+    def needs_detail(self, now: float) -> bool:
+        """Return whether `tick` should be called at the full rate."""
+        return now <= min(self._worked_at, self._alerted_at) + RECENT_SECONDS
+
     def read(self, now: float) -> Pace:
         """Return the pace of the last RECENT_SECONDS."""
+        self._alerted_at = now
         with self._lock:
             recent, usual = self._baseline.recent(now), self._baseline.usual()
             proven_load = self._baseline.proven_load()
@@ -126,8 +138,10 @@ class PaceSampler:
         }
         load["cores"] = round(sum(shares["running"] for shares in actors.values()), 3)
         with self._lock:
-            self._baseline.add(now, durations, load)
+            is_usual = self._baseline.add(now, durations, load)
             self._seconds.append(_Second(now, counts, load, actors))
+        if not is_usual or max(durations.values(), default=0.0) >= NOTABLE_SECONDS:
+            self._alerted_at = now
 
     def _totals(self) -> tuple[Counter[str], Counter[str]]:
         """Return how often each thing has happened, and the nanoseconds of those that are timed."""

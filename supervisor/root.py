@@ -45,6 +45,7 @@ from trouped.supervisor.logs.crash_report import CrashReporter
 from trouped.supervisor.logs.tracebacks import TRACE_SIGNAL, last_error
 from trouped.supervisor.oom_kills import OomKill, OomKills
 from trouped.supervisor.root_inbox import (
+    TICK_SECONDS,
     ChildExited,
     ChildForked,
     LogWritten,
@@ -244,6 +245,8 @@ class RootActor(pykka.ThreadingActor):
             self._sink.feed(message.data)
         elif type(message) is Tick:
             self._tick(message.now)
+            if not self._may_rest(message.now):
+                self.actor_inbox.wake_at(message.now + TICK_SECONDS)
         elif type(message) is ChildForked:
             self._forked(message)
         elif type(message) is ChildExited:
@@ -521,6 +524,16 @@ class RootActor(pykka.ThreadingActor):
                 self._kill_if_due(child, now)
             elif child.pid and self._environment.config.stuck_detection and not child.killed:
                 self._check_progress(child, now)
+
+    def _may_rest(self, now: float) -> bool:
+        """Return whether the member runs so normally that a slower tick misses nothing."""
+        return (
+            self._stopping_since is None
+            and self._vitals.is_calm(now)
+            and self._load_history.is_settled
+            and not self._watchdog.has_suspect
+            and all(self._shm.get(name, Cell.STATE) == State.RUNNING for name in self._children)
+        )
 
     def _check_zygote_progress(self, now: float) -> None:
         """Kill the zygote (the process that forks the actors) if a fork takes it too long.

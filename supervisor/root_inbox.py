@@ -18,6 +18,9 @@ from trouped.transport.local.mailbox import Tick
 
 LOG_BYTES: Final = 1 << 18
 TICK_SECONDS: Final = 0.1
+"""The longest time from any other message to the next Tick."""
+REST_SECONDS: Final = 0.5
+"""The longest time between two Ticks."""
 
 
 @message
@@ -85,13 +88,15 @@ class RootInbox:
     def get(self) -> Envelope[Any]:
         """Block until a message is available, and return it."""
         while True:
+            if self._local or self._messages:
+                self.wake_at(time.monotonic() + TICK_SECONDS)
             if self._local:
                 return self._local.popleft()
             if self._messages:
                 return Envelope(self._messages.popleft())
             now = time.monotonic()
             if now >= self._next_tick:
-                self._next_tick = now + TICK_SECONDS
+                self._next_tick = now + REST_SECONDS
                 return Envelope(Tick(now))
             self._wait(self._next_tick - now)
 

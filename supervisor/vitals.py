@@ -70,7 +70,7 @@ class SupervisorVitals:
             self._pace = PaceSampler(shm)
         self._samples = deque([_Sample(now, 0, 0, 0.0)], maxlen=WINDOW_SECONDS + 1)
         self._elections: deque[tuple[float, int]] = deque(maxlen=ELECTIONS_SECONDS)
-        self._was_ready = False
+        self._was_ready = self._has_leader = False
         self._cgroup = Cgroup()
         self._usages: deque[tuple[float, CgroupUsage]] = deque(maxlen=2)
         self._expiries: Expiries | None = None
@@ -81,7 +81,8 @@ class SupervisorVitals:
             return
         if self._was_ready:
             self._pace.tick(now)
-        if self._raft.leader:
+        had_leader, self._has_leader = self._has_leader, bool(self._raft.leader)
+        if had_leader or self._has_leader:
             self._led_at = now
         if now < self._samples[-1].taken + 1:
             return
@@ -92,6 +93,10 @@ class SupervisorVitals:
             self._elections.append((now, term))
         if not self._usages or now >= self._usages[-1][0] + CGROUP_SECONDS:
             self._usages.append((now, self._cgroup.read()))
+
+    def is_calm(self, now: float) -> bool:
+        """Return whether the member serves at its usual pace, so that coarse samples will do."""
+        return self._was_ready and self._has_leader and not self._pace.needs_detail(now)
 
     def _is_ready(self) -> bool:
         return any(gateway.ready for gateway in gateway_states(self._shm))

@@ -55,6 +55,7 @@ class Stuck:
 
 @slotted
 class _Watched:
+    process: ProcessState
     progress: int
     since: float
     stalled_since: float = 0.0
@@ -77,6 +78,8 @@ class StuckDetector:
         self._read_threads = read_threads
         self._watched: dict[str, _Watched] = {}
         self._last_round = 0.0
+        self.has_suspect = False
+        """Whether this round has found a child that must be watched closely."""
         self.awake_since = 0.0
         """The time since which the supervisor has been running without a pause."""
 
@@ -88,15 +91,16 @@ class StuckDetector:
         """
         if now - self._last_round > SUPERVISOR_PAUSE_SECONDS:
             self.awake_since = now
-        self._last_round = now
+        self._last_round, self.has_suspect = now, False
 
     def started(self, name: str, now: float) -> None:
         """Reset the progress tracking of the child `name`, because it has been started anew."""
-        self._watched[name] = _Watched(-1, now)
+        self._watched[name] = _Watched(ProcessState(self._shm, name), -1, now)
 
     def check(self, spec: ChildSpec, now: float) -> Stuck | None:
         """Return Stuck if a running child has exceeded its time limit, or else None."""
-        process, watched = ProcessState(self._shm, spec.name), self._watched[spec.name]
+        watched = self._watched[spec.name]
+        process = watched.process
         progress = process.progress
         if progress != watched.progress:
             watched.progress, watched.since = progress, now
@@ -117,6 +121,7 @@ class StuckDetector:
         since = max(since, self.awake_since)
         if now - since <= spec.stuck_after * SUSPECT_FRACTION:
             return None
+        self.has_suspect = True
         clock = self._stall_clock(watched, spec, since, now)
         unsampled = now - clock.updated_at
         if (
@@ -137,8 +142,7 @@ class StuckDetector:
         """
         clock = watched.clock
         if clock is None or since != watched.stalled_since:
-            pid = ProcessState(self._shm, spec.name).pid
-            clock = watched.clock = RunnableClock(pid, now, self._read_threads)
+            clock = watched.clock = RunnableClock(watched.process.pid, now, self._read_threads)
             clock.ran_at = since
             watched.stalled_since, watched.credit = since, now - since
         return clock

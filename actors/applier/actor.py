@@ -58,6 +58,8 @@ from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.local.streams import Welcome
 from trouped.transport.shm.table import Cell
 
+BUSY_TICK_SECONDS: Final = 0.2
+"""The tick interval while there is work, or little space. An idle applier ticks once a second."""
 APPLY_SECONDS_MAX: Final = 1.0
 """The time limit of one transaction. The remaining entries wait for the next transaction.
 
@@ -69,8 +71,6 @@ HELD_BYTES_MAX: Final = 8 << 20
 
 class Applier(Actor):
     """The actor that executes Raft log entries against the database and commits them."""
-
-    tick_seconds = 0.2
 
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
@@ -86,6 +86,7 @@ class Applier(Actor):
         self._memory = FreeMemory()
         self._checks_state = context.config.state_hash_check
         self._sampled_index = 0
+        self._busy_tick_at = 0.0
         self._slow_ns = int(context.config.warning_apply_duration_seconds * 1e9)
         self._operations_slot = self._block + Cell.OPERATIONS
 
@@ -121,6 +122,7 @@ class Applier(Actor):
             self._publisher.add_gateway(receiver, have)
         elif receiver == "compactor":
             self._maintenance.compactor_connected()
+        self.actor_inbox.wake_at(self._busy_tick_at)
         return [self._applied_index]
 
     def stats(self) -> dict[str, Any]:
@@ -174,6 +176,8 @@ class Applier(Actor):
     @handles(Flush)
     def flush(self, _: Flush) -> None:
         """Apply the Raft log entries received since the last Flush, then run maintenance."""
+        if self._waiting or self._maintenance.has_work or self._disk.is_tight:
+            self.actor_inbox.wake_at(self._busy_tick_at)
         while entries := self._waiting:
             if self._disk.is_tight and not (entries := self._disk.admit(self._store, entries)):
                 break
@@ -184,6 +188,7 @@ class Applier(Actor):
     @handles(Tick)
     def tick(self, message: Tick) -> None:
         """Report progress and update metrics, even if no more entries arrive."""
+        self._busy_tick_at = message.now + BUSY_TICK_SECONDS
         self._maintenance.tick()
         self._maintenance.report_wal_size(message.now)
         self._memory.tick(message.now)
@@ -359,6 +364,7 @@ class Applier(Actor):
         self._publish_loaded_state()
         self._publish_generation()
         self._publisher.snapshot_installed(self._machine)
+        self.actor_inbox.wake_at(self._busy_tick_at)
         self._maintenance.schedule_pruning()
         self.log.info("applied snapshot", applied_index=self._applied_index)
 

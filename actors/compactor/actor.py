@@ -56,6 +56,8 @@ if TYPE_CHECKING:
     from trouped.actors.compactor.corruption_check import CorruptionChecks
     from trouped.actors.compactor.space_manager import SpaceManager
 
+BUSY_TICK_SECONDS: Final = 0.2
+"""The tick interval while a job runs."""
 MANAGED_PAUSE_SHARE: Final = 0.2
 """With --manage-space, slices of pruning are shorter, and so is the pause between them."""
 
@@ -63,7 +65,7 @@ MANAGED_PAUSE_SHARE: Final = 0.2
 class Compactor(Actor):
     """The actor that schedules compaction, pruning, defragmentation and corruption checks."""
 
-    tick_seconds = 0.2
+    tick_seconds = 0.5  # a Defragment call waits for the next tick
 
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
@@ -231,6 +233,11 @@ class Compactor(Actor):
         if self._corruption is not None:
             due = self._corruption.poll(message.now, leads=self._grant.deadline_ns > 0)
             self.actor_inbox.wake_at(due)
+        soon = message.now + BUSY_TICK_SECONDS
+        if self._pruning or self._defragmentation.running:
+            self.actor_inbox.wake_at(soon)
+        elif self._policy is not None:
+            self.actor_inbox.wake_at(max(soon, self._policy.next_poll))
 
     def _poll_policy(self, policy: AutoCompaction, now: float) -> None:
         """Give the policy the current revision, and propose a compaction if it asks for one."""

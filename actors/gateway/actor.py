@@ -64,6 +64,7 @@ class Gateway(LoopActor):
         self._generation = 0  # of the database file that is open
         self._serving: Components | None = None
         self._timers: Timers | None = None
+        self._is_resting = False
 
     def have(self, sender: str) -> int:
         """Return the id of this gateway's session if `sender` is the applier, and otherwise 0.
@@ -89,6 +90,7 @@ class Gateway(LoopActor):
         serving = wire(resources, reader)
         self._timers = Timers(resources, serving)
         self._timers.tick_tokens()
+        self._listeners.report_activity_to(self._end_rest)
         resources.shared.accepted = self.context.incarnation
         self._serving = serving
         serving.session.try_open(time.monotonic())
@@ -121,13 +123,31 @@ class Gateway(LoopActor):
 
     def run_timers(self, now: float) -> float:
         """Run the gateway's periodic work (one tick), and return the seconds until the next."""
-        serving = self._serving
+        serving, pause = self._serving, self._start_pause(now)
+        self._is_resting = False
         if serving is not None and self._timers is not None:
             self._refresh(serving)
             self._timers.tick(now)
-        is_open = serving is not None and serving.local.proposals.open
-        pause = TICK_SECONDS if is_open else self._start_pause(now)
+            self._flush_turn()
+            if serving.local.proposals.open:
+                pause = max(TICK_SECONDS, self._timers.rest_seconds(now))
+                self._is_resting = pause > TICK_SECONDS
         return min(pause, max(START_SECONDS, (self.links.next_hello() or inf) - now))
+
+    def _end_rest(self) -> None:
+        """Resume ticking. Any activity calls this first, so no request sees what a rest left."""
+        if not self._is_resting:
+            return
+        assert self._serving is not None
+        assert self._timers is not None
+        self._is_resting = False
+        self.run_timers_within(TICK_SECONDS)
+        try:
+            self._refresh(self._serving)
+            self._timers.catch_up(time.monotonic())
+        except Exception as error:  # it must crash the actor, even if a connection contains it
+            self._loop_failed(self.loop, {"exception": error})
+            raise
 
     def flush_iteration(self) -> float:
         """End an event-loop iteration: send the queued requests, and write responses to clients.
@@ -138,6 +158,7 @@ class Gateway(LoopActor):
         serving = self._serving
         if serving is None:
             return 0.0
+        self._end_rest()
         local = serving.local
         reads, proposals = local.reads, local.proposals
         pause = 0.0
@@ -173,6 +194,7 @@ class Gateway(LoopActor):
         one. Pending writes and reads are then checked against it, because the snapshot may already
         include the entries that they are waiting for.
         """
+        self._end_rest()
         local, status = serving.local, self._status
         local.header.term = status.raft.term
         if local.guard.on:  # after a pause, requests arrive before the tick

@@ -59,6 +59,11 @@ class GatewayBackend:
         with self.reader.view() as view:
             return not self._serves_copy and view.migration().is_copy
 
+    @property
+    def awaits_pruning(self) -> bool:
+        """Whether a physical Compact call is open."""
+        return bool(self._physical)
+
     def finish_physical_compactions(self) -> None:
         """Answer the physical Compact calls whose compacted history is now deleted from disk."""
         pruned_to = self._status.applier.pruned_to

@@ -3,7 +3,8 @@
 The kernel does not distribute connections fairly. A gateway therefore stops accepting when it
 exceeds the least loaded gateway by more than 4 connections and by more than an eighth. The least
 loaded gateway always accepts, so no client waits long. A frozen or dead gateway is left out of the
-comparison, so no client waits for it.
+comparison, so no client waits for it. A resting gateway's heartbeat is slow (timers.py), but a
+waiting client wakes every gateway. Silence therefore counts only while clients are connecting.
 
 A *standby* is a spare gateway process, which accepts clients while no regular gateway is alive. On
 a machine with several cores it also accepts clients once every regular gateway has 16 connections
@@ -28,7 +29,7 @@ from trouped.transport.shm.table import SharedTable, State
 SLACK_CONNECTIONS: Final = 4
 SLACK_SHARE: Final = 8
 TOGETHER_CONNECTIONS: Final = 16  # this many stay on one gateway, for larger write batches
-HEARTBEAT_TIMEOUT_SECONDS: Final = 0.25  # two and a half ticks without a heartbeat mean frozen
+HEARTBEAT_TIMEOUT_SECONDS: Final = 0.25  # a gateway that ignores clients this long is frozen
 STARTUP_GRACE_SECONDS: Final = 2.0  # how long a standby lets the other gateways start first
 
 
@@ -36,15 +37,15 @@ STARTUP_GRACE_SECONDS: Final = 2.0  # how long a standby lets the other gateways
 class _Other:
     """Another gateway of this member, as observed in shared memory.
 
-    `turns` is the last value seen of its heartbeat counter, and `changed_at` is when that value
-    changed.
+    `turns` is the last value seen of its heartbeat counter, and `silent_seconds` is for how long
+    clients have been connecting since that value changed.
     """
 
     state: GatewayState
     process: ProcessState
     is_standby: bool
     turns: int = -1
-    changed_at: float = 0.0
+    silent_seconds: float = 0.0
 
 
 class Balance:
@@ -75,28 +76,32 @@ class Balance:
         self._living: list[GatewayState] = []
         self._helping: list[GatewayState] = []
         self._standby_is_alive = False
+        self._client_seen_at: float | None = None  # if the previous tick had a waiting client
         self._shared.connections = 0
 
-    def tick(self, now: float) -> None:
+    def tick(self, now: float, *, client_waits: bool = False) -> None:
         """Publish this gateway's heartbeat, and work out which other gateways are alive.
 
-        It is called ten times a second. The heartbeat is a dedicated counter in shared memory. The
-        event-loop counter that every actor publishes would not do: that counter keeps advancing
-        during a long, legitimate wait, in which the gateway accepts no clients.
+        Call it on each of the gateway's ticks, and with `client_waits` before each decision. The
+        heartbeat is a dedicated counter. The event-loop counter that every actor publishes would
+        not do: it keeps advancing during a long wait in which the gateway accepts no clients.
         """
         self._shared.turns += 1
         if self._grace_until is None:
             self._grace_until = now + STARTUP_GRACE_SECONDS
         self._in_grace = self._in_grace and now < self._grace_until
+        waited = 0.0 if self._client_seen_at is None else now - self._client_seen_at
+        self._client_seen_at = now if client_waits else None
         living = []
         for other in self._others:
             turns = other.state.turns
+            other.silent_seconds += waited
             if turns != other.turns:  # also on first sight: alive until it stops counting
                 if other.turns >= 0 and not other.is_standby:
                     self._in_grace = False  # a regular gateway has started
-                other.turns, other.changed_at = turns, now
+                other.turns, other.silent_seconds = turns, 0.0
             up = other.process.pid and other.process.state == State.RUNNING
-            if up and now - other.changed_at < HEARTBEAT_TIMEOUT_SECONDS:
+            if up and other.silent_seconds < HEARTBEAT_TIMEOUT_SECONDS:
                 living.append(other)
         self._standby_is_alive = any(other.is_standby for other in living)
         self._living = [

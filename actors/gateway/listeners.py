@@ -57,6 +57,7 @@ class Listeners:
         names = [f"gateway-{slot}" for slot in range(first, first + standbys)]
         shares = context.config.cores > 1
         self._balance = Balance(shm, context.name, names, shares=shares)
+        self._on_activity: Callable[[], object] = bool
         metrics = shm.block(context.name) + Cell.METRICS
         self._received_before = shm.slots[metrics + GatewayMetric.RECEIVED_BYTES]
         self._sent_before = shm.slots[metrics + GatewayMetric.SENT_BYTES]
@@ -93,7 +94,7 @@ class Listeners:
         clients.holds = holds
         clients.backlog = self._backlog
         clients.is_congested = is_congested
-        clients.may_accept = self._balance.may_accept
+        clients.may_accept = self._may_accept
         streams = (path for path, method in router.items() if method.kind is not Kind.UNARY)
         clients.intercept = ClientRequests(self._shm, self._context.name, interceptor, streams)
         clients.identify = backend.guard.identify
@@ -119,7 +120,7 @@ class Listeners:
         }
         for server in self._http_servers.values():
             server.backlog = self._backlog
-            server.may_accept = lambda _: self._balance.may_accept_http()
+            server.may_accept = self._may_accept_http
         self._balance.tick(time.monotonic())
         self._listen(loop)
 
@@ -141,6 +142,24 @@ class Listeners:
             modes = speaks.get(purpose) or ["plaintext"] * len(opened)
             for descriptor, mode in zip(opened, modes, strict=True):
                 server.listen(socket.socket(fileno=descriptor), protocols[mode])
+
+    def report_activity_to(self, callback: Callable[[], None]) -> None:
+        """Have `callback` called whenever a client connects, sends something or disconnects."""
+        self._on_activity = callback
+        for server in (self.clients, *self._http_servers.values()):
+            server.on_activity = callback
+
+    def _may_accept(self, connections: int) -> bool:
+        self._client_waits()
+        return self._balance.may_accept(connections)
+
+    def _may_accept_http(self, _: int) -> bool:
+        self._client_waits()
+        return self._balance.may_accept_http()
+
+    def _client_waits(self) -> None:
+        self._on_activity()
+        self._balance.tick(time.monotonic(), client_waits=True)
 
     def release(self) -> None:
         """Serve the clients that were waiting for the member to become ready."""

@@ -96,9 +96,14 @@ class ResponseMemory:
         backlog.check_at = backlog.size + capacity // 64
         self._check_held_at = self._held_bytes + capacity // 64
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether `tick` has nothing to do."""
+        return self.backlog.is_idle and not (self._peak or self._held or self.lists or self.is_full)
+
     def tick(self, now: float) -> None:
         """Free memory if it is short, and resume what waits for it."""
-        if self.backlog.is_idle and not (self._peak or self._held or self.lists or self.is_full):
+        if self.is_idle:
             return
         if now >= self._resize_at:
             self._resize(now)

@@ -66,6 +66,11 @@ class Startup:
         """Propose a new cluster version if one is due and this gateway is responsible for it."""
         self._cluster_version.poll(now, leads=self._resources.is_cluster_coordinator)
 
+    def must_poll(self, now: float) -> bool:
+        """Whether a start-up step or the health status depends on every tick."""
+        is_starting = not self.publisher.done or self._cluster_version.is_due(now)
+        return is_starting or self.defrag_health is not None
+
     def _is_healthy(self) -> bool:
         defrag = self.defrag_health
         return self._resources.readiness.is_ready() and not (defrag is not None and defrag.active)

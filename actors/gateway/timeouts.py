@@ -48,7 +48,7 @@ class Timeouts:
     def check_leader(self, now: float) -> None:
         """Record the current leader. Call this on each tick, and when the leader has changed."""
         leader = self._status.leader
-        if leader or self._led_at is None:
+        if leader or self._leader or self._led_at is None:  # the last call may be a rest ago
             self._led_at = now
         if leader and leader != self._leader:
             self._elected_at = now

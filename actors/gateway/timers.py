@@ -3,6 +3,9 @@
 The work runs ten times a second, and each pass is called a *tick*. A tick also polls for the
 progress that other actors normally announce by message, such as newly applied entries. If such a
 message is lost, a client is therefore delayed by at most one tick.
+
+After a tick that leaves nothing pending, the gateway *rests*: it ticks once a second, until a
+client or a message wakes it. Work that `_has_pending_work` overlooks is thus late, but not lost.
 """
 
 from __future__ import annotations
@@ -14,10 +17,15 @@ from trouped.actors.gateway.wiring import Components
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.runtime.free_memory import FreeMemory
+from trouped.actors.runtime.loop_actor import TIMER_SECONDS
 from trouped.kv.errors import MIGRATION_NO_FLAG, EtcdError
 
 SIZES_SECONDS: Final = 1.0
-"""The interval between measurements of the database size."""
+"""The interval between measurements of the database size, and so the longest rest."""
+PROGRESS_LATENESS: Final = 0.1
+"""The share of their interval by which a rest may delay a watch's progress notifications."""
+TOKEN_LATENESS: Final = 0.01
+"""The share of their TTL by which a rest may delay the expiry of simple tokens."""
 
 
 class Timers:
@@ -42,8 +50,53 @@ class Timers:
         self._tick_watches(now)
         self._measure_database(now)
         self._tick_memory(now)
-        self._resources.actor.schedule_flush()
         self.tick_tokens()
+
+    def rest_seconds(self, now: float) -> float:
+        """Return for how long no tick is needed after the one at `now`, if nothing happens."""
+        if self._has_pending_work() or self._must_poll(now):
+            return 0.0
+        config = self._resources.actor.context.config
+        rest = self._next_sizes - now + 2 * TIMER_SECONDS  # a timer may fire slightly early
+        if self._components.watches.watch.streams:
+            rest = min(rest, PROGRESS_LATENESS * config.watch_progress_notify_interval_seconds)
+        if self._components.token_upkeep is not None:
+            rest = min(rest, TOKEN_LATENESS * config.auth_token_ttl_seconds)
+        return rest
+
+    def _has_pending_work(self) -> bool:
+        resources, parts, local = self._resources, self._components, self._components.local
+        return bool(
+            local.proposals
+            or local.reads
+            or local.lease_calls
+            or local.member_changes
+            or local.transfers
+            or resources.defragments
+            or parts.backend.scans
+            or parts.backend.awaits_pruning
+            or parts.hub.slow
+            or not resources.memory.is_idle
+            or (parts.token_upkeep is not None and parts.token_upkeep.is_scanning)
+        )
+
+    def _must_poll(self, now: float) -> bool:
+        """Whether the member is in a state whose changes no message announces."""
+        status = self._resources.status
+        return bool(
+            not status.leader
+            or status.is_learner
+            or status.transport.doubted
+            or status.migration.is_copy
+            or self._components.startup.must_poll(now)
+            or self._components.client_faults is not None
+        )
+
+    def catch_up(self, now: float) -> None:
+        """After a rest, update the flags and clocks that requests expect to be a tick old."""
+        self._components.local.check_member()
+        self._resources.guard.now = boottime_ns() / 1e9
+        self._components.watches.watch.tick(now)
 
     def tick_tokens(self) -> None:
         """Advance the authenticator's clock, and renew and expire simple tokens."""
@@ -102,8 +155,8 @@ class Timers:
             self._components.refresh_metrics()
             backend.local.quota.seen(status.db_in_use_bytes)
             self._components.vitals.sample(now)
-            if backend.misses_migration():  # the next gateway process refuses clients
-                raise EtcdError(MIGRATION_NO_FLAG)
+            if status.migration.is_copy and backend.misses_migration():
+                raise EtcdError(MIGRATION_NO_FLAG)  # the next gateway process refuses clients
 
     def _tick_memory(self, now: float) -> None:
         cache = self._components.backend.reader.pieces

@@ -62,7 +62,7 @@ from trouped.transport.peers.lanes import Lane
 
 EXPIRIES_SHOWN: Final = 5
 LEADER_TICK_SECONDS: Final = 0.1
-"""The tick interval while the member leads. On a follower the lessor has no clocks to run."""
+"""The tick interval while the member leads and has clocks to run."""
 STALL_NS: Final = SECOND_NS // 2
 TRANSPORT_STALL_NS: Final = 5 * SECOND_NS // 4
 """A transport that has made no progress for this long is stuck. An idle one wakes every second."""
@@ -87,6 +87,7 @@ class LessorActor(Actor):
         self._last_change = (0, 0)  # index of a lease change in shared memory, and when it was seen
         self._must_read = False
         self._last_tick = boottime_ns()
+        self._is_resting = False  # whether the last tick found a leader without clocks
         self._expiry_paused_until = 0
         self._compensated_until = 0  # avoids counting a stall twice
         self._reader: LeaseReader | None = None
@@ -341,15 +342,25 @@ class LessorActor(Actor):
             if self.links.is_open(gateway):
                 self.send(gateway, LeaseTold(ids, seconds), len(ids))
         self._propose_due(boottime_ns())
-        if self._grant.deadline_ns:
+        if self._is_resting:
+            if not self._may_rest(boottime_ns()):
+                self.actor_inbox.wake_at(time.monotonic())
+        elif self._grant.deadline_ns:
             self.actor_inbox.wake_at(time.monotonic() + LEADER_TICK_SECONDS)
+
+    def _may_rest(self, now: int) -> bool:
+        """Return whether this is the primary lessor, and nothing can expire."""
+        has_leases = self._core.clocks or self._applier.lease_index > self._synced
+        has_v2 = self.context.config.enable_v2 or self._applier.v2_expiry  # no message tells of it
+        return self._is_primary(now) and not (has_leases or has_v2)
 
     @handles(Tick)
     def tick(self, _: Tick) -> None:
         """Detect a stall since the previous tick, and update the metrics."""
         now = boottime_ns()
-        self._compensate_stall(now, max(now - self._last_tick, self._transport_stall_ns(now)))
-        self._last_tick = now
+        own_stall_ns = 0 if self._is_resting else now - self._last_tick
+        self._compensate_stall(now, max(own_stall_ns, self._transport_stall_ns(now)))
+        self._last_tick, self._is_resting = now, self._may_rest(now)
         self._file.at_work(now)
         if self._reader is not None:
             self._database()  # closes a database file that has been replaced

@@ -30,6 +30,8 @@ class LoopActor(Actor):
         self._flush_scheduled = False
         self._flush_timer: asyncio.TimerHandle | None = None
         self._flush_at = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0
 
     def begin(self) -> None:
         """Start the actor's work. Called once, inside the event loop."""
@@ -52,6 +54,12 @@ class LoopActor(Actor):
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self.loop.call_soon(self._flush_turn)
+
+    def run_timers_within(self, seconds: float) -> None:
+        """Bring the next call of `run_timers` forward, unless it is due that soon."""
+        if self._timer is not None and time.monotonic() + seconds < self._timer_at:
+            self._timer.cancel()
+            self._set_timer(seconds)
 
     def later(self, seconds: float, callback: Any) -> None:
         """Call `callback` after a delay, and then schedule `flush_iteration`."""
@@ -92,13 +100,17 @@ class LoopActor(Actor):
 
     def _on_timer(self) -> None:
         """Run the timers: stream handshakes, garbage collection and the actor's own."""
-        now = time.monotonic()
+        now, self._timer = time.monotonic(), None
         self.links.tick(now)
         self.collect_garbage(now)
         self.observer.publish()
         pause = self.run_timers(now)
         self._shm_slots[self._block + Cell.LOOPS] += 1
-        self.loop.call_later(pause, self._on_timer)
+        self._set_timer(pause)
+
+    def _set_timer(self, seconds: float) -> None:
+        self._timer_at = time.monotonic() + seconds
+        self._timer = self.loop.call_later(seconds, self._on_timer)
 
     def _flush_turn(self) -> None:
         self._flush_scheduled = False

@@ -31,7 +31,7 @@ class GatewayState(SharedState):
         if_stale="Another gateway accepts connections that this one could have taken.",
         why_shared="It reveals that the writer is frozen.",
     )
-    """A heartbeat that advances ten times a second while the gateway accepts connections."""
+    """A heartbeat that advances with each tick, and whenever the gateway sees a client connect."""
 
     connections = Slot(
         Cell.CONNECTIONS,

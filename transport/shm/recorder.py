@@ -18,6 +18,7 @@ not among the latest 256 (RECORDS). A torn record is still possible, but harmles
 
 from __future__ import annotations
 
+from collections.abc import Container
 from enum import IntEnum
 from struct import Struct
 from typing import Final
@@ -29,7 +30,7 @@ HEADER: Final = Struct("<BBBQIIHQQ")
 """A message's tag, sender, receiver, correlation, items, size, operations, send time, sequence."""
 _RECORD: Final = Struct("<QHB BBBQIIHQQ QQ")
 """A record's number, incarnation and kind; a header; and the times of the beginning and the end."""
-_NUMBER, _KIND, _BEGAN, _ENDED = 0, 2, -2, -1
+_NUMBER, _KIND, _TAG, _BEGAN, _ENDED = 0, 2, 3, -2, -1
 """Positions in an unpacked _RECORD. Readers discard most records, before they build a Record."""
 _OF_MESSAGE: Final = Struct(f"<QHB {HEADER.size}s QQ")
 """A record whose header is already packed."""
@@ -129,9 +130,17 @@ def records(shm: SharedTable, name: str, since_ns: int = 0) -> list[Record]:
     ]
 
 
-def fields_since(shm: SharedTable, name: str, number: int) -> list[tuple[int, ...]]:
-    """Return the fields of the records after `number`, oldest first; at most RECORDS."""
-    return [_fields(one) for one in _stored(shm, name, number)]
+def own_records(shm: SharedTable, name: str, numbers: range, tags: Container[int]) -> list[Record]:
+    """Return those of the numbered records that still exist and have one of the `tags`.
+
+    It reads no other records, and takes no copy, so only the thread that writes them may call it.
+    """
+    first = 8 * shm.recorder(name)
+    stored = (
+        _RECORD.unpack_from(shm.buffer, first + (number - 1) % RECORDS * RECORD_BYTES)
+        for number in numbers[-RECORDS:]
+    )
+    return [Record(*_fields(one)) for one in stored if one[_TAG] in tags]
 
 
 def newest_number(shm: SharedTable, name: str) -> int:

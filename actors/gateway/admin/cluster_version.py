@@ -64,6 +64,10 @@ class ClusterVersion:
         self._led_since: float | None = None
         self._in_flight = False
 
+    def is_due(self, now: float) -> bool:
+        """Whether `poll` has work to do, as it always has until the first versions are recorded."""
+        return self._led_since is not None and now >= self._next_poll
+
     def poll(self, now: float, *, leads: bool) -> None:
         """Propose a new version or release if one is due. Call this frequently."""
         if not leads:

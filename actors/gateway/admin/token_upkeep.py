@@ -125,6 +125,11 @@ class TokenUpkeep:
         self._saved = set(ages.first_seen)
         ages.inheriting = has_run and saved is None
 
+    @property
+    def is_scanning(self) -> bool:
+        """Whether a pass over the token rows needs further calls of `run`."""
+        return bool(self._cursor)
+
     def run(self, *, deletes: bool) -> None:
         """Scan some token rows, save the tokens' ages, and renew the tokens that are in use.
 

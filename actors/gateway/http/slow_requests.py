@@ -3,7 +3,7 @@
 Such a breakdown is called an *explanation*. It is built from the actors' flight recorders (ring
 buffers of recent messages), so it must be made before the request's records are overwritten.
 
-Ten times a second the gateway scans its own new records, which takes tens of microseconds. A
+On each tick the gateway scans its own new records, which takes tens of microseconds. A
 request that took longer than --warning-unary-request-duration is explained at once. An explanation
 reads the recorders of all actors and takes milliseconds. Explanations are therefore limited to 1%
 of the gateway's time, so that they do not slow an overloaded member further.
@@ -33,8 +33,8 @@ from trouped.observe.explain import Explainer, is_complete
 from trouped.observe.member_view import MemberView
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
-from trouped.transport.shm.recorder import Kind, Record, fields_since, newest_number, oldest_ns
-from trouped.transport.shm.table import RECORDS, SharedTable
+from trouped.transport.shm.recorder import Kind, Record, newest_number, oldest_ns, own_records
+from trouped.transport.shm.table import SharedTable
 
 KEPT_MAX: Final = 50
 OPEN_MAX: Final = 1000
@@ -48,6 +48,7 @@ PROPOSE: Final = _TAGS[messages.Propose]
 READ_INDEX: Final = _TAGS[messages.ReadIndex]
 APPLIED: Final = _TAGS[messages.Applied]
 READ_STATES: Final = _TAGS[messages.ReadStates]
+_REQUEST_TAGS: Final = frozenset((PROPOSE, READ_INDEX, APPLIED, READ_STATES))
 
 
 class SlowRequests:
@@ -90,8 +91,9 @@ class SlowRequests:
         if newest == self._seen:
             return []
         found: list[tuple[Record, int]] = []
-        for fields in fields_since(self._shm, self._name, max(self._seen, newest - RECORDS)):
-            self._note(Record(*fields), found)
+        numbers = range(self._seen + 1, newest + 1)
+        for record in own_records(self._shm, self._name, numbers, _REQUEST_TAGS):
+            self._note(record, found)
         self._seen = newest
         self.answered(
             [
@@ -101,7 +103,10 @@ class SlowRequests:
         )
         found.sort(key=lambda one: -one[1])
         slow = [sent for sent, took in found if 0 < self._threshold_ns <= took]
-        explanations = self._explain_some(slow, now)
+        earned = (now - self._credited) * SHARE_MAX
+        self._credit = min(CREDIT_SECONDS_MAX, self._credit + earned)
+        self._credited = now
+        explanations = self._explain_some(slow)
         for one in explanations:
             self._slow.append(one)
             self._log.warning("request stats", **_stats(one))
@@ -120,14 +125,11 @@ class SlowRequests:
                     self._trace(sample)
         return explanations
 
-    def _explain_some(self, slow: list[Record], now: float) -> list[dict[str, Any]]:
+    def _explain_some(self, slow: list[Record]) -> list[dict[str, Any]]:
         """Return timing breakdowns of the first requests in `slow`, which is sorted slowest first.
 
         It stops when explaining has used up its share of the gateway's time (SHARE_MAX).
         """
-        earned = (now - self._credited) * SHARE_MAX
-        self._credit = min(CREDIT_SECONDS_MAX, self._credit + earned)
-        self._credited = now
         explanations = []
         for sent in slow[:EXPLAINED_PER_TICK]:
             if self._credit <= 0.0:
@@ -146,7 +148,7 @@ class SlowRequests:
             return
         recorded = max(oldest_ns(self._shm, name) for name in ACTORS)
         ranking = [sent for sent, took in found if took > threshold and sent.time_ns >= recorded]
-        for one in self._explain_some(ranking, now):
+        for one in self._explain_some(ranking):
             if one["finished"] and is_complete(one):
                 self._slowest.add(self._view.raft("member"), one, now)
 

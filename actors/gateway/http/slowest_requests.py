@@ -2,7 +2,8 @@
 
 Most clusters have no request above the warning threshold, but their slowest ones still show where
 time goes. A request is captured if it is among the ten slowest of the last minute, which under a
-steady load happens every few seconds.
+steady load happens every few seconds. A capture costs every member milliseconds, so after the
+first ten, and unless a tool has lately asked for them, a request must be the slowest of the minute.
 
 For each captured request, all members are asked to keep their own activity during that request
 (observe/activity.py), from which its timeline is built later.
@@ -34,14 +35,22 @@ class SlowestRequests:
         self._log = log
         self._relay: DebugClient | None = None
         self._kept: list[tuple[float, dict[str, Any]]] = []  # with the time; slowest first
+        self._was_asked = False
+        self._watched_until = 0.0
+        self._captures = 0
 
     def threshold_ns(self, now: float) -> int:
         """Return the duration that a request must exceed to be kept."""
+        if self._was_asked:
+            self._was_asked, self._watched_until = False, now + WINDOW_SECONDS
         recent = self._recent(now)
+        if recent and self._captures >= SLOWEST_MAX and now >= self._watched_until:
+            return int(recent[0][1]["total_ns"])
         return recent[-1][1]["total_ns"] if len(recent) == SLOWEST_MAX else 0
 
     def add(self, member: int, explained: dict[str, Any], now: float) -> None:
         """Keep a request's explanation. Older ones expire only now, so an idle gateway has some."""
+        self._captures += 1
         kept = [*self._recent(now), (now, explained)]
         self._kept = sorted(kept, key=lambda one: -one[1]["total_ns"])[:SLOWEST_MAX]
         arguments = {"request": activity.request_id(member, explained)}
@@ -55,6 +64,7 @@ class SlowestRequests:
 
     def to_list(self) -> list[dict[str, Any]]:
         """Return the explanations, slowest first."""
+        self._was_asked = True
         return [explained for _, explained in self._kept]
 
     def _recent(self, now: float) -> list[tuple[float, dict[str, Any]]]:

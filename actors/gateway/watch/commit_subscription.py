@@ -71,7 +71,7 @@ class CommitSubscription:
     def tick(self) -> None:
         """Unsubscribe from the applier's commit notifications if no watcher or read needs them.
 
-        This runs only ten times a second, so that the subscription does not flap with every read.
+        This runs only once per tick, so that the subscription does not flap with every read.
         """
         if self._is_subscribed and not self._is_needed:
             self._is_subscribed = False

@@ -104,8 +104,9 @@ def test_number_of_saved_requests_is_bounded(trace: RecordWriter) -> None:
 
 
 def test_slowest_requests_of_a_minute_are_captured_although_below_the_threshold(
-    trace: RecordWriter,
+    trace: RecordWriter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("trouped.actors.gateway.http.slow_requests.monotonic", lambda: 0.0)
     monitor = slow(trace, 0.3)
 
     def after(waits_ms: list[int], now: float) -> list[int]:
@@ -115,9 +116,13 @@ def test_slowest_requests_of_a_minute_are_captured_although_below_the_threshold(
             assert monitor.poll(now + 3 * number) == []
         return [one["total_ns"] // MS - 5 for one in monitor.to_list()["slowest"]]
 
-    trace.began -= 20_000 * MS
+    trace.began -= 40_000 * MS
     assert after([*range(20, 31), 1], 1.0) == list(range(30, 20, -1))
     assert after([2], 200.0) == [2]
+    assert after([1], 210.0) == [2, 1]
+    # A minute after the last question, a request must be the slowest to be captured.
+    captured = after([*range(30, 51), 49], 300.0)
+    assert captured == list(range(50, 40, -1))
 
 
 def test_explain_uses_the_capture_of_a_request_whose_records_are_overwritten(
@@ -158,6 +163,16 @@ def test_explaining_is_rate_limited_when_everything_is_slow(
     assert counts[0] == 1
     assert sum(counts) == 4  # an initial budget of 50 ms, plus 20 ms earned in 2 s
     assert len(later) == 1
+
+
+def test_captures_resume_after_their_time_budget_was_used_up(trace: RecordWriter) -> None:
+    monitor = slow(trace, 0.3)
+    monitor._credit = 0.0
+    put(trace)
+
+    monitor.poll(60.0)
+
+    assert len(monitor.to_list()["slowest"]) == 1
 
 
 @pytest.mark.long

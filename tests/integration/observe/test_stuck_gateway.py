@@ -61,6 +61,7 @@ def test_troupectl_works_while_the_only_gateway_is_stuck_and_the_page_recovers(
 ) -> None:
     view = member.view
     before = view.sample("gateway-0")
+    page(member, "tree", TIMEOUT_SECONDS)  # the watchdog counts from the gateway's last progress
     freeze_all([before.pid])
     watch = Stopwatch.of(view)
     found = inspect_everything(view, capsys)

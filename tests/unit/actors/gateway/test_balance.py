@@ -31,12 +31,12 @@ class Harness:
         shm.set(OTHER, GatewayState.ready.cell, 1)
         self.balance = Balance(shm, "gateway-0")
 
-    def pass_time(self, turns: int, *, lives: bool = True) -> None:
+    def pass_time(self, turns: int, *, lives: bool = True, client_waits: bool = True) -> None:
         for _ in range(turns):
             self.now += STEP
             if lives:
                 self.shm.slots[self.shm.block(OTHER) + TURNS] += 1
-            self.balance.tick(self.now)
+            self.balance.tick(self.now, client_waits=client_waits)
 
 
 @pytest.fixture
@@ -71,6 +71,15 @@ def test_the_number_of_connections_is_published(harness: Harness) -> None:
     harness.balance.may_accept(17)
 
     assert harness.shm.get("gateway-0", Cell.CONNECTIONS) == 17
+
+
+def test_silence_counts_only_while_a_client_waits(harness: Harness) -> None:
+    harness.pass_time(100, lives=False, client_waits=False)
+
+    harness.pass_time(4, lives=False)
+    assert not harness.balance.may_accept(1000)
+    harness.pass_time(3, lives=False)
+    assert harness.balance.may_accept(1000)
 
 
 def test_a_frozen_gateway_is_not_counted(harness: Harness) -> None:
@@ -124,7 +133,7 @@ class Pair:
     def _tick(self, *living: str) -> None:
         for balance, name in ((self.gateway, "gateway-0"), (self.standby, OTHER)):
             turns = self.shm.get(name, TURNS)
-            balance.tick(self.now)
+            balance.tick(self.now, client_waits=True)
             self.shm.set(name, TURNS, turns + (name in living))
 
     def pass_time(self, seconds: float, *living: str) -> None:

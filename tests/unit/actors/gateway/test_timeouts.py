@@ -114,8 +114,9 @@ def test_without_a_leader_it_is_a_plain_time_out(member: Member) -> None:
 
 
 def test_streams_end_after_three_election_timeouts_without_a_leader(member: Member) -> None:
-    member.timeouts.check_leader(10.0)
+    member.timeouts.check_leader(9.0)  # before a rest, which must not count
     member.leads(0)
+    member.timeouts.check_leader(10.0)
     member.timeouts.check_leader(12.9)
     early = member.timeouts.is_leaderless(12.9)
 

@@ -213,6 +213,17 @@ def test_clocks_of_another_term_are_ignored(bench: Bench) -> None:
     assert bench.ask(1, kind=LeaseKind.REMAINING) == [11]
 
 
+def test_a_rest_without_leases_is_not_a_stall(bench: Bench) -> None:
+    bench.lead()
+    bench.actor.tick(Tick(0.0))
+    bench.now += SECOND_NS
+
+    bench.grant(1, ttl=10)
+    bench.actor.tick(Tick(0.0))
+
+    assert bench.ask(1, kind=LeaseKind.REMAINING) == [10]
+
+
 def test_after_a_stall_keep_alives_are_handled_before_expiries(bench: Bench) -> None:
     bench.lead()
     bench.grant(1, ttl=10)
