@@ -161,6 +161,9 @@ class Backend(Dispatcher[View], Protocol):
     header: HeaderWriter
     guard: Authenticator
 
+    def in_turn(self, step: Callable[[], None]) -> None:
+        """Run a step of bulk work soon, in turn with the others."""
+
     def soon(self, callback: Callable[[], None]) -> None:
         """Run `callback` after the current event-loop iteration.
 

@@ -1,7 +1,7 @@
 """Says whose turn a request takes in a fair queue (policy/fair_queue.py).
 
-A *waiter* is a call, or an object that stands in for one. Those without a `peer` share one turn.
-These names only order work, and never grant access.
+A *waiter* is a call, a connection, or an object that stands in for a call. One without a `peer` is
+the member's own work. These names only order work, and never grant access.
 """
 
 from __future__ import annotations
@@ -17,3 +17,8 @@ def client_of(waiter: object) -> str:
     identity = getattr(waiter, "identity", None)
     user = identity.caller[0] if identity else getattr(waiter, "certificate_name", "")
     return user or connection_of(waiter).rpartition(":")[0]
+
+
+def client_of_first(queued: tuple[object, ...]) -> str:
+    """Return the client of a queue's item that begins with its waiter."""
+    return client_of(queued[0])

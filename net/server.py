@@ -12,14 +12,15 @@ Rules:
    response is being sent.
 2. While a transport's write buffer is full, no output is taken from its connection and no input is
    read (backpressure). Unsent output waits in the connection, within that connection's limits.
-3. All connections share one receive buffer, so input must be consumed before the read callback
-   returns.
+3. All connections share one receive buffer, so input must be consumed or copied before the read
+   callback returns.
 4. All timeouts are kept in one heap of (time, connection) entries. An entry may wake its connection
    earlier than necessary, but never later.
 5. An unexpected exception in one connection closes only that connection (containment.py).
 6. Closing a socket while the client is still sending causes a TCP reset, and the client loses
    unread data. If the client is likely to be still sending, the socket therefore *lingers*: it is
    half-closed, and input is discarded until the client closes too or CLOSE_TIMEOUT passes.
+7. Busy connections take turns at reading (read_turns.py).
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ from trouped.net.http.header_sanitizer import SanitizerState
 from trouped.net.http.http1 import Http1Connection
 from trouped.net.http.http2 import NEVER, PREFACE, Http2Connection, Limits, RequestReceived
 from trouped.net.http.routes import HttpRoutes
+from trouped.net.read_turns import ReadTurns
 
 __all__ = ["ClientProtocol", "ClientServer"]
 
@@ -124,7 +126,9 @@ class ClientProtocol(asyncio.BufferedProtocol):
         "_preview",
         "_server",
         "_unsent",
+        "_waits_for_turn",
         "connection",
+        "read_bytes",
         "timer_at",
         "transport",
         "wake_at",
@@ -143,6 +147,8 @@ class ClientProtocol(asyncio.BufferedProtocol):
         self._lingers = False
         self._paused_writing = False
         self._paused_reading = False
+        self._waits_for_turn = False
+        self.read_bytes = RECEIVE_BYTES
         self.wake_at = NEVER  # the deadline of protocol detection, or of closing
         self.timer_at = NEVER  # this protocol's earliest entry in the server's timer heap
 
@@ -183,15 +189,27 @@ class ClientProtocol(asyncio.BufferedProtocol):
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the receive buffer that all connections of the server share."""
         del sizehint
-        return self._server.buffer
+        return self._server.buffer[: self.read_bytes]
 
     def buffer_updated(self, nbytes: int) -> None:
         """Process the bytes that were read into the shared buffer."""
+        if self.connection is None or self._lingers:
+            self.consume(nbytes)
+        else:
+            self._server.turns.has_read(self, nbytes)
+
+    def consume(self, nbytes: int) -> None:
+        """Implement `TurnTaker.consume`."""
         try:
-            if not self._lingers:
+            if self.transport is not None and not self._lingers:
                 self.received(nbytes)
         except Exception as error:  # noqa: BLE001
             self.fail(error)
+
+    def wait_for_turn(self, *, waits: bool) -> None:
+        """Implement `TurnTaker.wait_for_turn`."""
+        self._waits_for_turn = waits
+        self._update_read_pause()
 
     def received(self, nbytes: int) -> None:
         """Pass the first `nbytes` of the server's buffer to the connection."""
@@ -382,7 +400,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
     def _update_read_pause(self) -> None:
         connection = self.connection
         full = isinstance(connection, Http1Connection) and not connection.reading
-        pause = (self._paused_writing or full) and not self._lingers
+        pause = (self._paused_writing or full or self._waits_for_turn) and not self._lingers
         transport = self.transport
         if pause == self._paused_reading or transport is None or transport.is_closing():
             return
@@ -503,6 +521,7 @@ class ClientServer:
         self.identify: Identify | None = None
         self.is_congested: Callable[[], bool] = bool
         self.backlog = Backlog()
+        self.turns = ReadTurns(self.buffer, loop.call_soon, clock)
         self.sanitizer_state = SanitizerState()
         self.bytes_received = 0
         self.bytes_sent = 0
@@ -639,6 +658,7 @@ class ClientServer:
         if not self.dirty:  # the owner has flushed already
             return
         dirty, self.dirty = self.dirty, []
+        self.turns.spent_seconds = 0.0
         for protocol in dirty:
             try:
                 protocol.flush()

@@ -179,8 +179,8 @@ def merged(reports: list[Report], limit: int = ROWS_MAX) -> Report:
     }
     for name in ("writes", "reads"):
         (found[name],) = _summed(report[name] for report in reports)
-    for name in (*KEY_LISTS, "clients"):
-        rows = _summed(row for report in reports for row in report[name])[:ROWS_MAX]
+    for name in (*KEY_LISTS, "clients", "queued"):  # releases before 0.5 lack the last
+        rows = _summed(row for report in reports for row in report.get(name, ()))[:ROWS_MAX]
         if name.endswith("prefixes"):
             by_name = {row["name"]: row for row in rows}
             counts = {prefix: row["count"] for prefix, row in by_name.items()}

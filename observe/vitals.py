@@ -10,7 +10,7 @@ Each process reports what it knows. A part is missing if no process that has it 
       pace                            latencies, and what the actors wait for
       disk, volumes, cgroup, backup, certificates, flags, faults
     from the gateways (actors/gateway/vitals.py)
-      requests, failed_connections, clients, slow_watchers
+      requests, failed_connections, clients, queued, slow_watchers
       space, alarms, learners, unstarted, migration
     from the transport
       identity, links, joiners
@@ -21,9 +21,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any, Final
 
-from trouped.observe.health.schema import (
-    MemberVitals,
-)
+from trouped.observe.health.schema import MemberVitals
 from trouped.observe.member_view import MemberView
 from trouped.observe.peek import ask_all
 
@@ -96,5 +94,6 @@ def _of_gateways(reports: list[dict[str, Any]]) -> MemberVitals:
             {"user": user, "address": address, "per_second": round(per_second, 1)}
             for (user, address), per_second in clients.most_common()
         ],
+        "queued": [row for report in reports for row in report.get("queued", ())],
         "slow_watchers": max(slow, key=lambda one: one["seconds"], default=None),
     }

@@ -217,6 +217,7 @@ class Applier(Actor):
             self._retry_if_disk_full(error)
             return
         took_ns = monotonic_ns() - began_ns
+        self._shared.work_ns += took_ns
         progress, ops = machine.progress, b"".join(self._ops)
         del self._waiting[: progress.applied_index - self._applied_index]
         self._applied_index = progress.applied_index

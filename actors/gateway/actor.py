@@ -20,6 +20,7 @@ services call), dispatcher.py (the queues), session.py, startup.py and timers.py
 from __future__ import annotations
 
 import time
+from functools import partial
 from math import inf
 from typing import Any, Final
 
@@ -88,6 +89,8 @@ class Gateway(LoopActor):
             self.loop.call_later(self._start_pause(time.monotonic()), self.begin)
             return
         serving = wire(resources, reader)
+        serve_backlog = partial(self._serve_backlog, serving)
+        serving.local.reads.schedule = lambda: resources.bulk.add(serve_backlog)
         self._timers = Timers(resources, serving)
         self._timers.tick_tokens()
         self._listeners.report_activity_to(self._end_rest)
@@ -186,6 +189,11 @@ class Gateway(LoopActor):
         if serving.hub.has_news:
             serving.hub.read_now()
         return pause
+
+    def _serve_backlog(self, serving: Components) -> None:
+        self._refresh(serving)
+        serving.local.reads.serve_backlog()
+        self.schedule_flush()
 
     def _refresh(self, serving: Components) -> None:
         """Take from shared memory and the clock what the next responses depend on.
@@ -301,12 +309,16 @@ class Gateway(LoopActor):
         """Add the control commands `slow`, `hot`, `vitals` and `client-fault`."""
         return {
             "slow": lambda _: dict(self._resources.slow_requests.to_list()),
-            "hot": lambda _: self._serving.hot.report() if self._serving else {},
+            "hot": self._hot,
             "vitals": lambda _: (
                 self._serving.vitals.read(time.monotonic()) if self._serving else {}
             ),
             "client-fault": self._order_client_fault,
         }
+
+    def _hot(self, _: dict[str, Any]) -> dict[str, Any]:
+        serving = self._serving
+        return serving.hot.report() | {"queued": serving.vitals.queued()} if serving else {}
 
     def _order_client_fault(self, request: dict[str, Any]) -> dict[str, Any]:
         if self._serving is None:

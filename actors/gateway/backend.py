@@ -43,6 +43,7 @@ class GatewayBackend:
         self._serves_copy = dispatcher is not local
         self._actor = actor
         self._loop = actor.loop
+        self._bulk = resources.bulk
         self._status = resources.status
         self._defragments = resources.defragments
         self.scans = Scans(reader, self.header, slice_scheduler(self, reader), resources.memory)
@@ -77,6 +78,10 @@ class GatewayBackend:
     def soon(self, callback: Callable[[], None]) -> None:
         """Run a callback in the next event-loop iteration."""
         self._loop.call_soon(callback)
+
+    def in_turn(self, step: Callable[[], None]) -> None:
+        """Run a step of bulk work soon, in turn with the others."""
+        self._bulk.add(step)
 
     def later(self, seconds: float, callback: Callable[[], None]) -> None:
         """Run a callback after a delay, and then send whatever it has queued."""

@@ -24,9 +24,10 @@ from trouped.actors.gateway.kv.catch_up import (
 )
 from trouped.actors.gateway.kv.lazy_follower import LazyFollower
 from trouped.actors.gateway.kv.lease_calls import LeaseCalls
-from trouped.actors.gateway.kv.proposals import Proposals, Receiver
+from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.quota import SpaceQuota, in_flight_room
 from trouped.actors.gateway.kv.reads import Reads, Serve
+from trouped.actors.gateway.kv.write_queue import Receiver
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import LeaseAsk, Propose, ReadIndex
 from trouped.api.backend import Changed, LeaseAnswer, T, W, Waiter
@@ -102,6 +103,8 @@ class LocalDispatcher:
             callers=self.guard.callers,
             again=self._propose_again,
             is_removed=self.is_removed,
+            applier_work_ns=lambda: status.applier.work_ns,
+            clock=time.monotonic,
         )
         self.reads = self._make_reads(timeout)
         self.lazy_follower = LazyFollower(
@@ -145,6 +148,7 @@ class LocalDispatcher:
             self._timeouts.of_read,
             started=time.monotonic(),
             on_view=self.guard.refresh,
+            clock=time.monotonic,
         )
 
     def _make_member_changes(self, timeout: float) -> MemberChanges:
@@ -203,7 +207,8 @@ class LocalDispatcher:
             if self.quota.refuses(op, request, answer):
                 self._actor.schedule_flush()
                 return
-        if self.proposals.refuses(op, overloaded=self._overloaded and self._is_overloaded()):
+        overloaded = self._overloaded and self._is_overloaded()
+        if not self.proposals.queue.make_room(op, answer, overloaded=overloaded):
             answer.fail(REQUEST_TOO_MANY_REQUESTS)
             return
         if self.guard.on and op in NEEDS_CALLER and self.guard.known(answer) is None:

@@ -91,6 +91,7 @@ class Listeners:
         if not sockets.get("http"):
             routes = named
         clients = ClientServer(loop, router, routes, limits.within(descriptors, sixteenths=14))
+        clients.turns.schedule = backend.in_turn
         clients.holds = holds
         clients.backlog = self._backlog
         clients.is_congested = is_congested

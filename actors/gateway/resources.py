@@ -10,6 +10,7 @@ import random
 import time
 
 from trouped.actors.gateway.admin.defrag_calls import Defragments
+from trouped.actors.gateway.bulk_steps import BulkSteps
 from trouped.actors.gateway.http.slow_requests import SAMPLE_SECONDS, SlowRequests
 from trouped.actors.gateway.listeners import Listeners
 from trouped.actors.gateway.other_gateway import OtherGateway
@@ -57,6 +58,7 @@ class Resources:
             others,
             actor.log.warning,
         )
+        self.bulk = BulkSteps(actor.loop)
         self.listeners = Listeners(context, shm, actor.metric, actor.log, self.memory.backlog)
         self.shared.unread_revision = 0
         self.readiness = Readiness(shm, actor.later, config.request_timeout_seconds)

@@ -6,24 +6,28 @@ computes the vitals from those samples when it is asked. observe/vitals.py lists
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from trouped.actors.gateway.kv.hot_sampler import HotSampler
+from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.listeners import Listeners
 from trouped.actors.gateway.watch.hub import WatchHub
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.v3.maintenance import alarm_name
+from trouped.base.key_names import NAME_BYTES_MAX, key_text
 from trouped.kv.errors import Code
 from trouped.kv.migration.state import ENDED, OVERTAKEN, MigrationState
 from trouped.net.grpc.connection import Method
 
 if TYPE_CHECKING:
-    from trouped.observe.health.schema import MemberVitals, Migration
+    from trouped.observe.health.schema import MemberVitals, Migration, QueuedWrites
 
 WINDOW_SECONDS: Final = 10
 GROWTH_SECONDS: Final = 60
+QUEUED_SAMPLES: Final = 3
+QUEUED_CLIENTS_MAX: Final = 10
 _PROMPT: Final = (b"/Range", b"/Put", b"/DeleteRange", b"/Txn", b"/LeaseGrant", b"/LeaseTimeToLive")
 """The methods that, unlike a lock or a defragmentation, have no reason to wait."""
 
@@ -49,8 +53,11 @@ class GatewayVitals:
         hub: WatchHub,
         hot: HotSampler,
         listeners: Listeners,
+        proposals: Proposals,
         now: float,
     ) -> None:
+        self._proposals = proposals
+        self._held_back: deque[Counter[str]] = deque(maxlen=QUEUED_SAMPLES)
         self._status = status
         # A stream usually ends with an error, because its client or the member has gone.
         self._methods = {path: method for path, method in methods.items() if method.is_unary}
@@ -66,6 +73,19 @@ class GatewayVitals:
         if now >= self._samples[-1].taken + 0.9:
             self._samples.append(self._take(now))
             self._sizes.append((now, self._status.db_in_use_bytes))
+            self._held_back.append(self._proposals.held_back())
+
+    def queued(self) -> list[QueuedWrites]:
+        """Return the clients whose writes had to wait at each of the last samples."""
+        samples = list(self._held_back)
+        return [
+            {
+                "client": key_text(client.encode(errors="replace")[:NAME_BYTES_MAX]),
+                "count": total // QUEUED_SAMPLES,
+            }
+            for client, total in sum(samples, Counter[str]()).most_common(QUEUED_CLIENTS_MAX)
+            if client and sum(client in sample for sample in samples) == QUEUED_SAMPLES
+        ]
 
     def _take(self, now: float) -> _Sample:
         used = [(path, one) for path, one in self._methods.items() if one.started]
@@ -115,6 +135,7 @@ class GatewayVitals:
             },
             "seconds": now - samples[0].taken,
             "clients": self._hot.recent_clients(),
+            "queued": self.queued(),
             "slow_watchers": self._slow_watchers(samples, now),
             "database": database,
         }

@@ -140,7 +140,13 @@ def wire(resources: Resources, reader: Reader) -> Components:
         client_faults=faults,
         hot=hot,
         vitals=GatewayVitals(
-            status, counted, watches.hub, hot, resources.listeners, time.monotonic()
+            status,
+            counted,
+            watches.hub,
+            hot,
+            resources.listeners,
+            backend.local.proposals,
+            time.monotonic(),
         ),
         refresh_metrics=refresh_metrics,
     )

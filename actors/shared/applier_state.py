@@ -49,6 +49,15 @@ class ApplierState(SharedState):
     )
     """The current revision."""
 
+    work_ns = Slot(
+        Cell.SHARED + 11,
+        readers="gateways",
+        ordering=Ordering.NONE,
+        if_stale="A gateway's write window is briefly too large or too small.",
+        why_shared="A gateway needs it when it proposes, also for the work of other gateways.",
+    )
+    """The total time of the transactions that have applied entries."""
+
     auth = Slot(
         Cell.SHARED + 2,
         readers="gateways",

@@ -109,7 +109,7 @@ class Listings(Protocol):
 class PendingRequest:
     """An HTTP request that waits for a read view or for the result of its proposal."""
 
-    __slots__ = ("_done", "_failed", "closed", "request")
+    __slots__ = ("_done", "_failed", "closed", "peer", "request")
 
     def __init__(
         self,
@@ -120,6 +120,7 @@ class PendingRequest:
         """`done(request, result)` is called when a write is applied, `failed` on an error."""
         self.closed = False
         self.request = request
+        self.peer = request.peer
         self._failed = failed
         self._done = done
         request.on_close = self.close

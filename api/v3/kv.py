@@ -230,6 +230,7 @@ class _PhysicalCompaction:
         self._backend = backend
         self._call = call
         self._revision = request.revision
+        self.peer = call.peer
         self.identity = call.identity
         self.certificate_name = call.certificate_name
 

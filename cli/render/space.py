@@ -100,6 +100,9 @@ def render_hot(report: dict[str, Any], width: int) -> RenderableType:
         kinds = (Column("writes", right=True, rank=1), Column("reads", right=True, rank=1))
         names = (Column("user", wraps=True), Column("client address", wraps=True))
         parts += [Text(), table((_RATE, _COUNT, *kinds, *names), rows, width)]
+    if rows := [[f"{row['count']:,}", row["client"]] for row in report["queued"]]:
+        columns = Column("queued writes", right=True), Column("waiting client", wraps=True)
+        parts += [Text(), table(columns, rows, width)]
     return Group(*parts)
 
 

@@ -102,7 +102,6 @@ class GrpcConnection:
         "_http",
         "_http_routes",
         "_identify",
-        "_identity",
         "_next_deadline",
         "_overflow_bytes",
         "_paced",
@@ -119,6 +118,7 @@ class GrpcConnection:
         "certificate_name",
         "dirty",
         "http2",
+        "identity",
         "intercept",
         "limits",
         "on_dirty",
@@ -147,8 +147,8 @@ class GrpcConnection:
         self._holder = holder
         self._router = router
         self._identify = identify
-        self._token: bytes | None = None  # the most recent token; `_identity` caches its result
-        self._identity: object = None
+        self._token: bytes | None = None  # the most recent token; `identity` caches its result
+        self.identity: object = None
         self.certificate_name = certificate_name
         self.intercept = intercept
         self._clock = clock
@@ -269,9 +269,9 @@ class GrpcConnection:
         """Identify a call with credentials. A connection mostly uses one token, which is cached."""
         token = fields.get(b"token")
         if (token is None or token != self._token) and self._identify is not None:
-            self._identity = self._identify(fields)
+            self.identity = self._identify(fields)
             self._token = token if token and len(token) <= _TOKEN_BYTES_MAX else None
-        return self._identity
+        return self.identity
 
     def _divert(self, event: RequestReceived, fields: dict[bytes, bytes], now: float) -> bool:
         """Handle a request that may not be a valid gRPC call: serve it as HTTP, or reject it.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Final
 
@@ -85,6 +85,20 @@ def check(member: Member) -> Iterator[Finding]:
 
 
 def check_cluster(cluster: Cluster) -> Iterator[Finding]:
+    """Yield the findings about clients that load the cluster heavily."""
+    yield from _dominant(cluster)
+    queued: Counter[str] = Counter()
+    for member in cluster.answering:
+        for row in member.vitals.get("queued", ()):
+            queued[row["client"]] += row["count"]
+    for client, count in queued.most_common(1):
+        effect = "Writes wait for their client's turn"
+        cause = f"{client} has the longest queue, with {counted(count, 'write')}"
+        remedy = "Let it send fewer at once. `troupectl hot` lists the clients that wait."
+        yield Finding(Kind.CLIENT_WAITS, Severity.INFO, "", "", effect, cause, remedy)
+
+
+def _dominant(cluster: Cluster) -> Iterator[Finding]:
     """Yield a finding if one of several clients sends most requests."""
     rates: dict[tuple[str, str], float] = defaultdict(float)
     through: dict[tuple[str, str], set[str]] = {}

@@ -100,6 +100,7 @@ class Kind(Enum):
     FIGURES_MISSING = "figures-missing", _OVERVIEW, Role.IMPAIRMENT
     LEARNER = "learner", _MEMBERSHIP
     CLIENT_DOMINATES = "client-dominates", "operate/maintenance.md#who-is-busy"
+    CLIENT_WAITS = "client-waits", "start/guarantees.md#fair-shares"
 
     def __init__(self, label: str, section: str, role: Role = Role.NOTICE) -> None:
         self.role = role

@@ -252,6 +252,13 @@ class ClientRate(TypedDict):
     per_second: float
 
 
+class QueuedWrites(TypedDict):
+    """How many writes of a user or address wait for their turn in one gateway."""
+
+    client: str
+    count: int
+
+
 class SlowWatchers(TypedDict):
     """The number of slow watchers, and by how many revisions and seconds the slowest lags."""
 
@@ -314,6 +321,7 @@ class MemberVitals(TypedDict, total=False):
     requests: Requests
     failed_connections: FailedConnections | None
     clients: list[ClientRate]
+    queued: list[QueuedWrites]
     slow_watchers: SlowWatchers | None
     space: Space
     alarms: list[Alarm]

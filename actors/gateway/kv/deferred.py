@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from trouped.actors.gateway.dispatcher import UNREAD
-from trouped.actors.gateway.kv.proposals import Receiver
 from trouped.actors.gateway.kv.scans import Scans
+from trouped.actors.gateway.kv.write_queue import Receiver
 from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.api.backend import Answer

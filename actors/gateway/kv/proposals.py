@@ -7,9 +7,8 @@ stores each request's result, and answers a duplicate with the stored result. Ea
 carries the session's low-water *mark*, the lowest request number that is still unanswered. The
 state machine may delete the stored results below the mark.
 
-At most CREDIT_REQUESTS requests and CREDIT_BYTES bytes may be in flight, and further requests wait
-in a queue. Lease revocations go to the front of the queue, and are accepted even when it is full
-of other requests.
+Only a short window of work may be in flight (policy/write_window.py). Further requests wait in a
+queue, where clients take turns (write_queue.py).
 
 Invariants:
 
@@ -20,15 +19,13 @@ Invariants:
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from itertools import accumulate
-from math import inf
 from typing import Any, Final
 
+from trouped.actors.gateway.kv.write_queue import Queued, Receiver, WriteQueue
 from trouped.actors.messages import Propose
 from trouped.actors.runtime.batching import BatchWindow
-from trouped.api.backend import Answer
 from trouped.base.records import slotted
 from trouped.kv.batch import Caller, Op, decode_batch, encode_batch
 from trouped.kv.errors import (
@@ -42,20 +39,16 @@ from trouped.kv.errors import (
 from trouped.kv.operations import operations_of
 from trouped.kv.session import CLOSED
 from trouped.kv.store import Deferred
-from trouped.net.grpc.call import Call
+from trouped.policy.write_window import REQUEST_COST, WriteWindow
 
-Receiver = Call | Answer
 CREDIT_REQUESTS: Final = 5000
 CREDIT_BYTES: Final = 64 << 20
 BATCH_REQUESTS_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 1 << 20
-QUEUE_MAX: Final = 100_000
-QUEUE_BYTES_MAX: Final = 256 << 20
 LARGE_BATCH_BYTES: Final = 64 << 10
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 4.0
 _AUTH_CHANGED: Final = -AUTH_OLD_REVISION.number
-URGENT: Final = frozenset((Op.LEASE_REVOKE,))
 
 
 class SessionClosedError(Exception):
@@ -71,27 +64,17 @@ class _Batch:
     answers: Sequence[Receiver]
     proposed_at: float
     next_try: float
+    charged: int
+    """Its part of the write window."""
+    work_before_ns: int
+    in_window: bool = True
     pause: float = RETRY_SECONDS
     awaited_index: int = 0
     """The index that must be applied before a large batch is proposed again."""
 
 
-@slotted
-class _Arrival:
-    """The time from which the requests queued between two calls of `check_overdue` count their age.
-
-    The requests share this object, so that queueing one does not read the clock.
-    """
-
-    at: float = inf
-
-
-_Queued = tuple[int, bytes, Receiver, _Arrival]
-"""An opcode, the request, the receiver of its result, and its arrival."""
-
-
 class Proposals:
-    """The queued and in-flight proposals of one gateway. It uses no clock and no socket."""
+    """The queued and in-flight proposals of one gateway. It does no I/O."""
 
     def __init__(
         self,
@@ -105,6 +88,8 @@ class Proposals:
         callers: Callable[[Sequence[Receiver]], list[Caller] | None] = lambda answers: None,
         again: Callable[[int, bytes, Receiver], None] | None = None,
         is_removed: Callable[[], bool] = lambda: False,
+        applier_work_ns: Callable[[], int] = lambda: 0,
+        clock: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """`timeout` is in seconds. It is etcd's ReqTimeout: 5 s plus two election timeouts.
 
@@ -114,6 +99,7 @@ class Proposals:
           changed while it was in flight.
         - `timed_out(start)` returns the error for a request that arrived at `start` and timed out.
         - `is_removed()` returns whether the member has been removed from its cluster.
+        - `applier_work_ns()` and `clock()` time the batches, for the write window.
         """
         self.session = session
         self.open = False
@@ -134,10 +120,10 @@ class Proposals:
         self._timeout = timeout
         self._timed_out = timed_out
         self._next_id = 1
-        self._queue: list[_Queued] = []
-        self._queued_bytes = 0
-        self._urgent = 0  # the number of URGENT requests, which are at the front of the queue
-        self._arrival = _Arrival()
+        self.queue = WriteQueue()
+        self._limit = WriteWindow()
+        self._applier_work_ns = applier_work_ns
+        self._clock = clock
         self._batches: dict[int, _Batch] = {}
         self._outstanding = 0
         self._outstanding_bytes = 0
@@ -146,27 +132,20 @@ class Proposals:
         self._window = BatchWindow()
 
     def __len__(self) -> int:
-        return len(self._queue) + self._outstanding
+        return len(self.queue) + self._outstanding
 
     @property
     def unanswered_bytes(self) -> int:
         """The size of the writes that are queued or in flight."""
-        return self._queued_bytes + self._outstanding_bytes
+        return self.queue.size + self._outstanding_bytes
 
     def is_congested(self) -> bool:
         """Whether the queued writes total CREDIT_BYTES or more, so large requests should wait."""
-        return self._queued_bytes >= CREDIT_BYTES
+        return self.queue.size >= CREDIT_BYTES
 
-    def refuses(self, op: int, *, overloaded: bool = False) -> bool:
-        """Whether a new request must be refused with `too many requests`.
-
-        `overloaded` means that too many committed entries are still waiting to be applied.
-        """
-        if op in URGENT:
-            return self._urgent >= QUEUE_MAX or self._queued_bytes >= 2 * QUEUE_BYTES_MAX
-        if len(self._queue) - self._urgent >= QUEUE_MAX:
-            return True
-        return overloaded or self._queued_bytes >= QUEUE_BYTES_MAX
+    def held_back(self) -> Counter[str]:
+        """Return how many of each client's writes wait for their turn, not just for a batch."""
+        return Counter() if self._has_room() else self.queue.lengths()
 
     @property
     def mark(self) -> int:
@@ -175,12 +154,7 @@ class Proposals:
 
     def add(self, op: int, request: bytes, answer: Receiver) -> None:
         """Queue one request for the next batch."""
-        if op in URGENT:
-            self._queue.insert(self._urgent, (op, request, answer, self._arrival))
-            self._urgent += 1
-        else:
-            self._queue.append((op, request, answer, self._arrival))
-        self._queued_bytes += len(request)
+        self.queue.add(op, request, answer)
         self.needs_flush = True
 
     def flush(self, now: float) -> float:
@@ -189,7 +163,7 @@ class Proposals:
         Requests whose call has closed are dropped. If requests are being held back to form a larger
         batch, returns the delay in seconds until the next `flush` is due, and otherwise 0.0.
         """
-        waiting = len(self._queue)
+        waiting = len(self.queue)
         if not waiting:
             self._window.pause(0, now, in_flight=bool(self._batches))
             self.needs_flush = self._window.unanswered > 0
@@ -200,36 +174,43 @@ class Proposals:
             return 0.0
         if (
             waiting < BATCH_REQUESTS_MAX
-            and self._queued_bytes < BATCH_BYTES_MAX
-            and not self._urgent
+            and self.queue.cost < self._limit.size
+            and self.queue.size < BATCH_BYTES_MAX
             and (pause := self._window.pause(waiting, now, in_flight=bool(self._batches)))
         ):
             return pause
-        while self._queue and self._outstanding_bytes < CREDIT_BYTES:
-            room = CREDIT_REQUESTS - self._outstanding
-            if room <= 0:
-                break
-            self._propose_batch(self._take_batch(min(room, BATCH_REQUESTS_MAX)), now)
+        while self._has_room():
+            self._propose_batch(now)
         return 0.0
 
-    def _take_batch(self, count: int) -> list[_Queued]:
-        """Remove up to `count` requests from the queue, or as many as reach BATCH_BYTES_MAX."""
-        if len(self._queue) <= count and self._queued_bytes < BATCH_BYTES_MAX:  # usually, all fit
-            taken, self._queue = self._queue, []
-            self._queued_bytes = self._urgent = 0
-            return taken
-        totals = list(accumulate(len(request) for _, request, _, _ in self._queue[:count]))
-        return self._take(0, min(count, bisect_left(totals, BATCH_BYTES_MAX) + 1))
+    def _has_room(self) -> bool:
+        """Return whether requests are queued of which a batch may be proposed now."""
+        queue = self.queue
+        return (
+            queue.cost > 0
+            and self._outstanding < CREDIT_REQUESTS
+            and self._outstanding_bytes < CREDIT_BYTES
+            and self._limit.admits_batch(queue.next_cost, queue.cost)
+        )
 
-    def _take(self, start: int, end: int) -> list[_Queued]:
-        """Remove and return a slice of the queue."""
-        taken = self._queue[start:end]
-        del self._queue[start:end]
-        self._queued_bytes -= sum(len(request) for _, request, _, _ in taken)
-        self._urgent -= max(0, min(end, self._urgent) - start)
-        return taken
+    def _take_batch(self) -> tuple[list[Queued], int]:
+        """Remove the requests of the next batch. Return them and their part of the window."""
+        queue, limit = self.queue, self._limit
+        count_max = min(BATCH_REQUESTS_MAX, CREDIT_REQUESTS - self._outstanding)
+        room, charge_max = limit.size - limit.in_flight, limit.charge_max
+        taken: list[Queued] = []
+        size = charged = 0
+        while True:
+            turn, cost = queue.take(min(room - charged, (count_max - len(taken)) * REQUEST_COST))
+            taken += turn
+            size += cost - len(turn) * REQUEST_COST
+            charged += cost if len(turn) > 1 else min(cost, charge_max)
+            is_full = len(taken) == count_max or size >= BATCH_BYTES_MAX
+            if is_full or not queue.cost or charged + min(queue.next_cost, charge_max) > room:
+                return taken, charged
 
-    def _propose_batch(self, taken: list[_Queued], now: float) -> None:
+    def _propose_batch(self, now: float) -> None:
+        taken, charged = self._take_batch()
         opcodes, requests, answers = [], [], []
         for op, request, answer, _ in taken:
             if not answer.closed:
@@ -242,9 +223,13 @@ class Proposals:
         mark = self._mark_sent = self.mark
         payload = encode_batch(self.session, mark, first_id, ops, requests, self._callers(answers))
         message = Propose(self.session, first_id, count, payload, operations_of(ops))
+        work_ns = self._applier_work_ns()
         self._send(message)
-        self._batches[first_id] = _Batch(message, answers, now, now + RETRY_SECONDS)
+        self._batches[first_id] = _Batch(
+            message, answers, now, now + RETRY_SECONDS, charged, work_ns
+        )
         self._next_id = first_id + count
+        self._limit.in_flight += charged
         self._outstanding += count
         self._outstanding_bytes += len(payload)
         self._idle_since = None
@@ -280,8 +265,8 @@ class Proposals:
     def _fail_all(self) -> None:
         answers = [answer for batch in self._batches.values() for answer in batch.answers]
         self._batches.clear()
-        self._outstanding = self._outstanding_bytes = 0
-        answers += [answer for _, _, answer, _ in self._take(0, len(self._queue))]
+        self._outstanding = self._outstanding_bytes = self._limit.in_flight = 0
+        answers += [answer for _, _, answer, _ in self.queue.expire(lambda _: True)]
         for answer in answers:
             if not answer.closed:
                 answer.fail(STOPPED)
@@ -304,6 +289,9 @@ class Proposals:
         assert len(results) == count, f"{len(results)} results for {count} requests"
         self._outstanding -= count
         self._outstanding_bytes -= len(batch.message.batch)
+        work_seconds = (self._applier_work_ns() - batch.work_before_ns) / 1e9
+        self._limit.adapt(batch.charged, self._clock() - batch.proposed_at, work_seconds)
+        self._leave_window(batch)
         needs_requests = False
         for answer, result in zip(batch.answers, results, strict=True):
             if answer.closed:
@@ -325,6 +313,11 @@ class Proposals:
                     self._deliver(answer, revision, body)
         if needs_requests:
             self._pass_on_requests(batch, results)
+
+    def _leave_window(self, batch: _Batch) -> None:
+        if batch.in_window:
+            batch.in_window = False
+            self._limit.in_flight -= batch.charged
 
     def _pass_on_requests(self, batch: _Batch, results: Sequence[Any]) -> None:
         """Handle the results that need their request again: deferred responses, and retries."""
@@ -363,30 +356,18 @@ class Proposals:
         Call this method regularly. Queued requests have no timestamps, so a request's timeout
         starts when this method first finds it in the queue.
         """
-        if self._queue:
-            self._arrival.at, self._arrival = now, _Arrival()
-            self._expire_queued(self._urgent, len(self._queue), now)
-            self._expire_queued(0, self._urgent, now)
+        for _, _, answer, arrival in self.queue.take_overdue(now, self._timeout):
+            self._time_out((answer,), arrival.at)
         due = []
         for first_id, batch in self._batches.items():
             if now >= batch.proposed_at + self._timeout:
                 self._time_out(batch.answers, batch.proposed_at)
             if now >= batch.next_try:
+                self._leave_window(batch)  # it may be lost, and must not hold up the others
                 batch.pause = min(RETRY_SECONDS_MAX, 2 * batch.pause)
                 batch.next_try = now + batch.pause
                 due.append((first_id, batch.message.count))
         return due
-
-    def _expire_queued(self, start: int, end: int, now: float) -> None:
-        """Fail the requests that have timed out in a slice of the queue that is ordered by age."""
-
-        def deadline(queued: _Queued) -> float:
-            _, _, _, arrival = queued
-            return arrival.at + self._timeout
-
-        young = bisect_right(self._queue, now, start, end, key=deadline)
-        for _, _, answer, arrival in self._take(start, young):
-            self._time_out((answer,), arrival.at)
 
     def _time_out(self, answers: Sequence[Receiver], start: float) -> None:
         waiting = [answer for answer in answers if not answer.closed]
@@ -420,7 +401,7 @@ class Proposals:
         results below the session's low-water mark (the lowest unanswered request number), which
         normally arrives with the next batch. An idle gateway sends the mark in an empty batch.
         """
-        if self._batches or self._queue or self._mark_sent == self._next_id or not self.open:
+        if self._batches or self.queue or self._mark_sent == self._next_id or not self.open:
             self._idle_since = None
             return
         if self._idle_since is None:

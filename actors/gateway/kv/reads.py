@@ -2,7 +2,8 @@
 
 A batch of linearizable reads shares one ReadIndex request. The raft node answers it with a commit
 index, and the reads wait until the database has applied that index. All reads that are due are then
-served from one *view* (an SQLite read transaction).
+served from one *view* (an SQLite read transaction). Those that do not fit into a slice of time form
+the *backlog*, in which clients take turns, and of which each event-loop iteration serves a slice.
 
 The applier's notifications only prompt the gateway to check the database. The gateway reads the
 applied index in the same transaction as the data, so a lost or early notification can make a read
@@ -29,13 +30,22 @@ from trouped.api.backend import W, Waiter
 from trouped.base.records import slotted
 from trouped.kv.errors import INVALID_AUTH_TOKEN, TIMEOUT, Status
 from trouped.kv.operations import Operation
+from trouped.net.client_names import client_of_first, connection_of
 from trouped.net.containment import fail_request
+from trouped.policy.fair_queue import FairQueue
 from trouped.storage.read.reader import Reader, View
 
 Serve = Callable[[View, W], None]
 Read = tuple[Waiter, Serve[Waiter]]
+_Waiting = tuple[Waiter, Serve[Waiter], int | None]
+"""A read, and its confirmed index if it has one."""
 RETRY_SECONDS: Final = 0.5
 SOON_SECONDS: Final = 0.001
+SLICE_SECONDS: Final = 0.0015
+TURN_READS: Final = 32
+STRIDE_READS: Final = 8  # served between two looks at the clock
+BACKLOG_SLICES_MAX: Final = 128
+"""Slices grow so that the backlog lasts no more of them. Input then cannot outrun it for long."""
 NAMED_MAX: Final = 8
 """The most reads of one ReadIndex batch whose kind (range, txn, ...) the flight recorder notes."""
 
@@ -52,7 +62,7 @@ class _Round:
 
 @slotted
 class Reads:
-    """The pending reads of one gateway. It uses no clock and no socket.
+    """The pending reads of one gateway. It uses no socket.
 
     A *round* is the batch of reads that share one ReadIndex. Once it is confirmed, its reads are
     *parked* until the database has applied the index.
@@ -66,6 +76,10 @@ class Reads:
     """When the gateway's process started, in seconds of CLOCK_MONOTONIC."""
     on_view: Callable[[View], None] = lambda view: None
     """Called with each view before any read is served from it."""
+    clock: Callable[[], float] = lambda: 0.0
+    """Times the slices."""
+    schedule: Callable[[], None] = lambda: None
+    """Asks for one call of `serve_backlog`."""
     failed: int = 0
     """The number of batches of linearizable reads that have timed out.
 
@@ -82,6 +96,9 @@ class Reads:
     """The confirmed rounds whose index the database has not applied yet."""
     due: list[Read] = field(default_factory=list)
     """The reads that need no ReadIndex, which the next `flush` serves."""
+    backlog: FairQueue[_Waiting] = field(
+        default_factory=lambda: FairQueue(client_of_first, TURN_READS)
+    )
     _new: list[Read] = field(default_factory=list)
     _rounds: deque[_Round] = field(default_factory=deque)
     _window: BatchWindow = field(default_factory=BatchWindow)
@@ -93,7 +110,7 @@ class Reads:
 
     def __len__(self) -> int:
         waiting = sum(len(each.reads) for each in self._rounds + self.parked)
-        return waiting + len(self._new) + len(self.due)
+        return waiting + len(self._new) + len(self.due) + len(self.backlog)
 
     def is_stalled(self, now: float, seconds: float) -> bool:
         """Return whether a linearizable read has been waiting for at least `seconds`."""
@@ -123,9 +140,9 @@ class Reads:
         if self.due:
             due, self.due = self.due, []
             with self.reader.view() as view:
-                for call, serve in self._serve_all(view, due):
-                    self.add(call, serve, serializable=False)
-                    pause = pause or SOON_SECONDS
+                self._serve_slice(view, due, None)
+            if self._new:
+                pause = pause or SOON_SECONDS
         return pause
 
     def operations(self) -> int:
@@ -157,28 +174,52 @@ class Reads:
             return
         with self.reader.view() as view:
             while parked and parked[0].index <= view.applied_index:
-                if token_too_new := self._serve_all(view, parked.popleft().reads):
-                    fail_all(token_too_new, INVALID_AUTH_TOKEN)
+                ready = parked.popleft()
+                self._serve_slice(view, ready.reads, ready.index)
 
-    def _serve_all(self, view: View, reads: list[Read]) -> list[Read]:
-        """Serve reads from one read transaction. An exception in one read fails only that read.
+    def _serve_slice(self, view: View, reads: list[Read], index: int | None) -> None:
+        """Serve reads for one slice, unless there is a backlog. The rest joins the backlog."""
+        rest, backlog = iter(reads), self.backlog
+        if was_empty := not backlog.cost:
+            self.on_view(view)
+            until = self.clock() + SLICE_SECONDS
+            for call, serve in rest:
+                self._serve(view, call, serve, index)
+                if self.clock() >= until:
+                    break
+        for call, serve in rest:
+            backlog.push(connection_of(call), (call, serve, index))
+        if was_empty and backlog.cost:
+            self.schedule()
 
-        Returns the reads that were not served because their auth token may have been issued after
-        the state that `view` shows. The caller can repeat those as linearizable reads, which see
-        every token issued so far.
-        """
-        self.on_view(view)
-        token_too_new: list[Read] = []
-        for call, serve in reads:
-            if call.closed:
-                continue
-            try:
-                serve(view, call)
-            except TokenAheadError:
-                token_too_new.append((call, serve))
-            except Exception as error:  # noqa: BLE001
-                fail_request(call, error)
-        return token_too_new
+    def serve_backlog(self) -> None:
+        """Serve one slice of the backlog."""
+        backlog, until = self.backlog, self.clock() + SLICE_SECONDS
+        left_max = backlog.cost - 1 - backlog.cost // BACKLOG_SLICES_MAX
+        with self.reader.view() as view:
+            self.on_view(view)
+            applied_index = view.applied_index
+            while backlog.cost and (backlog.cost > left_max or self.clock() < until):
+                turn, _ = backlog.take(STRIDE_READS)
+                for call, serve, index in turn:
+                    assert (index or 0) <= applied_index, "the database has gone back"
+                    self._serve(view, call, serve, index)
+        if backlog.cost:
+            self.schedule()
+
+    def _serve(self, view: View, call: Waiter, serve: Serve[Waiter], index: int | None) -> None:
+        """Serve a read, unless it was abandoned. An exception fails only this read."""
+        if call.closed:
+            return
+        try:
+            serve(view, call)
+        except TokenAheadError:
+            if index is None:  # a linearizable read sees every token that was issued so far
+                self.add(call, serve, serializable=False)
+            else:
+                call.fail(INVALID_AUTH_TOKEN)
+        except Exception as error:  # noqa: BLE001
+            fail_request(call, error)
 
     def ask_again(self) -> None:
         """Send a new ReadIndex that covers all unconfirmed reads, in case the last one was lost."""

@@ -25,7 +25,7 @@ from trouped.api.backend import Answer, Backend
 from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, RESPONSE_TOO_LARGE, EtcdError
-from trouped.net.client_names import client_of, connection_of
+from trouped.net.client_names import client_of_first, connection_of
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
 from trouped.policy.fair_queue import FairQueue
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from trouped.storage.read.history_hash import HistoryHash
 
 SCANS_MAX: Final = 1000
-"""The most jobs that run at once, not counting those that have stalled on their clients."""
+"""The most jobs that run at once, not counting stalled ones and the first of each connection."""
 BACKLOG_MAX: Final = 100_000
 """The most jobs that may wait to start, and the most stalled jobs of one connection."""
 LARGE_BYTES: Final = 64 << 10
@@ -61,15 +61,15 @@ Authorize = Callable[[View], None]
 def slice_scheduler(backend: Backend, reader: Reader) -> Callable[[Callable[[], None]], None]:
     """Return a function that schedules the next step of a long read on the event loop.
 
-    Normally the step runs in the next iteration. While long reads are suspended so that the SQLite
-    WAL can be reset (`reader.rests()`), it runs after PAUSE_POLL_SECONDS.
+    Normally the step runs in turn with other work. While long reads are suspended so that the
+    SQLite WAL can be reset (`reader.rests()`), it runs after PAUSE_POLL_SECONDS.
     """
 
     def schedule(callback: Callable[[], None]) -> None:
         if reader.rests():
             backend.later(PAUSE_POLL_SECONDS, callback)
         else:
-            backend.soon(callback)
+            backend.in_turn(callback)
 
     return schedule
 
@@ -98,7 +98,7 @@ class Job(Protocol):
 
 
 class Scans:
-    """Runs a gateway's large reads, one short step per event-loop iteration. Clients take turns."""
+    """Runs a gateway's large reads, in short steps. Clients take turns."""
 
     def __init__(
         self,
@@ -113,8 +113,8 @@ class Scans:
         self._reader = reader
         self._header = header
         self._call_soon = call_soon
-        self._jobs = FairQueue(_client)
-        self._backlog = FairQueue(_client)
+        self._jobs: FairQueue[tuple[Call, Job]] = FairQueue(client_of_first)
+        self._backlog: FairQueue[tuple[Call, Job]] = FairQueue(client_of_first)
         self._scheduled = False
         self._stalled = 0
         self._slow: dict[Call, object] = {}  # the connection of each call that has stalled
@@ -222,13 +222,31 @@ class Scans:
         self.start(call, _HashJob(self._reader.hash_state(floor), finished))
 
     def start(self, call: Call, job: Job) -> None:
-        """Queue a job. Raises EtcdError if the backlog is full."""
-        if len(self._backlog) >= BACKLOG_MAX and not isinstance(job, _WriteResponseJob):
+        """Queue a job. Raises EtcdError if the backlog is full, and its client is a cause."""
+        connection = connection_of(call)
+        if not (self._jobs.has_flow(connection) or self._backlog.has_flow(connection)):
+            _push(self._jobs, call, job)
+        elif isinstance(job, _WriteResponseJob) or self._make_room(connection):
+            _push(self._backlog, call, job)
+        else:
             job.close()
             raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
-        _push(self._backlog, call, job)
         self._began[call] = monotonic()
         self._schedule()
+
+    def _make_room(self, connection: str) -> bool:
+        """Return whether the backlog can take a job, if need be in place of a greedier client's."""
+        if len(self._backlog) < BACKLOG_MAX:
+            return True
+        if (shed := self._backlog.shed(connection)) is None:
+            return False
+        call, job = shed
+        if isinstance(job, _WriteResponseJob):
+            _push(self._backlog, call, job)
+            return False
+        self._end(call, job)
+        self._call_soon(guarded(call, call.fail, REQUEST_TOO_MANY_REQUESTS))  # it may open a view
+        return True
 
     def _schedule(self) -> None:
         while self._backlog and len(self._jobs) + self._stalled - len(self._slow) < SCANS_MAX:
@@ -321,11 +339,6 @@ class Scans:
 
 def _push(queue: FairQueue[tuple[Call, Job]], call: Call, job: Job) -> None:
     queue.push(connection_of(call), (call, job))
-
-
-def _client(queued: tuple[Call, Job]) -> str:
-    call, _ = queued
-    return client_of(call)
 
 
 def _is_available(revision: int, view: View) -> bool:

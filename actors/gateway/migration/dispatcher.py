@@ -17,8 +17,8 @@ from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.kv import own_requests
 from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS
 from trouped.actors.gateway.kv.own_requests import Outcome
-from trouped.actors.gateway.kv.proposals import Receiver
 from trouped.actors.gateway.kv.reads import Serve
+from trouped.actors.gateway.kv.write_queue import Receiver
 from trouped.actors.gateway.migration.provisional_users import ProvisionalUsers
 from trouped.actors.gateway.migration.relay import Relay
 from trouped.actors.gateway.migration.source_tokens import renew_source_tokens

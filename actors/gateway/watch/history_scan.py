@@ -43,10 +43,11 @@ class WatchCursor:
     used, and it doubles again after each step that stays under the limit.
     """
 
-    __slots__ = ("index", "next", "rows")
+    __slots__ = ("has_turn", "index", "next", "rows")
 
     def __init__(self, start: int) -> None:
         self.next = start
+        self.has_turn = False  # whether it is in the queue of those that catch up
         self.rows = SLICE_ROWS
         self.index = WatcherIndex()
 

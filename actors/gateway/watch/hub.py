@@ -37,6 +37,8 @@ from trouped.actors.gateway.watch.previous_pairs import PreviousPairs
 from trouped.actors.runtime import failpoints
 from trouped.kv.store import HistoryRow, row_id
 from trouped.kv.watch import Sink, Watcher
+from trouped.net.client_names import client_of_first, connection_of
+from trouped.policy.fair_queue import FairQueue
 from trouped.storage.read.events import EventReader
 
 LIVE_STEPS: Final = 2
@@ -104,7 +106,8 @@ class WatchHub:
         self._seen = 0  # `revision` at the time of the last catch-up slice
         self._newest = 0  # the store's newest revision, as last read
         self._synced = WatchCursor(0)
-        self._cursors: dict[int, WatchCursor] = {}  # CATCHING_UP, by next revision, FIFO
+        self._cursors: dict[int, WatchCursor] = {}  # CATCHING_UP, by next revision
+        self._turns: FairQueue[tuple[object, WatchCursor]] = FairQueue(client_of_first)
         self._blocked: dict[Sink, dict[Watcher, None]] = {}
         self._all: dict[Watcher, None] = {}
         self._waiting = FutureWatchers(self._all)
@@ -248,8 +251,17 @@ class WatchHub:
 
     def _start_catching_up(self, watcher: Watcher) -> None:
         """Put a watcher into state CATCHING_UP, at its next revision."""
-        self._cursor_at(watcher.next).index.add(watcher)
+        cursor = self._cursor_at(watcher.next)
+        cursor.index.add(watcher)
+        self._await_turn(cursor)
         self._schedule()
+
+    def _await_turn(self, cursor: WatchCursor) -> None:
+        """Queue a cursor under the client of its first watcher."""
+        if not cursor.has_turn:
+            cursor.has_turn = True
+            call = getattr(next(iter(cursor.index)).sink, "call", None)
+            self._turns.push(connection_of(call), (call, cursor))
 
     def _sync_or_wait(self, watcher: Watcher) -> None:
         """Register a watcher that has missed no event as SYNCED, or as WAITING if it must wait.
@@ -345,7 +357,7 @@ class WatchHub:
             self._catch_up()
         grown = self.has_news and self._pause is None
         catching_up = not self._cursors_paused and (
-            self._catch_up_scan is not None or bool(self._cursors)
+            self._catch_up_scan is not None or bool(self._turns)
         )
         if grown or catching_up:
             self._schedule()
@@ -464,15 +476,18 @@ class WatchHub:
                 self._sync_or_wait(watcher)
 
     def _next_catch_up_scan(self) -> HistoryScan | None:
-        """Start a history scan for the group of lagging watchers that has waited longest."""
-        for revision in list(self._cursors):
-            cursor = self._cursors.pop(revision)
-            if not cursor.index:
+        """Start a history scan for the group of lagging watchers whose turn it is."""
+        for _ in range(len(self._turns)):
+            _, cursor = self._turns.pop()
+            cursor.has_turn = False
+            if self._cursors.get(cursor.next) is not cursor:  # another scan has absorbed it
                 continue
-            if revision > self._synced.next:
-                self._cursors[revision] = cursor
+            if cursor.index and cursor.next > self._synced.next:
+                self._await_turn(cursor)
                 continue
-            return HistoryScan(cursor, self._join, self._previous_pairs, live=False)
+            del self._cursors[cursor.next]
+            if cursor.index:
+                return HistoryScan(cursor, self._join, self._previous_pairs, live=False)
         return None
 
     def _join(self, end: int) -> list[WatchCursor]:
@@ -520,6 +535,7 @@ class WatchHub:
             other = self._cursors[cursor.next]
         else:
             self._cursors[cursor.next] = cursor
+            self._await_turn(cursor)
             return
         if len(cursor.index) > len(other.index):
             cursor.index, other.index = other.index, cursor.index

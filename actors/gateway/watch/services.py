@@ -29,7 +29,7 @@ class WatchServices:
         self._events_before = actor.shm.get(actor.name, Cell.METRICS + GatewayMetric.WATCH_EVENTS)
         hub = self.hub = WatchHub(
             EventReader(resources.directory),
-            actor.loop.call_soon,
+            resources.bulk.add,
             actor.loop.call_later,
             after_read=self._answer_progress_requests,
             users_changed=backend.guard.refresh,

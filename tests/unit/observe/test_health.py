@@ -261,6 +261,17 @@ def test_contended_lock_or_empty_election_is_no_failure(
     assert three.findings() == []
 
 
+def test_client_with_the_longest_queue_at_all_members_is_named(three: Figures) -> None:
+    three.vitals("m1")["queued"] = [{"client": "etl", "count": 300}]
+    three.vitals("m2")["queued"] = [
+        {"client": "app", "count": 400},
+        {"client": "etl", "count": 200},
+    ]
+
+    assert three.findings() == ["info client-waits"]
+    assert "etl has the longest queue, with 500 writes" in three.report()["findings"][0]["cause"]
+
+
 def test_only_client_does_not_dominate(three: Figures) -> None:
     three.vitals("m2")["clients"] = [{"user": "", "address": "10.0.0.1", "per_second": 9000}]
     assert three.findings() == []

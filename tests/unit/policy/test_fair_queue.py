@@ -52,6 +52,17 @@ def test_cheap_newcomer_overtakes_a_backlog(queue: FairQueue, client: str) -> No
     assert (client, 99, 0) in (queue.pop(), queue.pop())
 
 
+def test_single_item_overtakes_whole_turns_of_its_own_client() -> None:
+    queue = FairQueue(lambda item: item[0], quantum=10)
+    for connection in range(30):
+        push(queue, "same", 10, connection=connection)
+    push(queue, "same", 1, connection=99)
+
+    turns = [[connection for _, connection, _ in queue.take(100)[0]] for _ in range(3)]
+
+    assert turns == [[0] * 10, [99], [1] * 10]
+
+
 def test_idle_time_earns_no_credit(queue: FairQueue) -> None:
     push(queue, "early", 2000)
     served(queue, 1000)
@@ -82,18 +93,28 @@ def test_client_with_the_longest_queue_is_shed(queue: FairQueue) -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_each_item_leaves_once_and_in_its_connections_order(queue: FairQueue, seed: int) -> None:
+@pytest.mark.parametrize("quantum", [0, 20, 1000])
+def test_each_item_leaves_once_and_in_its_connections_order(seed: int, quantum: int) -> None:
+    queue = FairQueue(lambda item: item[0], quantum)
     chance, costs = random.Random(seed), {}
     for number in range(500):
         flow = chance.choice("abc"), chance.randrange(3)
-        action = chance.choices(["push", "pop", "shed"], [10, 7, 2])[0]
+        action = chance.choices(["push", "pop", "expire", "shed"], [10, 6, 1, 1])[0]
         if action == "push":
             cost = costs[*flow, number] = chance.choice((1, 7, 300))
             queue.push(flow, (*flow, number), cost)
         elif action == "pop" and costs:
-            item = queue.pop()
-            assert item == min(one for one in costs if one[:2] == item[:2])
-            del costs[item]
+            first, budget = queue.next_cost, chance.choice((0, 10, 400))
+            items, cost = queue.take(budget)
+            assert costs[items[0]] == first
+            assert cost == sum(costs[item] for item in items) <= max(first, budget)
+            for item in items:
+                assert item == min(one for one in costs if one[:2] == item[:2])
+                del costs[item]
+        elif action == "expire":
+            old = {item for item in costs if item[2] < number - 40}
+            assert set(queue.expire(old.__contains__)) == old
+            costs = {item: cost for item, cost in costs.items() if item not in old}
         elif item := queue.shed(flow):
             assert item == max(one for one in costs if one[:2] == item[:2])
             del costs[item]

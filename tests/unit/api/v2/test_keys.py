@@ -26,6 +26,7 @@ class Post:
     method, query_string, body = "POST", "", b""
     headers: dict[str, str] = {}
     on_close = None
+    peer = "127.0.0.1:4000"
 
     def __init__(self) -> None:
         self.answers: list[Any] = []

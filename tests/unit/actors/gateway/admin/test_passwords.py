@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import bcrypt
@@ -180,6 +181,23 @@ def test_a_login_overtakes_another_clients_flood() -> None:
 
         assert await check(passwords, "right")
         assert len(order) < 10
+        flooder.closed = True
+        assert not await check(passwords, "the last job")
+
+    with_passwords(scenario)
+
+
+def test_a_full_queue_refuses_the_flood_and_not_the_login(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trouped.actors.gateway.admin.passwords.WAITING_MAX", 5)
+
+    async def scenario(passwords: Passwords) -> None:
+        refusals: list[Any] = []
+        flooder: Any = SimpleNamespace(closed=False, peer="10.0.0.9:4000", fail=refusals.append)
+        while not refusals:
+            passwords.check("wrong", RIGHT, bool, flooder)
+
+        assert await check(passwords, "right")
+        assert refusals == [REQUEST_TOO_MANY_REQUESTS] * 2
         flooder.closed = True
         assert not await check(passwords, "the last job")
 

@@ -10,16 +10,16 @@ from tests.support.actors.gateway_proposals import SESSION, Asker, Wire
 from trouped.actors.gateway.kv.proposals import (
     BATCH_REQUESTS_MAX,
     CREDIT_REQUESTS,
-    QUEUE_BYTES_MAX,
-    QUEUE_MAX,
     RETRY_SECONDS,
     Proposals,
     SessionClosedError,
 )
+from trouped.actors.gateway.kv.write_queue import QUEUE_BYTES_MAX, QUEUE_MAX
 from trouped.actors.runtime.batching import HOLD_SECONDS
 from trouped.kv.batch import Op
 from trouped.kv.errors import (
     COMPACTED,
+    REQUEST_TOO_MANY_REQUESTS,
     SESSION_CLOSED,
     STOPPED,
     TIMEOUT,
@@ -38,6 +38,10 @@ def proposals(wire: Wire) -> Proposals:
     made = Proposals(SESSION, wire, lambda asker, r, b: asker.answered(r, b), timeout=7.0)
     made.open = True
     return made
+
+
+def refuses(proposals: Proposals, op: int, *, overloaded: bool = False) -> bool:
+    return not proposals.queue.make_room(op, Asker(), overloaded=overloaded)
 
 
 def put_all(proposals: Proposals, count: int) -> list[Asker]:
@@ -73,19 +77,6 @@ def test_a_batch_waits_for_the_clients_that_were_just_answered(
     assert [message.count for message in wire.sent] == [4, 4]
 
 
-def test_a_revocation_ends_the_batching_window(proposals: Proposals, wire: Wire) -> None:
-    put_all(proposals, 4)
-    proposals.flush(0.0)
-    proposals.applied(1, [2, 3, 4, 5])
-    put_all(proposals, 1)
-    assert proposals.flush(0.001) > 0
-
-    proposals.add(Op.LEASE_REVOKE, b"revoke", Asker())
-    assert proposals.flush(0.001) == 0.0
-
-    assert [message.count for message in wire.sent] == [4, 2]
-
-
 def test_results_reach_their_calls_in_order(proposals: Proposals) -> None:
     askers = put_all(proposals, 3)
     proposals.flush(0.0)
@@ -115,15 +106,66 @@ def test_nothing_is_proposed_before_the_session_is_open(proposals: Proposals, wi
 
 
 def test_the_credit_bounds_what_is_outstanding(proposals: Proposals, wire: Wire) -> None:
-    put_all(proposals, CREDIT_REQUESTS + 10)
+    put_all(proposals, 10 * CREDIT_REQUESTS)
+    outstanding = []
 
-    proposals.flush(0.0)
-    outstanding = sum(message.count for message in wire.sent)
-    proposals.applied(1, [2] * BATCH_REQUESTS_MAX)
-    proposals.flush(0.0)
+    while len(proposals):  # the applier is idle, so the window grows
+        proposals.flush(len(outstanding))
+        batches = list(proposals.unanswered())
+        outstanding.append(sum(count for _, count in batches))
+        for first_id, count in batches:
+            proposals.applied(first_id, [2] * count)
 
-    assert outstanding == CREDIT_REQUESTS
-    assert wire.sent[-1].count == 10
+    assert max(outstanding) == CREDIT_REQUESTS
+    assert max(message.count for message in wire.sent) == BATCH_REQUESTS_MAX
+
+
+def newcomer() -> Asker:
+    asker = Asker()
+    asker.peer = "10.0.0.2:4000"
+    return asker
+
+
+def test_a_newcomer_joins_the_next_batch(proposals: Proposals, wire: Wire) -> None:
+    put_all(proposals, 3000)
+    proposals.flush(0.0)
+    proposals.add(Op.PUT, b"newcomer", newcomer())
+
+    proposals.applied(1, [2] * wire.sent[0].count)
+    proposals.flush(0.01)
+
+    assert wire.sent[0].count < 300
+    assert b"newcomer" in wire.batches()[1].requests[:3]
+
+
+def test_a_lost_batch_does_not_keep_the_window_closed(proposals: Proposals, wire: Wire) -> None:
+    put_all(proposals, 3000)
+    proposals.flush(0.0)
+    before = len(wire.sent)
+
+    proposals.check_overdue(RETRY_SECONDS)
+    proposals.flush(RETRY_SECONDS)
+
+    assert len(wire.sent) == 2 * before
+
+
+def test_a_full_queue_refuses_its_greediest_client(proposals: Proposals) -> None:
+    greedy, value = [Asker() for _ in range(QUEUE_BYTES_MAX >> 20)], bytes(1 << 20)
+    for asker in greedy:
+        proposals.add(Op.PUT, value, asker)
+
+    assert refuses(proposals, Op.PUT)
+    assert proposals.queue.make_room(Op.PUT, newcomer())
+    assert [asker.outcomes for asker in greedy[-2:]] == [[], [REQUEST_TOO_MANY_REQUESTS]]
+
+
+def test_abandoned_requests_leave_the_queue(proposals: Proposals) -> None:
+    for asker in put_all(proposals, 10):
+        asker.closed = True
+
+    proposals.check_overdue(0.0)
+
+    assert (len(proposals), proposals.unanswered_bytes) == (0, 0)
 
 
 def test_the_request_of_a_closed_call_is_not_proposed(proposals: Proposals, wire: Wire) -> None:
@@ -315,34 +357,34 @@ def test_the_queue_is_bounded_in_requests_and_in_bytes(proposals: Proposals) -> 
     value = b"v" * (1 << 20)
 
     for _ in range(QUEUE_BYTES_MAX // len(value)):
-        assert not proposals.refuses(Op.PUT)
+        assert not refuses(proposals, Op.PUT)
         proposals.add(Op.PUT, value, Asker())
-    full = proposals.refuses(Op.PUT)
+    full = refuses(proposals, Op.PUT)
     proposals.open = True
     proposals.flush(0.0)
 
     assert full
-    assert not proposals.refuses(Op.PUT)
+    assert not refuses(proposals, Op.PUT)
 
 
-def test_a_revocation_is_accepted_by_a_full_queue_and_goes_first(
+def test_a_revocation_is_accepted_by_a_full_queue_and_overtakes_it(
     proposals: Proposals, wire: Wire
 ) -> None:
     proposals.open = False
     put_all(proposals, QUEUE_MAX)
-    full = proposals.refuses(Op.PUT), proposals.refuses(Op.LEASE_REVOKE)
+    full = refuses(proposals, Op.PUT), refuses(proposals, Op.LEASE_REVOKE)
     proposals.add(Op.LEASE_REVOKE, b"revoke", Asker())
 
     proposals.open = True
     proposals.flush(0.0)
 
     assert full == (True, False)
-    assert wire.batches()[0].requests[:2] == [b"revoke", b"put 0"]
+    assert b"revoke" in wire.batches()[0].requests
 
 
 def test_a_revocation_is_accepted_while_overloaded(proposals: Proposals) -> None:
-    assert proposals.refuses(Op.PUT, overloaded=True)
-    assert not proposals.refuses(Op.LEASE_REVOKE, overloaded=True)
+    assert refuses(proposals, Op.PUT, overloaded=True)
+    assert not refuses(proposals, Op.LEASE_REVOKE, overloaded=True)
 
 
 def test_revocations_are_bounded_too(proposals: Proposals) -> None:
@@ -350,8 +392,8 @@ def test_revocations_are_bounded_too(proposals: Proposals) -> None:
     for _ in range(QUEUE_MAX):
         proposals.add(Op.LEASE_REVOKE, b"", Asker())
 
-    assert proposals.refuses(Op.LEASE_REVOKE)
-    assert not proposals.refuses(Op.PUT)
+    assert refuses(proposals, Op.LEASE_REVOKE)
+    assert not refuses(proposals, Op.PUT)
 
 
 def test_a_queued_revocation_times_out(

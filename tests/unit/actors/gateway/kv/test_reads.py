@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -307,3 +308,50 @@ def test_reads_are_stalled_while_the_oldest_is_unconfirmed_or_unapplied() -> Non
     reads.reader.applied_index = 5
     reads.wake()
     assert not reads.is_stalled(11.0, 1.0)
+
+
+def flood(harness: Harness, count: int) -> tuple[list[Asker], list[Any]]:
+    """Confirm reads that each take a whole slice. Return them, and the scheduled steps."""
+    reads, steps = harness.reads, []
+    reads.clock = itertools.count().__next__
+    reads.schedule = lambda: steps.append(reads.serve_backlog)
+    askers = [harness.ask() for _ in range(count)]
+    reads.flush(0.0)
+    reads.confirmed(harness.asked[0], 0)
+    return askers, steps
+
+
+def test_a_newcomer_overtakes_another_clients_backlog(harness: Harness) -> None:
+    greedy, steps = flood(harness, 1000)
+    newcomer = harness.ask(serializable=True)
+    newcomer.peer = "10.0.0.2:4000"
+    harness.reads.flush(0.0)
+
+    while not newcomer.outcomes:
+        steps.pop()()
+
+    assert sum(asker.closed for asker in greedy) < 50
+
+
+def test_a_backlog_is_served_once_except_for_abandoned_reads(harness: Harness) -> None:
+    askers, steps = flood(harness, 1000)
+    askers[-1].closed = True
+
+    while steps:
+        assert len(steps) == 1
+        steps.pop()()
+
+    assert [asker.outcomes for asker in askers] == [[0]] * 999 + [[]]
+    assert len(harness.reads) == 0
+
+
+def test_a_parked_read_does_not_leave_with_the_backlog(harness: Harness) -> None:
+    _, steps = flood(harness, 100)
+    later = harness.ask()
+    harness.reads.flush(1.0 + harness.reads.flush(1.0))
+    harness.reads.confirmed(harness.asked[1], 5)
+
+    while steps:
+        steps.pop()()
+
+    assert later.outcomes == []

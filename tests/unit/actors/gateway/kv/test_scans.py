@@ -40,6 +40,7 @@ class Caller:
 
     def __init__(self, connection: object = None) -> None:
         self.connection = connection
+        self.peer = f"{connection}:4000"
         self.closed = False
         self.room = True
         self.on_drain: Callable[[], None] | None = None
@@ -368,3 +369,15 @@ def test_a_short_range_gets_the_general_response_or_is_left_to_a_scan(tmp_path: 
         assert list(map(view.short_range, short)) == list(map(view.range, short))
         assert list(map(view.short_range, others)) == [None] * len(others)
     driver.close()
+
+
+@pytest.mark.usefixtures("small_backlog")
+def test_a_newcomer_starts_at_once_and_displaces_the_greediest_client(harness: Harness) -> None:
+    greedy = [harness.start(Job(1000), "greedy") for _ in range(2 * SCANS_MAX)]
+
+    first, second = harness.start(Job(1), "modest"), harness.start(Job(1), "modest")
+    for _ in range(3):
+        harness.loop.run_once()
+
+    assert (first.outcome, second.outcome) == ("done", None)
+    assert [call.outcome for call in greedy[-2:]] == [None, REQUEST_TOO_MANY_REQUESTS]

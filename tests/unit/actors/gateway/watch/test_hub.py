@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from tests.support.actors.gateway_watch_bench import Bench, Client
@@ -694,3 +696,17 @@ def test_only_a_watcher_of_an_empty_hub_is_reported_as_the_first() -> None:
             bench.hub.remove(watcher)
 
     assert firsts == [0, 0]
+
+
+def test_a_client_with_many_lagging_watchers_gets_one_turn(bench: Bench) -> None:
+    revisions = [bench.write(a=b"") for _ in range(500)]
+    for start in revisions[:400:10]:
+        bench.watch(b"a", start=start)
+    modest = Client()
+    modest.call = SimpleNamespace(peer="10.0.0.2:4000")
+    watcher = bench.watch(b"a", client=modest, start=revisions[-1])
+
+    for _ in range(3):
+        bench.loop.turn()
+
+    assert modest.seen(watcher) == [(revisions[-1], b"a")]

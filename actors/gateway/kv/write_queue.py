@@ -1,0 +1,98 @@
+"""The writes that wait in a gateway until they may be proposed.
+
+Clients take turns, and each connection's writes keep their order. As in etcd, lease revocations are
+urgent: they queue apart from their connection's other writes, and are accepted under overload.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from math import inf
+from typing import Final
+
+from trouped.api.backend import Answer
+from trouped.base.records import slotted
+from trouped.kv.batch import Op
+from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS
+from trouped.net.client_names import client_of, connection_of
+from trouped.net.containment import guarded
+from trouped.net.grpc.call import Call
+from trouped.policy.fair_queue import FairQueue
+from trouped.policy.write_window import REQUEST_COST
+
+Receiver = Call | Answer
+QUEUE_MAX: Final = 100_000
+QUEUE_BYTES_MAX: Final = 256 << 20
+QUANTUM: Final = 32 * REQUEST_COST
+URGENT: Final = frozenset((Op.LEASE_REVOKE,))
+
+
+@slotted
+class Arrival:
+    """The time from which the requests queued between two calls of `take_overdue` count their age.
+
+    The requests share this object, so that queueing one does not read the clock.
+    """
+
+    at: float = inf
+
+
+Queued = tuple[int, bytes, Receiver, Arrival]
+"""An opcode, the request, the receiver of its result, and its arrival."""
+
+
+class WriteQueue(FairQueue[Queued]):
+    """The queued writes of one gateway."""
+
+    def __init__(self) -> None:
+        super().__init__(_client, QUANTUM)
+        self._arrival = Arrival()
+        self._roomy_cost = min(QUEUE_MAX * REQUEST_COST, QUEUE_BYTES_MAX)  # below both limits
+
+    @property
+    def size(self) -> int:
+        """The bytes of all requests."""
+        return self.cost - REQUEST_COST * len(self)
+
+    def make_room(self, op: int, answer: Receiver, *, overloaded: bool = False) -> bool:
+        """Return whether a request may be queued. A full queue fails greedier clients' instead.
+
+        `overloaded` means that too many committed entries are still waiting to be applied.
+        """
+        if overloaded and op not in URGENT:
+            return False
+        if self.cost < self._roomy_cost:
+            return True
+        while len(self) >= QUEUE_MAX or self.size >= QUEUE_BYTES_MAX:
+            if (shed := self.shed(_flow(op, answer))) is None:
+                return False
+            _, _, loser, _ = shed
+            if not loser.closed:
+                guarded(loser, loser.fail, REQUEST_TOO_MANY_REQUESTS)()
+        return True
+
+    def add(self, op: int, request: bytes, answer: Receiver) -> None:
+        """Queue a request."""
+        queued = op, request, answer, self._arrival
+        self.push(_flow(op, answer), queued, len(request) + REQUEST_COST)
+
+    def take_overdue(self, now: float, timeout: float) -> list[Queued]:
+        """Remove the requests that have timed out or were abandoned. Call this regularly."""
+        if not self.cost:
+            return []
+
+        def is_over(queued: Queued) -> bool:
+            _, _, answer, arrival = queued
+            return arrival.at + timeout <= now or answer.closed
+
+        self._arrival.at, self._arrival = now, Arrival()
+        return self.expire(is_over)
+
+
+def _flow(op: int, answer: Receiver) -> Hashable:
+    return (connection_of(answer), op) if op in URGENT else connection_of(answer)
+
+
+def _client(queued: Queued) -> str:
+    _, _, answer, _ = queued
+    return client_of(answer)

@@ -1,0 +1,50 @@
+"""Bounds a gateway's writes in flight by the time that they take to apply.
+
+Once proposed, writes are served in order, so a newcomer waits for all that are in flight. The
+window keeps the backlog in the gateway instead, where clients take turns (fair_queue.py).
+
+Its signal is how long the member's applier has worked between a batch's proposal and its result.
+Every member applies every write, so this includes the load at other gateways and members. It leaves
+out the wait for disks and distant peers: while the applier is mostly idle, the window grows.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+REQUEST_COST: Final = 4096
+"""A request's cost is its size in bytes, plus this."""
+SIZE_MIN: Final = 32 * REQUEST_COST
+SIZE_MAX: Final = 64 << 20
+REQUEST_SHARE_MAX: Final = 0.7
+BATCH_SHARE_MIN: Final = 0.15
+WORK_SECONDS: Final = 0.006
+WORK_SHARE: Final = 0.3
+"""The applier's work may take WORK_SECONDS, or this share of a batch's latency if that is more."""
+
+
+class WriteWindow:
+    """The cost that may be in flight."""
+
+    def __init__(self, size: int = 8 * SIZE_MIN) -> None:
+        self.size = size
+        self.in_flight = 0
+
+    @property
+    def charge_max(self) -> int:
+        """The most that a request counts for. Even the largest leaves room for small ones."""
+        return int(self.size * REQUEST_SHARE_MAX)
+
+    def admits_batch(self, first_cost: int, all_cost: int) -> bool:
+        """Return whether there is room for the first request, and for a batch of a useful size."""
+        if not self.in_flight:
+            return True
+        needed = max(min(first_cost, self.charge_max), min(all_cost, self.size * BATCH_SHARE_MIN))
+        return self.in_flight + needed <= self.size
+
+    def adapt(self, charged: int, latency_seconds: float, work_seconds: float) -> None:
+        """Learn from an answered batch, in proportion to its part of the window."""
+        allowed = max(WORK_SECONDS, WORK_SHARE * latency_seconds)
+        growth = allowed / max(work_seconds, allowed / 2) - 1
+        if growth < 0 or 2 * self.in_flight >= self.size:  # an unused window proves nothing
+            self.size = min(SIZE_MAX, max(SIZE_MIN, self.size + int(charged * growth / 2)))
