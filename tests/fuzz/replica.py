@@ -157,6 +157,8 @@ class Replica(Backend):
     def soon(self, callback: Callable[[], None]) -> None:
         self._callbacks.append(callback)
 
+    in_turn = soon
+
     def scan(self, call: Any, request: Any, *, serializable: bool, stream: bool) -> None:
         self._reply_with(call, self.database.reader.scan, request)
 

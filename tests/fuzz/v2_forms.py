@@ -54,6 +54,7 @@ class RecordedRequest(Request):
     """A request without a connection, which keeps its response."""
 
     writable = True
+    peer = ""
 
     def __init__(self, method: str, target: bytes, content_type: str, body: bytes) -> None:
         connection: Any = None

@@ -34,7 +34,7 @@ FAILED_ONCE: Final = [
 ]
 MUTANT_SEEDS_MAX: Final = 500
 QUICK: Final = {
-    "commit_without_quorum": 31,
+    "commit_without_quorum": 19,
     "commits_beyond_the_match": 0,
     "joiners_keep_the_old_id": 0,
     "a_majority_founds_a_cluster": 0,
@@ -45,8 +45,8 @@ QUICK: Final = {
     "copies_are_not_looked_up": 0,
     "reads_before_the_first_commit": 10,
     "changes_of_members_are_not_looked_up": 38,
-    "stalled_leaders_stay": 0,
-    "slow_followers_are_impatient": 1,
+    "stalled_leaders_stay": 2,
+    "slow_followers_are_impatient": 20,
 }
 """Mutants of the default run, with a seed that caught each: it is tried before the others."""
 LONG: Final = ("copies_are_not_looked_up", "reads_before_the_first_commit")
