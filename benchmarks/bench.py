@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
 
+from benchmarks.load import scenes
 from benchmarks.load.generator import Options, load
 from benchmarks.report import tables
 from benchmarks.servers.members import Member, MemberError, Server
@@ -57,29 +58,39 @@ def positive(kind: Callable[[str], float]) -> Callable[[str], float]:
     return positive_number
 
 
-def servers(options: argparse.Namespace) -> list[Server]:
-    """Return the server under test and the reference server. Exits if a program is missing.
+def scene_name(text: str) -> str:
+    """Check an argument that names a scene."""
+    try:
+        scenes.parse(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    return text
+
+
+def servers(options: argparse.Namespace, *more: str) -> list[Server]:
+    """Return the server under test, the reference and `more`. Exits if a program is missing.
 
     If the programs have the same name, the reference server gets a different label.
     """
     try:
         subject, reference = Server.named(options.subject), Server.named(options.reference)
+        others = [Server.named(name) for name in more]
     except MemberError as error:
         raise SystemExit(str(error)) from None
     if subject.label == reference.label:
         reference = replace(reference, label=f"{reference.label} again")
-    return [subject, reference]
+    return [subject, reference, *others]
 
 
-def alternate(pairs: int, run: Callable[[int], T]) -> list[list[T]]:
-    """Call `run(0)` and `run(1)` `pairs` times each, and return the two lists of results.
+def alternate(pairs: int, run: Callable[[int], T], count: int = 2) -> list[list[T]]:
+    """Call `run(n)` `pairs` times for each of `count` servers, and return each one's results.
 
-    The order is 0 1, 1 0, 0 1, and so on, so that a drift in the machine's speed affects both
+    The order is 0 1, 1 0, 0 1, and so on, so that a drift in the machine's speed affects all
     servers equally.
     """
-    found: list[list[T]] = [[], []]
+    found: list[list[T]] = [[] for _ in range(count)]
     for number in range(pairs):
-        for which in (1, 0) if number % 2 else (0, 1):
+        for which in sorted(range(count), reverse=number % 2 == 1):
             found[which].append(run(which))
     return found
 

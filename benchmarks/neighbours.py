@@ -59,17 +59,17 @@ def render(measured: Mapping[str, Sequence[Sequence[Mapping[str, Any]]]]) -> str
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark, and return the exit code."""
     options = bench.parser(__doc__)
-    options.add_argument("scenes", nargs="*", metavar="SCENE", help="run these; write no file")
+    options.add_argument(
+        "scenes", nargs="*", type=bench.scene_name, metavar="SCENE", help="run these; write no file"
+    )
     options.add_argument("--members", type=int, choices=GREEDY, help="(1, then 3)")
     options.add_argument("--pairs", type=bench.positive(int), help="pairs of runs of a scene (5)")
     options.add_argument("--seconds", type=bench.positive(float), default=3.0, help="of a run (3)")
+    options.add_argument(
+        "--also", action="append", default=[], metavar="PROGRAM", help="a further server"
+    )
     given = options.parse_intermixed_args(arguments)
-    try:
-        for name in given.scenes:
-            scenes.parse(name)
-    except ValueError as error:
-        options.error(str(error))
-    servers, pairs = bench.servers(given), given.pairs or (1 if given.quick else 5)
+    servers, pairs = bench.servers(given, *given.also), given.pairs or (1 if given.quick else 5)
     for size in [given.members] if given.members else GREEDY:
         measured = {}
         with clusters(servers, size, given.directory) as pair:
@@ -77,10 +77,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
             for name in given.scenes or (ALONE, *GREEDY[size]):
                 if name != ALONE:
                     key_sets.prepare(scenes.parse(name))
-                measured[name] = bench.alternate(pairs, partial(measure, pair, name, given.seconds))
+                run = partial(measure, pair, name, given.seconds)
+                measured[name] = bench.alternate(pairs, run, len(servers))
         print(f"Members: {size}\n\n{render(measured)}", flush=True)
         if not (given.scenes or given.quick or given.no_docs):
-            result = {"facts": results.facts(*servers), "scenes": measured}
+            result = {"facts": results.facts(*servers[:2]), "scenes": measured}
             page.publish(f"neighbours-{size}", result, render(measured))
     return 0
 

@@ -133,18 +133,15 @@ def plan(given: argparse.Namespace) -> list[tuple[str | None, int, Sequence[str]
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark, and return the exit code."""
     options = bench.parser(f"{__doc__}\n{scenes.__doc__}\nNames: {', '.join(scenes.SCENES)}.")
-    options.add_argument("scenes", nargs="*", metavar="SCENE", help="run these; write no file")
+    options.add_argument(
+        "scenes", nargs="*", type=bench.scene_name, metavar="SCENE", help="run these; write no file"
+    )
     options.add_argument("--members", type=int, choices=(1, 3, 5), help="(3, then 1)")
     options.add_argument("--table", choices=scenes.TABLES, help="run only this table's scenes")
     options.add_argument("--pairs", type=bench.positive(int), help="pairs of runs of a scene (5)")
     options.add_argument("--seconds", type=bench.positive(float), help="length of a run (1.5)")
     options.add_argument("--tls", action="store_true", help="use mTLS; write no file")
     given = options.parse_intermixed_args(arguments)
-    try:
-        for name in given.scenes:
-            scenes.parse(name)
-    except ValueError as error:
-        options.error(str(error))
     servers = bench.servers(given)
     pairs = given.pairs or (1 if given.quick else 5)
     seconds = given.seconds or (1.0 if given.quick else 1.5)
