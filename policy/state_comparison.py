@@ -96,6 +96,11 @@ class StateComparison:
         while len(self._hashes) > INDEXES_KEPT:
             del self._hashes[next(iter(self._hashes))]
 
+    def resume(self, peer: int, first_index: int, now: float) -> None:
+        """Take a difference that was found before a restart. Call this before `record`."""
+        self.compared[peer] = first_index
+        self.differences[peer] = _Difference(first_index, now)
+
     def verdict(self, now: float) -> Verdict:
         """Return the verdict on this member."""
         if self._own_id in self.outvoted:

@@ -16,6 +16,7 @@ from trouped.actors.messages import Propose
 from trouped.actors.shared import copy_marker
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.transport_state import TransportStateWriter
+from trouped.actors.transport import dispute_file
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType
 from trouped.kv.batch import Op, encode_batch
 from trouped.policy.state_comparison import Sample, StateComparison, Verdict
@@ -60,6 +61,7 @@ class StateCheck:
         self._named: set[int] = set()
         self._has_alarm = False
         self._next_alarm = 0.0
+        self._saved_opponents: dict[int, int] = {}
 
     def set_cluster(self, voters: Iterable[int], alarms: Iterable[tuple[int, int]]) -> None:
         """Take the voters and the alarms that the database lists."""
@@ -68,6 +70,10 @@ class StateCheck:
 
     def exchange(self, reports: Mapping[int, bytes], now: float) -> bytes:
         """Take each peer's latest report, and return this member's."""
+        if not self._reports:
+            self._saved_opponents = dispute_file.load(self._data_dir)
+            for peer, index in self._saved_opponents.items():
+                self._comparison.resume(peer, index, now)
         own = self._reports.get(self._own_id, b"")
         if 0 < self._copied_at <= self._comparison.confirmed_index:
             copy_marker.confirm(self._data_dir, self._copied_at)
@@ -121,6 +127,18 @@ class StateCheck:
                 applied_index=outvoted[peer],
             )
         self._named = set(outvoted)
+        self._save_opponents()
+
+    def _save_opponents(self) -> None:
+        differences = self._comparison.differences
+        opponents = {peer: differences[peer].first_index for peer in self._comparison.opponents()}
+        if opponents != self._saved_opponents:
+            try:
+                dispute_file.save(self._data_dir, opponents)
+            except OSError as error:  # the next round tries again
+                self._log.error("failed to record which peers' data differs", error=str(error))
+            else:
+                self._saved_opponents = opponents
 
     def _dispute(self, now: float) -> None:
         if not self._shared.disputed:

@@ -51,6 +51,7 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.shared import copy_marker
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.slots import Slot, cell_of
+from trouped.actors.transport import dispute_file
 from trouped.kv import machine
 from trouped.kv.cluster import Member as Facts
 from trouped.kv.cluster import MemberChange, Past, check_member_change, remember
@@ -579,6 +580,8 @@ def installed() -> Iterator[None]:
         (copy_marker, "mark_copied", lambda _, at: MACHINE.process.member.copy_markers.add(at)),
         (copy_marker, "copied_at", lambda _: max(MACHINE.process.member.copy_markers, default=0)),
         (copy_marker, "confirm", _confirm_copy),
+        (dispute_file, "save", lambda _, peers: setattr(MACHINE.process.member, "dispute", peers)),
+        (dispute_file, "load", lambda _: MACHINE.process.member.dispute),
         (origin_file, "random", SimpleNamespace(SystemRandom=_origin_source)),
         (admission, "LEAVE_SECONDS", inf),  # a removed member stays and disrupts
         (PeerStatus, "longest_active", lambda _, members: min(members, default=0)),

@@ -175,6 +175,7 @@ class WrongData(Replacing):
         for host in wrong:
             self.wipe(host)
         for member in self.members.values():
+            member.dispute = {}
             if member.power:
                 member.kill(power=True)
                 member.start_all()

@@ -88,6 +88,28 @@ def test_without_a_majority_no_keys_are_served_until_one_decides(tmp_path) -> No
 
 
 @pytest.mark.long
+def test_a_dispute_outlasts_restarts_until_a_majority_decides(tmp_path) -> None:
+    with with_a_faulty_member(tmp_path) as cluster:
+        right, witness, wrong = cluster.members
+        witness.terminate()
+        cluster.leader()
+        cluster.client(right).put(b"owner", b"bob")
+        for member in (right, wrong):
+            cluster.wait_for((member.data_dir / "member/dispute").exists, "it is recorded")
+        right.kill()
+        wrong.kill()
+        before = wrong.log.count("no majority shows")
+
+        wrong.spawn()
+        cluster.wait_for(lambda: wrong.log.count("no majority shows") > before, "it is remembered")
+
+        right.spawn()
+        witness.spawn()
+        assert wrong.process.wait(60) == 74
+        cluster.wait_for(lambda: not (right.data_dir / "member/dispute").exists(), "it is decided")
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("is_managed", [False, True])
 def test_a_member_that_has_lost_a_user_stops_at_rest(tmp_path, is_managed: bool) -> None:
     with Cluster(tmp_path, flags=[f"--manage-members={is_managed}"]) as cluster:
