@@ -56,7 +56,7 @@ class GatewayState(SharedState):
         readers="applier, raft node",
         ordering=Ordering.NONE,
         if_stale=(
-            "The applier omits one notification. The gateway's 100 ms tick checks for new commits "
+            "The applier omits one notification. The gateway's next tick checks for new commits "
             "regardless, so an event or a read is delayed but never lost."
         ),
         why_shared="Polled per commit, and needs no replay when the applier restarts.",

@@ -38,7 +38,7 @@ _Job = tuple[Request, TreeScan, Found, Refused]
 
 
 class V2Listings:
-    """Builds one gateway's large v2 directory listings, one short step per event-loop iteration."""
+    """Builds one gateway's large v2 directory listings, in short steps."""
 
     def __init__(
         self,

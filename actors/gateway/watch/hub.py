@@ -1,7 +1,7 @@
 """The watch hub: tracks each watcher's position in the history, and schedules the reads for it.
 
 Watchers that need the same revision next share a cursor, and one scan of the history serves all of
-them. A scan reads one slice per event-loop iteration, and absorbs the cursors that it passes. Each
+them. A scan reads one slice at a time, and absorbs the cursors that it passes. Each
 watcher is in one of four states (WatcherState):
 
     add(), starts in       add(), starts at         add(), starts in

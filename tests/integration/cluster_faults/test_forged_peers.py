@@ -15,7 +15,7 @@ from tests.support.cluster_faults.forging import ChunkForger, Forger
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load
 from tests.support.cluster_faults.snapshots import fill, installed, metric, write_until_compacted
-from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, STEADY
+from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, STEADY
 from tests.support.supervisor.toys import eventually
 from trouped.actors.peering.codec import encode_peer
 from trouped.etcdpb import rpc_pb2 as pb
@@ -117,7 +117,7 @@ def test_removed_member_is_rejected_when_it_returns(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path, timed: bool) -> None:
-    flags = [*STEADY, "--snapshot-count=500", "--snapshot-catchup-entries=10"]
+    flags = [*FAST, "--snapshot-count=500", "--snapshot-catchup-entries=10"]
     cluster = Cluster(tmp_path, flags=flags)
     if not cluster.is_trouped:
         pytest.skip("forges the chunks of trouped's snapshotters")

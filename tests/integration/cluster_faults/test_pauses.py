@@ -29,8 +29,6 @@ FROZEN_SECONDS = 3 * ELECTION_SECONDS
 SLOW_SYNC_SECONDS = 0.5  # the fsync time of a slow disk
 NEEDED_TO_LEAD = ("raft-node", "transport", "applier")
 DATA_LOSS_STATUS = 74
-DEAD_LEADER_TERMS = 2 * SPLIT_TERMS
-"""The followers of a dead leader campaign once per heartbeat, which a busy disk can outlast."""
 
 
 @pytest.fixture(scope="module")
@@ -343,7 +341,7 @@ def test_failing_disks_are_survived_within_election_timeouts(
             set_disk_faults(cluster, victim)
             victim.restart()
             back.healed.append(healed_after(cluster, time.monotonic(), probe))
-            allowed = DEAD_LEADER_TERMS if victim is leader else 0
+            allowed = SPLIT_TERMS if victim is leader else 0
             back.terms.append((cluster.term() - term, allowed))
 
     without.check(f"next write without the {role}")

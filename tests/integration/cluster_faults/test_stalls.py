@@ -27,8 +27,7 @@ from trouped.pytest_trouped.faults import Faults
 pytestmark = pytest.mark.e2e
 LONG = pytest.mark.long
 HANG_SECONDS = 120.0  # longer than `eventually` waits
-SLOW_SYNC_SECONDS = 2.4 * ELECTION_SECONDS
-"""Longer than any randomized election timeout. A write's four syncs fit into its timeout of 6 s."""
+SLOW_SYNC_SECONDS = 3 * ELECTION_SECONDS
 
 
 @pytest.fixture(scope="module")

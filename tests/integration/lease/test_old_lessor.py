@@ -118,13 +118,8 @@ def test_leases_kept_alive_outlive_a_lessor_that_is_frozen_longer_than_their_ttl
 
 @pytest.mark.long
 def test_leases_survive_repeated_leader_transfers_and_still_expire(
-    tmp_path: Path, timed: bool
+    cluster: Cluster, timed: bool
 ) -> None:
-    with Cluster(tmp_path) as cluster:  # a transfer is given up after one election timeout
-        check_transfers(cluster, timed)
-
-
-def check_transfers(cluster: Cluster, timed: bool) -> None:
     leader = cluster.leader()
     other, third = cluster.others(leader)
     with Client(third.endpoint) as client:

@@ -19,7 +19,6 @@ import pytest
 
 import trouped
 from tests.support.cgroups import new_cgroup
-from tests.support.retry import retry_if_late
 from tests.support.timing import timing_checks
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary, trouped_binary
@@ -33,7 +32,7 @@ while time.monotonic() < end: pass
 """
 LOADING: Final = "import asyncio, decimal, email.message, http.client, ssl, unittest.mock"
 LOADINGS_MAX: Final = 6.0
-"""The CPU limit for startup, in multiples of the time to run LOADING. A start needs about 5."""
+"""The CPU limit for startup, in multiples of the time to run LOADING. It measured 3 originally."""
 
 
 @contextmanager
@@ -92,6 +91,7 @@ def compiled() -> bool:
 
 
 @pytest.mark.long
+@pytest.mark.alone
 @pytest.mark.parametrize(
     ("share", "loops"),
     [
@@ -101,23 +101,22 @@ def compiled() -> bool:
     ],
     ids=["a fifth", "a twentieth", "beside busy loops"],
 )
-@retry_if_late
 def test_a_member_starts_and_serves_without_killing_actors(
-    tmp_path_factory: pytest.TempPathFactory, share: float, loops: bool
+    tmp_path: Path, share: float, loops: bool
 ) -> None:
     cpu, before = min(os.sched_getaffinity(0)), os.sched_getaffinity(0)
-    etcd, folder = distro_binary("etcd"), tmp_path_factory.mktemp("start")
+    etcd = distro_binary("etcd")
     with ExitStack() as beside:
         if loops:
             beside.enter_context(busy(cpu, 250.0))
             beside.callback(os.sched_setaffinity, 0, before)
             os.sched_setaffinity(0, {cpu})  # inherited by the processes started below
         is_compiled, unit = compiled(), loading_seconds()
-        took, used, log = started(folder / "ours", trouped_binary(), share, 200.0)
+        took, used, log = started(tmp_path / "ours", trouped_binary(), share, 200.0)
         unit = max(unit, loading_seconds())
         summary = f"trouped: ready after {took:.1f} s, {used:.2f} s of CPU"
         if etcd is not None:
-            took, used_by_etcd, _ = started(folder / "theirs", etcd, share, 60.0)
+            took, used_by_etcd, _ = started(tmp_path / "theirs", etcd, share, 60.0)
             summary += f"; etcd: {took:.1f} s, {used_by_etcd:.2f} s"
     print(f"\nshare {share or 1}, {LOOPS * loops} loops beside it: {summary}")  # noqa: T201
 

@@ -63,9 +63,9 @@ def status(client: Client) -> pb.StatusResponse:
     return client.call(pb.StatusRequest(), pb.StatusResponse)
 
 
-def write_watched(endpoint: str, options: Options) -> LoadResult:
+def write_watched(endpoint: str, options: Options, watched: str = "") -> LoadResult:
     """Run a load of puts, and check that a watcher receives every one of them in order."""
-    with Watches(endpoint) as watches:
+    with Watches(watched or endpoint) as watches:
         stream = watches.stream()
         first = stream.watch(b"/", b"0").header.revision + 1
         result = load(endpoint, options, errors_allowed=True)
@@ -177,17 +177,10 @@ def test_follower_with_the_smallest_quota_keeps_the_cluster_writable(tmp_path: P
         if cluster.leader() is small:
             target = cluster.status(cluster.members[1]).header.member_id
             cluster.client(small).call(pb.MoveLeaderRequest(targetID=target), pb.MoveLeaderResponse)
-        client = cluster.client(small)
-        puts = [{"request_put": {"key": b"/%d" % n, "value": VALUE}} for n in range(20)]
+        count = 20 * quota // len(VALUE)
+        options = Options(op="put", in_flight=8, rate=500, count=count, keys=20, value_bytes=20_000)
 
-        # A fixed rate could outrun the compactor or the watcher whenever the machine stalls.
-        with Watches(cluster.members[2].endpoint) as watches:
-            stream = watches.stream()
-            stream.watch(b"/", b"0")
-            for _ in range(20 * quota // (len(puts) * len(VALUE))):
-                revision = client.call(pb.TxnRequest(success=puts), pb.TxnResponse).header.revision
-                assert [one.kv.mod_revision for one in stream.next().events] == [revision] * 20
-                eventually(lambda: status(client).dbSizeInUse < 0.8 * quota, "there is room")
+        write_watched(small.endpoint, options, cluster.members[2].endpoint)
 
         eventually(lambda: actions(small)["compact"] >= 20, "the compactions are counted")
         assert len(cluster.hashes()) == 1
