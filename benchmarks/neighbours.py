@@ -21,7 +21,10 @@ from benchmarks.throughput import KeySets
 
 ALONE: Final = "nothing"
 GREEDY: Final = {
-    1: ("list8", "sorted", "replay", "get1000", "put1000", "fanout", "churn", "puthuge30"),
+    1: (
+        *("list8", "sorted", "replay", "get1000", "renew"),
+        *("guarded", "put1000", "fanout", "churn", "puthuge30"),
+    ),
     3: ("list8", "get1000", "put1000", "puthuge30"),
 }
 """The scenes for each number of members. Those that grow the store come last."""

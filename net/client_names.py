@@ -7,16 +7,23 @@ the member's own work. These names only order work, and never grant access.
 from __future__ import annotations
 
 
-def connection_of(waiter: object) -> str:
-    """Return the address and port of a waiter's connection."""
-    return getattr(waiter, "peer", "")
+class SeparatePeer(str):
+    """An address that has a queue of its own, although others are spelled the same."""
+
+    __slots__ = ()
+
+
+def connection_of(waiter: object) -> str | int:
+    """Return what identifies a waiter's connection: normally its address and port."""
+    peer = getattr(waiter, "peer", "")
+    return id(peer) if type(peer) is SeparatePeer else peer
 
 
 def client_of(waiter: object) -> str:
     """Return the user of a waiter's verified token or certificate, or else its address."""
     identity = getattr(waiter, "identity", None)
     user = identity.caller[0] if identity else getattr(waiter, "certificate_name", "")
-    return user or connection_of(waiter).rpartition(":")[0]
+    return user or getattr(waiter, "peer", "").rpartition(":")[0]
 
 
 def client_of_first(queued: tuple[object, ...]) -> str:

@@ -38,6 +38,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, Protocol, cast
 
 from trouped.net.backlog import Backlog
+from trouped.net.client_names import SeparatePeer
 from trouped.net.containment import contain
 from trouped.net.grpc.connection import GrpcConnection, Identify, Intercept, Method, is_grpc
 from trouped.net.http.header_sanitizer import SanitizerState
@@ -761,4 +762,4 @@ def peer_name(peer: object) -> str:
     if isinstance(peer, tuple):
         host, port = peer[0], peer[1]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    return peer if isinstance(peer, str) and peer else "@"
+    return peer if isinstance(peer, str) and peer else SeparatePeer("@")

@@ -142,7 +142,7 @@ class FairQueue(Generic[T]):
         """Remove each flow's items up to the first one that has not expired."""
         expired = []
         while self._unsorted and is_expired(self._unsorted[0][0]):
-            expired.append(self.pop())
+            expired += self._take_from(self._unsorted, 0)[0]
         for flow in list(self._flows.values()):
             while flow.items and is_expired(flow.items[0][0]):
                 taken, cost = self._take_from(flow.items, 0)

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 REQUEST_COST: Final = 4096
-"""A request's cost is its size in bytes, plus this."""
+"""A simple request's cost is its size in bytes, plus this."""
 SIZE_MIN: Final = 32 * REQUEST_COST
 SIZE_MAX: Final = 64 << 20
 REQUEST_SHARE_MAX: Final = 0.7

@@ -44,6 +44,7 @@ from trouped.etcdpb.rpc_pb2 import (
 from trouped.kv.auth.permissions import check_lease
 from trouped.kv.batch import Op
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, Status
+from trouped.net.client_names import SeparatePeer
 from trouped.net.containment import guarded
 from trouped.net.grpc.call import PREFIX
 from trouped.net.grpc.connection import Call
@@ -259,6 +260,7 @@ class _PermissionCheck:
     def __init__(self, stream: KeepAlives, renewal: _Renewal) -> None:
         self._stream = stream
         self.renewal = renewal
+        self.peer = stream.peer
 
     @property
     def closed(self) -> bool:
@@ -274,6 +276,7 @@ class KeepAlives:
     def __init__(self, backend: Backend, call: Call) -> None:
         self._backend = backend
         self.call = call
+        self.peer = SeparatePeer(call.peer)  # its checks do not wait behind the connection's reads
         self._in_flight: deque[_Renewal] = deque()
         self._queued: deque[int] = deque()
         self._half_closed = False

@@ -79,6 +79,8 @@ SCENES: Final = {
     "replay": Scene("replay", *_SMALL, "watch {limit} old events", workers=8, limit=20_000),
     "fanout": Scene("fanout", "watched", 1, 256, "put, with 50 watchers a worker", workers=20),
     "churn": Scene("churn", *_SMALL, "50 txns of {limit} puts, and a delete", workers=8, limit=100),
+    "guarded": Scene("guarded", "guard", 5000, 256, "compare {keys} keys and put", workers=50),
+    "renew": Scene("renew", *_SMALL, "send {limit} keep-alives at once", workers=8, limit=2000),
 }
 
 

@@ -199,13 +199,12 @@ class Proposals:
         count_max = min(BATCH_REQUESTS_MAX, CREDIT_REQUESTS - self._outstanding)
         room, charge_max = limit.size - limit.in_flight, limit.charge_max
         taken: list[Queued] = []
-        size = charged = 0
+        size_before, charged = queue.size, 0
         while True:
             turn, cost = queue.take(min(room - charged, (count_max - len(taken)) * REQUEST_COST))
             taken += turn
-            size += cost - len(turn) * REQUEST_COST
             charged += cost if len(turn) > 1 else min(cost, charge_max)
-            is_full = len(taken) == count_max or size >= BATCH_BYTES_MAX
+            is_full = len(taken) == count_max or size_before - queue.size >= BATCH_BYTES_MAX
             if is_full or not queue.cost or charged + min(queue.next_cost, charge_max) > room:
                 return taken, charged
 

@@ -6,10 +6,11 @@ urgent: they queue apart from their connection's other writes, and are accepted 
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from math import inf
 from typing import Final
 
+from trouped.actors.gateway.kv.write_cost import cost_of
 from trouped.api.backend import Answer
 from trouped.base.records import slotted
 from trouped.kv.batch import Op
@@ -48,33 +49,50 @@ class WriteQueue(FairQueue[Queued]):
         super().__init__(_client, QUANTUM)
         self._arrival = Arrival()
         self._roomy_cost = min(QUEUE_MAX * REQUEST_COST, QUEUE_BYTES_MAX)  # below both limits
-
-    @property
-    def size(self) -> int:
+        self.size = 0
         """The bytes of all requests."""
-        return self.cost - REQUEST_COST * len(self)
 
     def make_room(self, op: int, answer: Receiver, *, overloaded: bool = False) -> bool:
         """Return whether a request may be queued. A full queue fails greedier clients' instead.
 
-        `overloaded` means that too many committed entries are still waiting to be applied.
+        `overloaded` means that too many committed entries are still waiting to be applied. The
+        queue then counts as full, however short it is.
         """
-        if overloaded and op not in URGENT:
+        if overloaded and op not in URGENT and not self._refuse_greedier(_flow(op, answer)):
             return False
         if self.cost < self._roomy_cost:
             return True
         while len(self) >= QUEUE_MAX or self.size >= QUEUE_BYTES_MAX:
-            if (shed := self.shed(_flow(op, answer))) is None:
+            if not self._refuse_greedier(_flow(op, answer)):
                 return False
-            _, _, loser, _ = shed
-            if not loser.closed:
-                guarded(loser, loser.fail, REQUEST_TOO_MANY_REQUESTS)()
+        return True
+
+    def _refuse_greedier(self, flow: Hashable) -> bool:
+        if (shed := self.shed(flow)) is None:
+            return False
+        _, request, loser, _ = shed
+        self.size -= len(request)
+        if not loser.closed:
+            guarded(loser, loser.fail, REQUEST_TOO_MANY_REQUESTS)()
         return True
 
     def add(self, op: int, request: bytes, answer: Receiver) -> None:
         """Queue a request."""
-        queued = op, request, answer, self._arrival
-        self.push(_flow(op, answer), queued, len(request) + REQUEST_COST)
+        self.size += len(request)
+        self.push(_flow(op, answer), (op, request, answer, self._arrival), cost_of(op, request))
+
+    def take(self, budget: int) -> tuple[list[Queued], int]:
+        """Extend `FairQueue.take` to keep `size` current."""
+        taken, cost = super().take(budget)
+        for _, request, _, _ in taken:
+            self.size -= len(request)
+        return taken, cost
+
+    def expire(self, is_expired: Callable[[Queued], bool]) -> list[Queued]:
+        """Extend `FairQueue.expire` to keep `size` current."""
+        expired = super().expire(is_expired)
+        self.size -= sum(len(request) for _, request, _, _ in expired)
+        return expired
 
     def take_overdue(self, now: float, timeout: float) -> list[Queued]:
         """Remove the requests that have timed out or were abandoned. Call this regularly."""

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	etcd "go.etcd.io/etcd/client/v3"
 )
 
@@ -84,5 +85,35 @@ func fillAndDelete(w worker) func() error {
 		}
 		_, err := w.client.Delete(background, prefix, etcd.WithPrefix())
 		return err
+	}
+}
+
+// putIfUnchanged is a small request with much work: it compares every key of the set.
+func putIfUnchanged(w worker) func() error {
+	unchanged := etcd.Compare(etcd.ModRevision(setPrefix()), "<", 1<<62).WithPrefix()
+	return func() error {
+		_, err := w.client.Txn(background).If(unchanged).Then(etcd.OpPut("/guarded", "")).Commit()
+		return err
+	}
+}
+
+// renewLease sends `limit` keep-alives on a stream before it reads their responses.
+func renewLease(w worker) func() error {
+	lease, err := w.client.Grant(background, 60)
+	check(err)
+	stream, err := pb.NewLeaseClient(w.client.ActiveConnection()).LeaseKeepAlive(background)
+	check(err)
+	return func() error {
+		for range *limit {
+			if err := stream.Send(&pb.LeaseKeepAliveRequest{ID: int64(lease.ID)}); err != nil {
+				return err
+			}
+		}
+		for range *limit {
+			if _, err := stream.Recv(); err != nil {
+				return err
+			}
+		}
+		return nil
 	}
 }

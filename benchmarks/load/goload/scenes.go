@@ -44,6 +44,7 @@ var operations = map[string]func(worker) func() error{
 	"lock": lockAndUnlock, "register": register,
 	"sorted": listAll(etcd.WithSort(etcd.SortByModRevision, etcd.SortDescend)),
 	"modest": renewAndPublish, "fanout": putWatched, "replay": replayHistory, "churn": fillAndDelete,
+	"renew": renewLease, "guarded": putIfUnchanged,
 }
 
 func setPrefix() string {
