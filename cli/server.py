@@ -1,4 +1,4 @@
-"""The `trouped` command: runs a member, a proxy or the demo, or prints help or the version.
+"""The `trouped` command: runs a member, a proxy or a temporary cluster, or prints help.
 
 Help and version are printed without importing the member's modules.
 """
@@ -36,6 +36,10 @@ def run(argv: list[str]) -> int:
         from trouped.cli.demo.command import run as run_demo
 
         return run_demo(argv[1:])
+    if argv[:1] == ["sandbox"]:
+        from trouped.cli.demo.sandbox import run as run_sandbox
+
+        return run_sandbox(argv[1:])
     if argv and argv[0] in SUBCOMMANDS:
         from trouped.cli.proxies import run as run_proxy
 
@@ -43,7 +47,7 @@ def run(argv: list[str]) -> int:
     if argv and not argv[0].startswith("-"):
         from difflib import get_close_matches
 
-        if near := get_close_matches(argv[0], ("demo", *SUBCOMMANDS), n=1):
+        if near := get_close_matches(argv[0], ("demo", "sandbox", *SUBCOMMANDS), n=1):
             print(f"Error: unknown command {argv[0]!r}. Did you mean {near[0]}?", file=sys.stderr)
             return 1
     try:

@@ -31,6 +31,9 @@ Usage:
   trouped demo
     Start a temporary cluster of three members with a light load.
 
+  trouped sandbox
+    Start a temporary member or cluster with fault injection, for tests.
+
   trouped gateway
     Run a TCP proxy that forwards connections to the members of a cluster.
 
