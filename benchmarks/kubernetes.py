@@ -1,7 +1,7 @@
 """`make bench-kubernetes`: finds the largest Kubernetes-shaped load that three members sustain.
 
-K(N) is the load of a Kubernetes cluster of N nodes; docs/reference/benchmarks.md defines it, and
-load/goload/kube.go generates it. Each trial starts a new cluster with mTLS. The search doubles or
+K(N) is the load of a Kubernetes cluster of N nodes; load/goload/kube.go defines and
+generates it. Each trial starts a new cluster with mTLS. The search doubles or
 halves N until one trial has passed and one has failed, and then bisects. The servers take turns.
 The exit code is 1 if trouped passes no trial.
 """

@@ -24,4 +24,12 @@ Main modules:
 Limits: this package has no clock, randomness, I/O or logging of its own, and is not thread-safe.
 Its driver, actors/raft_node, supplies ticks, stores the Raft log and sends messages. Raft tolerates
 crashes and lost, delayed or duplicated messages, but not members that lie or lose synced data.
+
+Other differences from etcd-io/raft:
+
+- A candidate becomes leader only once its own vote is durable.
+- A leader whose raft node restarts campaigns at once, but only for the next term, so it cannot
+  depose a successor.
+- A leader ignores acknowledgements of entries that it has not sent.
+- Even a sole voter commits an entry in its own term before it serves linearizable reads.
 """

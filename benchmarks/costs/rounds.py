@@ -4,6 +4,9 @@
 
 One client sends one request at a time, to each member in turn, as etcd's Go client does. Unlike
 timings, these counts hardly depend on the machine, so they reveal work that was added by accident.
+
+The update is watched at a follower. The members' clocks are slowed so that they see one request per
+millisecond. The counts leave out the capture of slow requests.
 """
 
 from __future__ import annotations

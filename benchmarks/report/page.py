@@ -22,7 +22,11 @@ def put(page: str, name: str, text: str) -> str:
     place = re.search(rf"^<!-- {re.escape(name)} -->\n(.*?)^<!-- end -->$", page, re.M | re.S)
     if place is None:
         raise LookupError(f"add the lines <!-- {name} --> and <!-- end --> to {PAGE.name}")
-    return f"{page[: place.start(1)]}\n{text.strip()}\n\n{page[place.end(1) :]}"
+    before, text = page[: place.start(1)], text.strip()
+    table, _, facts = text.rpartition("\n\n")
+    if facts in page.partition("<!--")[0].splitlines():  # the introduction names this machine
+        text = table
+    return f"{before}\n{text}\n\n{page[place.end(1) :]}"
 
 
 def save(name: str, result: Mapping[str, Any], text: str, folder: Path = results.FOLDER) -> str:

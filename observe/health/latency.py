@@ -1,4 +1,8 @@
-"""Establishes whose requests are slow, whatever the cause. bottlenecks.py then looks for that."""
+"""Establishes whose requests are slow, whatever the cause. bottlenecks.py then looks for that.
+
+Load is not a fault. The usual time is scaled up for a heavier load. While a member's actors use 0.3
+cores or more, its past counts only if its throughput has fallen to a third.
+"""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ from typing import Final
 from trouped.base.flag import Flag, Kind
 from trouped.supervisor.config.defaults import GATES_WITH_EFFECT
 from trouped.supervisor.config.feature_gates import GATES
-from trouped.supervisor.config.flags import SECTIONS
+from trouped.supervisor.config.flags import FLAGS, SECTIONS
 
 HEAD: Final = """\
 # Flags
@@ -26,8 +26,8 @@ from `base/settings.py` by `make flags-page`. A flag can be set in three ways:
   string that looks like a number or a boolean: `auto-compaction-retention: "24"`. Unknown keys are
   logged. When a file is given, all other flags and variables are ignored.
 
-*No effect* marks a flag that is accepted and validated, but whose feature is not implemented or
-does not apply to trouped.
+Flags *without effect* are accepted and validated, but their features are not implemented or do not
+apply to trouped.
 """
 
 
@@ -35,16 +35,23 @@ def page() -> str:
     """Return the Markdown text of docs/reference/flags.md."""
     parts = [HEAD]
     for section, flags in SECTIONS.items():
-        parts.append(f"## {section}\n\n| flag | default | description |\n|---|---|---|")
-        parts += [
-            f"| `--{flag.name}` | {_default(flag)} | {_description(flag)} |" for flag in flags
+        rows = [
+            f"| `--{flag.name}` | {_default(flag)} | {_description(flag)} |"
+            for flag in flags
+            if flag.has_effect
         ]
-        parts.append("")
-    parts.append("## Feature gates\n\n| gate | default | description |\n|---|---|---|")
-    for name, (default, stage) in GATES.items():
-        effect = "" if name in GATES_WITH_EFFECT else " *No effect.*"
-        parts.append(f"| `{name}` | `{str(default).lower()}` | {stage.capitalize()}.{effect} |")
-    return "\n".join(parts) + "\n"
+        if rows:
+            parts += [f"## {section}\n\n| flag | default | description |\n|---|---|---|", *rows, ""]
+    gates = [
+        f"`{name}={str(default).lower()}`"
+        for name, (default, _) in GATES.items()
+        if name in GATES_WITH_EFFECT
+    ]
+    parts.append(f"## Feature gates\n\nThe defaults are {', '.join(gates)}.\n")
+    ignored = [f"`--{flag.name}`" for flag in FLAGS.values() if not flag.has_effect]
+    ignored += [f"`{name}`" for name in GATES if name not in GATES_WITH_EFFECT]
+    parts.append(f"## Without effect\n\n{', '.join(ignored)}.\n")
+    return "\n".join(parts)
 
 
 def _default(flag: Flag) -> str:
@@ -53,8 +60,6 @@ def _default(flag: Flag) -> str:
 
 def _description(flag: Flag) -> str:
     text = flag.usage.replace("|", " or ")  # "|" would end the table cell
-    if not flag.has_effect and "without effect" not in text:
-        text += " *No effect.*"
     if flag.kind is Kind.CHOICE:
         text += f" One of {', '.join(f'`{choice}`' for choice in flag.choices)}."
     if flag.key == "":

@@ -1,7 +1,28 @@
-// One run of K(N), the load of a Kubernetes cluster of N nodes. docs/reference/benchmarks.md describes it.
+// K(N) is an estimate of the load that a Kubernetes cluster of N nodes puts on its store. Three API
+// servers send it to three members over mTLS. Each has 60 connections and 60 watches with `prev_kv`.
 //
-// The run is a steady period, followed by a list of all pods, a backup, a burst of pod churn and the
-// kill of the leader, while the steady load continues. The program prints {"phase": NAME} when a
+// | Objects | Count | Size | Writes per second |
+// |---|---:|---:|---|
+// | node leases | N | 0.5 KB | N/10 |
+// | nodes | N | 10 KB | N/300 |
+// | pods | 30 N | 10 KB; 1 % have 70 KB | N/50 lives: create, four updates, delete |
+// | events, on shared leases | grows | 0.7 KB | four per pod life |
+// | configuration | 4 N | 2 KB | none |
+//
+// Every write is a transaction that compares a revision, and 2 % of them conflict. The reads are N/5
+// gets and ten ranges with limit 1 per second, and a scan of all keys every minute. History is
+// compacted every five minutes. After a steady period of 30 minutes, the load continues through a list
+// of all pods, a backup, a minute of tenfold pod churn, and the kill of the leader.
+//
+// A trial passes if no event is lost and the list takes at most 30 s. Outside the burst, the p99 of
+// writes, gets and watch delay must be at most 100 ms, counted from when a request was due. Until the
+// kill, no request may fail and the store may not stall for 2 s.
+//
+// The search shortens the steady period, the burst and the compaction interval to a tenth, so less
+// history accumulates than in a full run (`--time-scale 1`). Requests during the list, the backup and
+// the failover count in the percentiles by their share of a full run.
+//
+// The program prints {"phase": NAME} when a
 // phase begins. After "kill", the caller must kill the leader and then write a line to stdin.
 
 package main

@@ -1,4 +1,4 @@
-"""The diagnosis test's table in docs/observe/diagnosis.md. `pytest --rewrite` updates its rows."""
+"""The diagnosis test's table in RESULTS.md. `pytest --rewrite` updates its rows."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from tests.support.diagnosis.cases import CASES, Case
 
-PAGE: Final = Path(__file__).parents[3] / "docs" / "observe" / "diagnosis.md"
+PAGE: Final = Path(__file__).with_name("RESULTS.md")
 _TABLE: Final = re.compile(r"(?<=<!-- diagnosis -->\n).*?(?=<!-- /diagnosis -->)", re.S)
 _HEAD: Final = "| Fault | First finding | Member | Found, s | Clear, s |\n|---|---|---|--:|--:|\n"
 

@@ -1,4 +1,10 @@
-"""Runs `docker` commands and builds the image. DOCKER_HOST selects the engine."""
+"""Runs `docker` commands and builds the image. DOCKER_HOST selects the engine.
+
+Without a registry, import a base image from `debootstrap` with the tests' version of Python, and
+name it in `PYTHON_IMAGE`. `TROUPED_TEST_IMAGE` names an image that is already built. The base must
+install etcdctl 3.5, as Debian 13 does. `PROMETHEUS_IMAGE` and `GRAFANA_IMAGE` replace the demo's
+images.
+"""
 
 from __future__ import annotations
 
