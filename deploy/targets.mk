@@ -1,7 +1,7 @@
 PYTHON_IMAGE ?= python:3.11-slim-trixie
 IMAGE ?= trouped:latest
 
-.PHONY: image image-test wheelhouse up down demo
+.PHONY: manifest image image-test wheelhouse up down demo
 
 image:          ## build the container image, using ./wheelhouse if it exists
 	docker build --build-arg PYTHON_IMAGE=$(PYTHON_IMAGE) -t $(IMAGE) .
@@ -12,6 +12,9 @@ wheelhouse:     ## collect the wheels that the image needs, for an offline build
 
 image-test:     ## build the image, and test it and the compose files; needs a container engine
 	PYTHON_IMAGE=$(PYTHON_IMAGE) $(PYTHON) -m pytest -m slow -rs tests/integration/image
+
+manifest:       ## generate the plain Kubernetes manifest from the chart; needs helm
+	text=$$(deploy/helm/plain-manifest.sh) && printf '%s\n' "$$text" >deploy/kubernetes/trouped.yaml
 
 up:             ## start three members in containers
 	docker compose up --detach --build --wait

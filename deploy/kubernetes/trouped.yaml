@@ -1,18 +1,55 @@
+# Generated from the Helm chart by `make manifest`.
 # Three members for Kubernetes: kubectl apply -f trouped.yaml
 # Build the image from the Dockerfile, push it to your registry, and set `image` below. Configure
 # members with flags in `args` or with ETCD_ variables, but never set the same option both ways.
+# Give each cluster its own token, and add --initial-cluster-state=existing once it runs.
 # Clients use http://trouped-client:2379. Backups: backup.yaml.
 # To grow, run `kubectl scale`. To shrink, first run `troupectl leave` for each pod that will go.
+---
+# Without peer TLS, any host that can reach a peer port can act as a member.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: trouped
+  labels:
+    app.kubernetes.io/name: trouped
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: trouped
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: client}, {port: metrics}]
+    - ports: [{port: peer}]
+      from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: trouped
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: trouped
+  labels:
+    app.kubernetes.io/name: trouped
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: trouped
+---
 apiVersion: v1
 kind: Service
 metadata:
   name: trouped
-  labels: {app.kubernetes.io/name: trouped}
+  labels:
+    app.kubernetes.io/name: trouped
 spec:
   # Gives each member a DNS name, even before it is ready: members need each other to become ready.
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: trouped}
+  selector:
+    app.kubernetes.io/name: trouped
   ports:
     - {name: client, port: 2379}
     - {name: peer, port: 2380}
@@ -22,9 +59,11 @@ apiVersion: v1
 kind: Service
 metadata:
   name: trouped-client
-  labels: {app.kubernetes.io/name: trouped}
+  labels:
+    app.kubernetes.io/name: trouped
 spec:
-  selector: {app.kubernetes.io/name: trouped}
+  selector:
+    app.kubernetes.io/name: trouped
   ports:
     - {name: client, port: 2379}
 ---
@@ -32,39 +71,48 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: trouped
-  labels: {app.kubernetes.io/name: trouped}
+  labels:
+    app.kubernetes.io/name: trouped
 spec:
   serviceName: trouped
   replicas: 3
   # No pod is ready until a quorum is up, so the pods must start in parallel.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app.kubernetes.io/name: trouped}
+    matchLabels:
+      app.kubernetes.io/name: trouped
   template:
     metadata:
-      labels: {app.kubernetes.io/name: trouped}
+      labels:
+        app.kubernetes.io/name: trouped
     spec:
-      # Finishing the responses in flight may take up to 7 s.
+      # Finishing the responses in flight may take up to 7 s, and a backup's last upload 5 s.
       terminationGracePeriodSeconds: 15
       enableServiceLinks: false
       automountServiceAccountToken: false
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {app.kubernetes.io/name: trouped}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+            matchLabels:
+              app.kubernetes.io/name: trouped
       containers:
         - name: trouped
           image: trouped:latest
           imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -72,6 +120,17 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: DOMAIN
               value: trouped.$(POD_NAMESPACE).svc
+          resources:
+            limits:
+              cpu: "1"
+              memory: 512Mi
+            requests:
+              cpu: "1"
+              memory: 512Mi
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/trouped}
+            - {name: run, mountPath: /run/trouped}
+            - {name: tmp, mountPath: /tmp}
           args:
             - --name=$(POD_NAME)
             - --data-dir=/var/lib/trouped/member.etcd
@@ -82,7 +141,7 @@ spec:
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --initial-cluster=trouped-0=http://trouped-0.$(DOMAIN):2380,trouped-1=http://trouped-1.$(DOMAIN):2380,trouped-2=http://trouped-2.$(DOMAIN):2380
             - --initial-cluster-token=trouped
-            # A pod with an empty volume replaces its member, or joins through the three above.
+            # A pod with an empty volume replaces its member, or joins through those above.
             - --manage-members
             - --manage-space
             - --audit-log=/var/lib/trouped/audit.log
@@ -108,18 +167,6 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
-          # Equal requests and limits (Guaranteed QoS), so that the pod is evicted last.
-          resources:
-            requests: {cpu: "1", memory: 512Mi}
-            limits: {cpu: "1", memory: 512Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/trouped}
-            - {name: run, mountPath: /run/trouped}
-            - {name: tmp, mountPath: /tmp}
       volumes:
         - {name: run, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
         - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
@@ -130,28 +177,3 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 8Gi}}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: trouped
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: trouped}
----
-# Without peer TLS, any host that can reach a peer port can act as a member.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: trouped
-spec:
-  podSelector:
-    matchLabels: {app.kubernetes.io/name: trouped}
-  policyTypes: [Ingress]
-  ingress:
-    - ports: [{port: client}, {port: metrics}]
-    - ports: [{port: peer}]
-      from:
-        - podSelector:
-            matchLabels: {app.kubernetes.io/name: trouped}

@@ -1,0 +1,7 @@
+# The values from which `make manifest` generates deploy/kubernetes/trouped.yaml.
+plainManifest: true
+image: {tag: latest}
+clusterToken: trouped
+preStopSeconds: 0
+tls:
+  peer: {enabled: false}

@@ -1,0 +1,48 @@
+{{- if .Values.auth.enabled -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ include "trouped.name" . }}-auth
+  {{- include "trouped.metadata" . | nindent 2 }}
+  annotations:
+    helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  # It has no deadline, so that a cluster which starts after Helm's timeout is still protected.
+  backoffLimit: 6
+  ttlSecondsAfterFinished: 3600
+  template:
+    spec:
+      restartPolicy: Never
+      {{- include "trouped.pod" . | nindent 6 }}
+      containers:
+        - name: enable-auth
+          {{- include "trouped.container" . | nindent 10 }}
+          command: {{- list "sh" "-c" (.Files.Get "files/enable-auth.sh") | toYaml | nindent 12 }}
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+            limits: {cpu: "1", memory: 128Mi}
+          env:
+            - {name: ETCDCTL_ENDPOINTS, value: {{ include "trouped.clientUrl" . | quote }}}
+            - {name: ETCDCTL_USER, value: root}
+            - name: ETCDCTL_PASSWORD
+              valueFrom:
+                secretKeyRef:
+                  name: {{ quote .Values.auth.existingSecret }}
+                  key: {{ quote .Values.auth.passwordKey }}
+      {{- if .Values.tls.client.enabled }}
+            {{- include "trouped.clientTlsEnv" . | nindent 12 }}
+          volumeMounts:
+            - {name: client-tls, mountPath: /etc/trouped/client, readOnly: true}
+      volumes:
+        - name: client-tls
+          secret:
+            secretName: {{ include "trouped.tlsSecret" (list . "client") | quote }}
+            items:
+              - {key: ca.crt, path: ca.crt}
+              {{- if .Values.tls.client.requireCertificate }}
+              - {key: tls.crt, path: tls.crt}
+              - {key: tls.key, path: tls.key}
+              {{- end }}
+      {{- end }}
+{{- end }}

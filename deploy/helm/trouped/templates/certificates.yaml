@@ -1,0 +1,29 @@
+{{- $name := include "trouped.name" . }}
+{{- range $side := list "peer" "client" }}
+{{- $tls := get $.Values.tls $side }}
+{{- if $tls.issuerRef.name }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $name }}-{{ $side }}
+  {{- include "trouped.metadata" $ | nindent 2 }}
+spec:
+  secretName: {{ include "trouped.tlsSecret" (list $ $side) }}
+  issuerRef: {{- toYaml $tls.issuerRef | nindent 4 }}
+  commonName: {{ $name }}-member
+  usages: [digital signature, key encipherment, server auth, client auth]
+  dnsNames:
+    - "{{ include "trouped.wildcard" $ }}"
+    {{- if eq $side "client" }}
+    - "{{ include "trouped.wildcard" $ }}.{{ $.Values.tls.clusterDomain }}"
+    - {{ $name }}-client
+    - {{ $name }}-client.{{ $.Release.Namespace }}
+    - {{ $name }}-client.{{ $.Release.Namespace }}.svc
+    - {{ $name }}-client.{{ $.Release.Namespace }}.svc.{{ $.Values.tls.clusterDomain }}
+    {{- range $tls.extraDnsNames }}
+    - {{ quote . }}
+    {{- end }}
+    {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,39 @@
+{{- $name := include "trouped.name" . }}
+{{- if .Values.serviceMonitor.enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ $name }}
+  {{- $metadata := include "trouped.metadata" . | fromYaml }}
+  {{- mergeOverwrite $metadata (pick .Values.serviceMonitor "labels") | toYaml | nindent 2 }}
+spec:
+  selector:
+    matchLabels:
+      {{ include "trouped.selector" . }}
+  # Only the headless Service has this port, so its name becomes the label `job`.
+  endpoints:
+    - {port: metrics, interval: {{ .Values.serviceMonitor.interval }}}
+{{- end }}
+
+{{- if .Values.alerts.enabled }}
+{{- /* Restrict every metric to this release, or two releases would raise each alert twice. */}}
+{{- $scope := printf "job=%q, namespace=%q" $name .Release.Namespace }}
+{{- $groups := (.Files.Get "files/alerts.yaml" | fromYaml).groups | required "files/alerts.yaml has no rules: it must link to deploy/prometheus/alerts.yaml" }}
+{{- range $groups }}
+  {{- range .rules }}
+    {{- $expr := replace `job=~".*trouped.*"` $scope .expr }}
+    {{- $expr = regexReplaceAll `(trouped_\w+)(?:\{(.*?)\})?` $expr (printf "${1}{%s, ${2}}" $scope) }}
+    {{- $_ := set . "expr" (replace ", }" "}" $expr) }}
+  {{- end }}
+{{- end }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ $name }}
+  {{- $metadata := include "trouped.metadata" . | fromYaml }}
+  {{- mergeOverwrite $metadata (pick .Values.alerts "labels") | toYaml | nindent 2 }}
+spec:
+  groups: {{- toYaml $groups | nindent 4 }}
+{{- end }}

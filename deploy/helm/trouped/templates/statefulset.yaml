@@ -1,0 +1,118 @@
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ include "trouped.name" . }}
+  {{- include "trouped.metadata" . | nindent 2 }}
+spec:
+  serviceName: {{ include "trouped.name" . }}
+  replicas: {{ .Values.replicas }}
+  # No pod is ready until a quorum is up, so the pods must start in parallel.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{ include "trouped.selector" . }}
+  template:
+    metadata:
+      labels:
+        {{ include "trouped.selector" . }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      # Finishing the responses in flight may take up to 7 s, and a backup's last upload 5 s.
+      terminationGracePeriodSeconds: {{ add 15 .Values.preStopSeconds }}
+      {{- include "trouped.pod" . | nindent 6 }}
+      {{- range $field, $value := pick .Values "serviceAccountName" "priorityClassName" "affinity" }}
+      {{- if $value }}
+      {{- toYaml (dict $field $value) | nindent 6 }}
+      {{- end }}
+      {{- end }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              {{ include "trouped.selector" . }}
+      {{- if .Values.backup.restoreFrom }}
+      initContainers:
+        - name: restore
+          {{- include "trouped.memberContainer" . | nindent 10 }}
+          command: {{- list "sh" "-c" (.Files.Get "files/restore.sh") "restore" | toYaml | nindent 12 }}
+          args:
+            - {{ quote .Values.backup.restoreFrom }}
+            - --name=$(POD_NAME)
+            - --initial-advertise-peer-urls={{ include "trouped.scheme" .Values.tls.peer }}://$(POD_NAME).$(DOMAIN):2380
+            {{- include "trouped.clusterArgs" . | nindent 12 }}
+            {{- range .Values.backup.restoreArgs }}
+            - {{ quote . }}
+            {{- end }}
+      {{- end }}
+      containers:
+        - name: trouped
+          {{- include "trouped.memberContainer" . | nindent 10 }}
+          args:
+            {{- include "trouped.args" . | nindent 12 }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          # A pod without data answers no probe until it has joined, so it may take an hour. After
+          # that, a member without a quorum counts as alive. It restarts stuck actors itself.
+          startupProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 5
+            failureThreshold: 720
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 15
+            failureThreshold: 8
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 3
+          {{- with .Values.preStopSeconds }}
+          # The member must not leave here, because a pod cannot tell a restart from a scale-down.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, {{ quote . }}]}
+          {{- end }}
+      volumes:
+        - {name: run, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
+        - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
+        {{- range $side := list "peer" "client" }}
+        {{- if (get $.Values.tls $side).enabled }}
+        - name: {{ $side }}-tls
+          secret:
+            secretName: {{ include "trouped.tlsSecret" (list $ $side) | quote }}
+            items:
+              - {key: ca.crt, path: ca.crt}
+              - {key: tls.crt, path: tls.crt}
+              - {key: tls.key, path: tls.key}
+        {{- end }}
+        {{- end }}
+        {{- with .Values.backup.existingClaim }}
+        - name: backup
+          persistentVolumeClaim: {claimName: {{ quote . }}}
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: {{ .Values.storage.size }}}}
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}

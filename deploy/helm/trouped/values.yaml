@@ -1,0 +1,143 @@
+# Every value of the chart; docs/operate/deployment.md#kubernetes has an example.
+# NAME is the release's name, followed by "-trouped" unless it contains "trouped".
+# All Secrets and claims must be in the release's NAMESPACE.
+
+# No image is published: build the Dockerfile, and push the result to your registry.
+image:
+  repository: trouped
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets with the registry's credentials.
+  pullSecrets: []
+
+# The number of members, normally 3 or 5. The first three found the cluster, and the others join.
+# Before you lower it, run `troupectl leave` for each pod that will go. `helm upgrade` checks that
+# these pods are no longer ready, but `helm rollback` cannot. Afterwards, delete their claims.
+replicas: 3
+# Whether members without data may found a cluster. Set it to false once the cluster runs, so that
+# members which have all lost their volumes wait instead of serving an empty store.
+bootstrap: true
+# The --initial-cluster-token, which must never change. Empty: NAME.NAMESPACE.
+clusterToken: ""
+
+# With equal requests and limits (Guaranteed QoS), a pod is evicted last. It needs at least 256Mi.
+resources:
+  requests: {cpu: "1", memory: 512Mi}
+  limits: {cpu: "1", memory: 512Mi}
+
+# Each member's volume, which outlasts `helm uninstall`. Kubernetes refuses to change these values
+# later; enlarge the claims themselves instead.
+storage:
+  size: 8Gi
+  # Empty: the default StorageClass.
+  className: ""
+
+# A certificate comes from `existingSecret` or from cert-manager's `issuerRef`. Either must supply
+# tls.crt, tls.key and ca.crt, so ACME issuers do not work. All members share the certificate, which
+# needs the usages serverAuth and clientAuth. They load a renewed one without a restart.
+tls:
+  # mTLS between members. The certificate must name *.NAME.NAMESPACE.svc.
+  #
+  # With neither source, the chart generates a certificate for ten years, and upgrades keep it.
+  # `helm template` and Argo CD cannot read it back, so they need one of the two sources.
+  #
+  # Members with different CAs cannot talk, so a rolling update to another CA stalls. Delete all
+  # pods at once after such an upgrade, or first put both CAs into ca.crt.
+  peer:
+    # Choose this at installation, because the cluster stores its peer URLs.
+    enabled: true
+    existingSecret: ""
+    issuerRef: {name: "", kind: Issuer, group: cert-manager.io}
+  # TLS for clients. The certificate must name NAME-client.NAMESPACE.svc and *.NAME.NAMESPACE.svc.
+  # Probes and metrics stay in plaintext on port 2381, which serves no keys.
+  client:
+    enabled: false
+    existingSecret: ""
+    issuerRef: {name: "", kind: Issuer, group: cert-manager.io}
+    # More names for cert-manager's certificate.
+    extraDnsNames: []
+    # mTLS: clients must present a certificate that ca.crt verifies. Its Common Name is their user.
+    requireCertificate: false
+  # The cluster's DNS domain, for the fully qualified names in cert-manager's client certificate.
+  clusterDomain: cluster.local
+
+# After each installation or upgrade, a Job creates the user root and enables authentication, unless
+# it is on already. Until then, clients need no password. The Job needs the image's etcdctl 3.5 and
+# a quorum; upgrade with --no-hooks while there is none.
+auth:
+  # Turning this off only omits the Job. To open the cluster again, run `etcdctl auth disable`.
+  enabled: false
+  # The Secret with root's password: printable ASCII without spaces or a final newline. To change
+  # the password, run `etcdctl user passwd root` and update the Secret.
+  existingSecret: ""
+  passwordKey: password
+
+# The continuous backup: docs/operate/backup.md#continuous-backup.
+backup:
+  # s3://BUCKET/PREFIX, which needs an image built with EXTRAS=s3, or file:///backup/DIRECTORY.
+  # Each cluster needs its own. Empty: no backup.
+  url: ""
+  interval: 2s
+  snapshotInterval: 1h
+  # 0 keeps everything.
+  retention: 72h
+  # For file://, the claim to mount at /backup. Several members need ReadWriteMany.
+  existingClaim: ""
+  s3:
+    # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; restart the pods when it changes.
+    # For a workload identity, set serviceAccountName instead.
+    existingSecret: ""
+    region: ""
+    # The server's URL, unless the bucket is at AWS.
+    endpoint: ""
+  # Fills an empty volume from the backup at this URL, with the claim or S3 settings above. Install
+  # with replicas=1 and a new `url`; then upgrade with restoreFrom="" and more replicas.
+  # A volume with data is left alone, so first delete the claims of an earlier release of this name.
+  restoreFrom: ""
+  # More flags for `troupectl backup restore`, such as --to-revision=1200.
+  restoreArgs: []
+
+# These need the Prometheus Operator. `labels` are those by which your Prometheus selects them.
+serviceMonitor:
+  enabled: false
+  interval: 30s
+  labels: {}
+# A PrometheusRule with trouped's alerts, restricted to this release. It needs the ServiceMonitor.
+alerts:
+  enabled: false
+  labels: {}
+
+# Admits only members to the peer port. The client and metrics ports stay open.
+networkPolicy:
+  enabled: true
+
+# How long a terminating pod keeps serving, so that the Service can stop sending it new clients.
+preStopSeconds: 5
+
+# More flags (--flag=value) and variables for the members: docs/reference/flags.md.
+extraArgs: []
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# For the members' pods. Without an affinity, they spread over nodes where possible.
+serviceAccountName: ""
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+affinity: {}
+
+# For the members' pods and the Job's.
+nodeSelector: {}
+tolerations: []
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+
+# Omits the namespace and Helm's labels from all objects, as in the plain manifest.
+plainManifest: false
