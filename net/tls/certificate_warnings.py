@@ -13,7 +13,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from trouped.net.tls import verification
+from trouped.net.tls import libssl, verification
 from trouped.net.tls.certificates import CertificateError, TlsSettings, read_certificates
 
 RSA_BITS_MIN: Final = 2048
@@ -27,7 +27,8 @@ _UNREADABLE: Final = (
 _STRICT_POLICY: Final = {
     "cause": "this Python's OpenSSL cannot be called directly, so certificates are verified by "
     "OpenSSL's rules, which refuse some that etcd accepts",
-    "remedy": "if valid certificates are refused, use CPython 3.11 to 3.14 with a shared OpenSSL 3",
+    "remedy": "if valid certificates are refused, use "
+    f"CPython 3.11 to 3.{libssl.PYTHON_MAX[1]} with a shared OpenSSL 3",
 }
 
 

@@ -14,8 +14,12 @@ from collections.abc import Iterable
 from ctypes import CDLL, PyDLL, c_void_p
 from typing import Any, Final, TypeAlias
 
-PYTHON_MAX: Final = (3, 14)
-"""The newest CPython in which SSLContext's private C struct is known to begin with its SSL_CTX."""
+PYTHON_MAX: Final = (3, 15)
+"""The newest CPython in which SSLContext's private C struct is known to begin with its SSL_CTX.
+
+A wrong pointer would corrupt memory, so later versions are not tried. To add one, raise this and
+run tests/unit/net/tls on it.
+"""
 Signature: TypeAlias = tuple[str, Any, tuple[Any, ...]]
 """The name, result type and argument types of a C function."""
 
