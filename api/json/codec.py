@@ -9,7 +9,7 @@ from __future__ import annotations
 import binascii
 import json
 import re
-from base64 import b64encode, urlsafe_b64decode
+from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -70,7 +70,8 @@ def _refuse_constant(name: str) -> None:
 
 
 M = TypeVar("M", bound=Message)
-_TO_URLSAFE: Final = {ord("\r"): None, ord("\n"): None, ord("+"): "-", ord("/"): "_"}
+_TO_STANDARD: Final = {ord("\r"): None, ord("\n"): None, ord("-"): "+", ord("_"): "/"}
+"""Prepares text for b64decode. urlsafe_b64decode accepts missing padding since Python 3.15."""
 _DECODER: Final = json.JSONDecoder(
     object_pairs_hook=_object, parse_constant=_refuse_constant, parse_float=_FloatLiteral
 )
@@ -173,9 +174,9 @@ def _scalar(field: Any, value: Any) -> tuple[Any, ...]:
     if field.type == pool.TYPE_BYTES:
         found = _BASE64.fullmatch(value) if isinstance(value, str) else None
         if found is not None and not (found[1] and len(value) % 4):
-            digits = value.translate(_TO_URLSAFE)
+            digits = value.translate(_TO_STANDARD)
             with suppress(binascii.Error):  # Go counts line breaks when it checks the padding
-                return (urlsafe_b64decode(digits + ("==" if len(value) % 4 else "")),)
+                return (b64decode(digits + ("==" if len(value) % 4 else "")),)
     elif field.type == pool.TYPE_STRING:
         kind = "string"
         if isinstance(value, str):

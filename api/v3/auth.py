@@ -60,6 +60,12 @@ that supports authentication.
 AGREEMENT_POLL_SECONDS: Final = 0.02
 PASSWORD_BYTES_MAX: Final = 72
 TOO_LONG: Final = f"bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes"
+NOT_BASE64: Final = "?"
+"""Replaces a password hash with wrong padding, so that every member refuses it, as etcd does.
+
+Python 3.11 decodes base64 with excess padding and later versions do not, so members would diverge.
+A stricter state machine would diverge from earlier releases instead.
+"""
 
 
 class Hasher(Protocol):
@@ -160,10 +166,13 @@ class AuthService:
             return
         if request.password:
             self._hash_and_propose(call, request, AuthOp.USER_CHANGE_PASSWORD)
-        else:
-            self._authorize_change(
-                call, partial(self._propose, AuthOp.USER_CHANGE_PASSWORD, data, call)
-            )
+            return
+        if _has_wrong_padding(request.hashedPassword):
+            request.hashedPassword = NOT_BASE64
+            data = request.SerializeToString()
+        self._authorize_change(
+            call, partial(self._propose, AuthOp.USER_CHANGE_PASSWORD, data, call)
+        )
 
     def _hash_and_propose(self, call: Call, request: Any, kind: AuthOp) -> None:
         """Replace the password in a request with its hash, then propose the request.
@@ -357,6 +366,11 @@ class _Authentication:
 
 def _sorted(names: Any) -> list[str]:
     return sorted(names, key=str.encode)
+
+
+def _has_wrong_padding(base64: str) -> bool:
+    digits = base64.replace("\r", "").replace("\n", "")
+    return len(digits) % 4 != 0 or digits.endswith("===")
 
 
 def _base64(data: bytes) -> str:

@@ -128,6 +128,22 @@ def test_only_a_passwords_hash_is_proposed() -> None:
     assert (request.password, base64.b64decode(request.hashedPassword)) == ("", b"terces")
 
 
+@pytest.mark.parametrize(
+    ("given", "proposed"),
+    [
+        *((valid, valid) for valid in ("", "YWJj", "YWI=", "YQ=\r\n=\n")),
+        *((excess, "?") for excess in ("YWJj=", "YWJj==\r\n", "YWJj====", "YWJj==\n==")),
+    ],
+)
+def test_a_hash_that_only_some_pythons_decode_is_not_proposed(given: str, proposed: str) -> None:
+    harness = Harness()
+
+    harness.ask("UserChangePassword", pb.AuthUserChangePasswordRequest(hashedPassword=given))
+
+    ((_, data, _),) = harness.backend.proposed
+    assert pb.AuthUserChangePasswordRequest.FromString(data[1:]).hashedPassword == proposed
+
+
 def test_a_no_password_user_is_proposed_without_its_password() -> None:
     harness = Harness()
     options = UserAddOptions(no_password=True)
