@@ -158,7 +158,7 @@ class SlowRequests:
 
     def to_list(self) -> dict[str, Any]:
         """Return the stored timing breakdowns, and when the oldest unanswered request was sent."""
-        sent = (record.time_ns for record in list(self._open.values()) if record.correlation)
+        sent = (record.time_ns for record in list(self._open.values()))
         return {
             "slow": list(self._slow),
             "samples": list(self._samples),
@@ -172,12 +172,14 @@ class SlowRequests:
         Answered requests are appended to `found` with their duration in nanoseconds. The duration
         of a resent request counts from its first send.
         """
+        if not record.correlation:  # opens the session or advances its mark, and has no response
+            return
         if record.kind == Kind.OUT and record.tag in (PROPOSE, READ_INDEX):
             if len(self._open) >= OPEN_MAX:
                 del self._open[next(iter(self._open))]
             self._open.setdefault((record.tag, record.correlation), record)
             return
-        if record.kind not in (Kind.IN, Kind.LOCAL) or not record.correlation:
+        if record.kind not in (Kind.IN, Kind.LOCAL):
             return
         asked = {APPLIED: PROPOSE, READ_STATES: READ_INDEX}.get(record.tag)
         if asked is None:
