@@ -188,7 +188,7 @@ def kept(
 ) -> dict[str, Any]:
     """Return the explanations of slow requests that the gateways have saved, newest first.
 
-    A gateway also saves an ordinary request as a sample every ten seconds. If there are no slow
+    A gateway also saves an ordinary request as a sample now and then. If there are no slow
     requests, those samples are returned instead. A gateway that does not respond is skipped.
     """
     answers = _saved(view)

@@ -8,11 +8,12 @@ request that took longer than --warning-unary-request-duration is explained at o
 reads the recorders of all actors and takes milliseconds. Explanations are therefore limited to 1%
 of the gateway's time, so that they do not slow an overloaded member further.
 
-The slowest of the other requests are explained too (slowest_requests.py), if half of that
-allowance is left.
+Of the other requests, each tick's slowest is only noted, and explained if a tool asks before its
+records are overwritten. slowest_requests.py says which are explained at once nevertheless, if half
+of the allowance is left.
 
-As a sample of normal behaviour, one request is also explained every ten seconds, or every second if
-tracing is enabled.
+As a sample of normal behaviour, one request is also explained every minute, every ten seconds while
+a tool asks, or every second if tracing is enabled.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from time import monotonic, monotonic_ns
 from typing import Any, Final
 
 from trouped.actors import messages
-from trouped.actors.gateway.http.slowest_requests import SlowestRequests
+from trouped.actors.gateway.http.slowest_requests import SLOWEST_MAX, SlowestRequests
 from trouped.actors.gateway.http.tracing import Sampler, TraceExporter
 from trouped.actors.metrics.request import Answered
 from trouped.actors.wire import WIRE
@@ -42,6 +43,7 @@ EXPLAINED_PER_TICK: Final = 2
 SHARE_MAX: Final = 0.01
 CREDIT_SECONDS_MAX: Final = 0.05  # a burst of about ten explanations after a quiet period
 SAMPLE_SECONDS: Final = 10.0
+UNWATCHED_SAMPLE_SECONDS: Final = 60.0
 FAST_SAMPLE_SECONDS: Final = 1.0
 _TAGS: Final = {cls: tag for tag, cls in WIRE.items()}
 PROPOSE: Final = _TAGS[messages.Propose]
@@ -71,14 +73,15 @@ class SlowRequests:
         self._threshold_ns = round(threshold * 1e9)
         self._seen = newest_number(shm, name)
         self._open: dict[tuple[int, int], Record] = {}
-        self._next_sample = first_sample
+        self._next_sample = self._next_unwatched_sample = first_sample
+        self._noted: deque[tuple[Record, int]] = deque(maxlen=KEPT_MAX)
         self._credit = CREDIT_SECONDS_MAX
         self._credited = 0.0
         self.answered: Callable[[list[Answered]], None] = lambda found: None
         """Called each tick with the newly answered requests found in the flight recorder."""
         self._slow: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
         self._samples: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
-        self._slowest = SlowestRequests(context.run_dir, log)
+        self._slowest = SlowestRequests(self._view, log)
         rate = context.config.distributed_tracing_sampling_rate
         self._sampler = Sampler(rate, random.random)
         self._traces: TraceExporter | None = None
@@ -87,6 +90,7 @@ class SlowRequests:
 
     def poll(self, now: float) -> list[dict[str, Any]]:
         """Examine the requests answered since the last tick, and return the new slow ones."""
+        self._slowest.tick(now)
         newest = newest_number(self._shm, self._name)
         if newest == self._seen:
             return []
@@ -111,19 +115,26 @@ class SlowRequests:
             self._slow.append(one)
             self._log.warning("request stats", **_stats(one))
             self._trace(one)
-            self._slowest.add(self._view.raft("member"), one, now)
+            self._slowest.add(one, now)
         if found and not slow:
             self._capture_slowest(found, now)
         self._sampler.saw(sum(max(1, sent.items) for sent, _ in found))
-        if found and not slow and now >= self._next_sample:
-            sample = self._explained(found[0][0])
-            often = self._traces is not None or sample is None
-            self._next_sample = now + (FAST_SAMPLE_SECONDS if often else SAMPLE_SECONDS)
-            if sample:
-                self._samples.append(sample)
-                if self._sampler.wants():
-                    self._trace(sample)
+        if found and not slow:
+            self._sample_if_due(found[0][0], now)
         return explanations
+
+    def _sample_if_due(self, sent: Record, now: float) -> None:
+        is_wanted = self._traces is not None or self._slowest.is_watched(now)
+        if now < self._next_sample or not (is_wanted or now >= self._next_unwatched_sample):
+            return
+        sample = self._explained(sent)
+        often = self._traces is not None or sample is None
+        self._next_sample = now + (FAST_SAMPLE_SECONDS if often else SAMPLE_SECONDS)
+        if sample:
+            self._next_unwatched_sample = now + UNWATCHED_SAMPLE_SECONDS
+            self._samples.append(sample)
+            if self._sampler.wants():
+                self._trace(sample)
 
     def _explain_some(self, slow: list[Record]) -> list[dict[str, Any]]:
         """Return timing breakdowns of the first requests in `slow`, which is sorted slowest first.
@@ -145,12 +156,26 @@ class SlowRequests:
         """Explain the slowest request in `found` whose records still exist, if it ranks high."""
         threshold = self._slowest.threshold_ns(now)
         if found[0][1] <= threshold or self._credit < CREDIT_SECONDS_MAX / 2:
+            if not self._slowest.is_watched(now):
+                self._noted.append(found[0])
             return
-        recorded = max(oldest_ns(self._shm, name) for name in ACTORS)
-        ranking = [sent for sent, took in found if took > threshold and sent.time_ns >= recorded]
-        for one in self._explain_some(ranking):
+        for one in self._explain_some(self._still_recorded(found, threshold)):
             if one["finished"] and is_complete(one):
-                self._slowest.add(self._view.raft("member"), one, now)
+                self._slowest.add(one, now)
+
+    def _still_recorded(self, found: list[tuple[Record, int]], over_ns: int = 0) -> list[Record]:
+        recorded = max(oldest_ns(self._shm, name) for name in ACTORS)
+        return [sent for sent, took in found if took > over_ns and sent.time_ns >= recorded]
+
+    def _explain_noted(self) -> list[dict[str, Any]]:
+        """Explain the slowest of the requests that were only noted, and forget the others."""
+        noted = [self._noted.popleft() for _ in range(len(self._noted))]
+        chosen = self._still_recorded(sorted(noted, key=lambda one: -one[1]))[:SLOWEST_MAX]
+        if not chosen:
+            return []
+        explainer = Explainer(self._view, since_ns=min(sent.time_ns for sent in chosen))
+        found = (explainer.request(self._name, sent) for sent in chosen)
+        return list(filter(is_complete, (one.to_dict() for one in found if one and one.finished)))
 
     def _trace(self, explained: dict[str, Any]) -> None:
         if self._traces is not None:
@@ -162,7 +187,7 @@ class SlowRequests:
         return {
             "slow": list(self._slow),
             "samples": list(self._samples),
-            "slowest": self._slowest.to_list(),
+            "slowest": self._slowest.to_list(self._explain_noted()),
             "open_since_ns": min(sent, default=monotonic_ns()),
         }
 

@@ -13,6 +13,7 @@ from tests.support.observe.explain import MS, RecordWriter, put
 from tests.support.observe.fake_member import FakeMember
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
+from trouped.actors.gateway.http.slowest_requests import SLOWEST_MAX
 from trouped.actors.messages import Applied, Propose
 from trouped.actors.metrics.request import Answered
 from trouped.etcdpb import rpc_pb2 as pb
@@ -61,9 +62,12 @@ def test_a_request_over_the_threshold_is_kept_with_its_verdict(trace: RecordWrit
     assert monitor.poll(2.0) == []
 
 
-def test_a_quick_request_is_a_sample_once_in_ten_seconds(trace: RecordWriter) -> None:
+@pytest.mark.parametrize(("is_watched", "seconds"), [(True, 10), (False, 60)])
+def test_quick_requests_are_sampled(trace: RecordWriter, is_watched: bool, seconds: int) -> None:
     monitor = slow(trace, 0.3)
-    for now in (1.0, 10.5, 11.5):
+    if is_watched:
+        monitor.to_list()
+    for now in (1.0, seconds / 2, seconds + 0.5, seconds + 1.5):
         put(trace)
         assert monitor.poll(now) == []
 
@@ -129,11 +133,34 @@ def test_slowest_requests_of_a_minute_are_captured_although_below_the_threshold(
 
     trace.began -= 40_000 * MS
     assert after([*range(20, 31), 1], 1.0) == list(range(30, 20, -1))
+    monitor.poll(40.0)  # the tick after the question
     assert after([2], 200.0) == [2]
     assert after([1], 210.0) == [2, 1]
-    # A minute after the last question, a request must be the slowest to be captured.
-    captured = after([*range(30, 51), 49], 300.0)
-    assert captured == list(range(50, 40, -1))
+
+
+@pytest.mark.parametrize(("asks_in_time", "kept_ms"), [(True, [80, 30, 20, 2]), (False, [80, 2])])
+def test_ordinary_requests_are_explained_only_when_asked(
+    trace: RecordWriter, monkeypatch: pytest.MonkeyPatch, asks_in_time: bool, kept_ms: list[int]
+) -> None:
+    monkeypatch.setattr("trouped.actors.gateway.http.slow_requests.monotonic", lambda: 0.0)
+    monitor = slow(trace, 0.3)
+
+    def ask() -> list[int]:
+        return [one["total_ns"] // MS - 5 for one in monitor.to_list()["slowest"]]
+
+    trace.began -= 40_000 * MS
+    for now, waits_ms in ((1.0, [1] * SLOWEST_MAX), (100.0, [2, 20, 30, 80])):
+        for wait in waits_ms:
+            trace.began += 1000 * MS
+            put(trace, applier_waits=wait)
+            monitor.poll(now)
+    if asks_in_time:
+        assert ask() == kept_ms
+    for _ in range(RECORDS):
+        trace.flushed("raft-node", 1000, 0.01)
+    monitor.poll(101.0)
+
+    assert ask() == kept_ms
 
 
 def test_explain_uses_the_capture_of_a_request_whose_records_are_overwritten(
