@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 LONG_SYNCS_SECONDS: Final = 20
 NOTABLE_SECONDS: Final = 0.05
 """A mean duration that is worth a closer look even if it is usual."""
+HICCUP_SECONDS: Final = 1.5
+"""For how long one unusual but short duration raises the rate: until after the next sample."""
 _LONG_BUCKET: Final = BUCKET_SECONDS.index(0.512) + 1
 _SERVING: Final = ("gateway-", "raft-node", "applier", "lessor", "transport")
 """The actors for which clients wait."""
@@ -60,7 +62,7 @@ class PaceSampler:
         self._gateways = [name for name in shm.names if name.startswith("gateway-")]
         self._waits: dict[str, ThreadWaits] = {}
         self._work = 0
-        self._worked_at = self._sampled_at = self._alerted_at = -inf
+        self._worked_at = self._sampled_at = self._alerted_at = self._unusual_at = -inf
         self._counts, self._nanoseconds = self._totals()
         self._lock = threading.Lock()
         self._baseline = Baseline()
@@ -86,6 +88,8 @@ class PaceSampler:
 
     def needs_detail(self, now: float) -> bool:
         """Return whether `tick` should be called at the full rate."""
+        if now <= self._unusual_at + HICCUP_SECONDS:
+            return True
         return now <= min(self._worked_at, self._alerted_at) + RECENT_SECONDS
 
     def read(self, now: float) -> Pace:
@@ -140,8 +144,11 @@ class PaceSampler:
         with self._lock:
             is_usual = self._baseline.add(now, durations, load)
             self._seconds.append(_Second(now, counts, load, actors))
-        if not is_usual or max(durations.values(), default=0.0) >= NOTABLE_SECONDS:
+        recurs = not is_usual and now <= self._unusual_at + RECENT_SECONDS / 2
+        if recurs or max(durations.values(), default=0.0) >= NOTABLE_SECONDS:
             self._alerted_at = now
+        if not is_usual:
+            self._unusual_at = now
 
     def _totals(self) -> tuple[Counter[str], Counter[str]]:
         """Return how often each thing has happened, and the nanoseconds of those that are timed."""

@@ -184,8 +184,8 @@ class LessorActor(Actor):
 
     def _database(self) -> LeaseReader | None:
         generation = self._applier.generation
-        directory = self.context.data_dir / "member" / "db"
         if self._reader is None:
+            directory = self.context.data_dir / "member" / "db"
             if not exists(directory):
                 return None
             self._generation = generation

@@ -10,7 +10,6 @@ Only the actor writes its histograms. Any process may read them, even after the 
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
@@ -71,10 +70,10 @@ class Durations:
 def add(shm: SharedTable, name: str, which: Latency, durations_ns: list[int]) -> None:
     """Add durations to one histogram of an actor: WAIT, WORK or FLUSH."""
     first = shm.latency(name)
-    buckets = Counter(map(int.bit_length, durations_ns))
-    for bucket, count in buckets.items():
-        shm.slots[first + which + bucket] += count
-    shm.slots[first + Latency.WAIT_NS + which // BUCKETS] += sum(durations_ns)
+    slots, buckets = shm.slots, first + which
+    for duration in durations_ns:
+        slots[buckets + duration.bit_length()] += 1
+    slots[first + Latency.WAIT_NS + which // BUCKETS] += sum(durations_ns)
 
 
 def read(shm: SharedTable, name: str, which: Latency) -> Durations:

@@ -41,10 +41,17 @@ def writer(tmp_path: Path) -> Writer:
     return Writer(tmp_path)
 
 
-def test_one_unusual_second_raises_the_rate_for_a_while(writer: Writer) -> None:
+def test_one_unusual_second_raises_the_rate_until_the_next_sample(writer: Writer) -> None:
     assert not writer.needs_detail_after([FAST] * 5)
     assert writer.needs_detail_after([5 * FAST])
-    assert not writer.needs_detail_after([FAST] * (RECENT_SECONDS + 1))
+    assert writer.needs_detail_after([FAST])
+    assert not writer.needs_detail_after([FAST])
+
+
+def test_two_unusual_seconds_raise_the_rate_for_a_while(writer: Writer) -> None:
+    assert writer.needs_detail_after([FAST] * 5 + [5 * FAST, FAST, FAST, 5 * FAST])
+    assert writer.needs_detail_after([FAST] * RECENT_SECONDS)
+    assert not writer.needs_detail_after([FAST])
 
 
 def test_member_that_was_always_slow_is_sampled_at_the_full_rate(writer: Writer) -> None:
