@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
+import socket
+import tempfile
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from tests.support.actors.shm import NAMES, context
+from tests.support.observe.fake_member import FakeMember
 from tests.support.supervisor.toys import eventually
 from tests.support.timing import LONG_REQUEST_TIMEOUT
-from trouped.pytest_trouped.client import Client
+from trouped.actors.gateway.actor import Gateway
+from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.actors.shared.transport_state import TransportStateWriter
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import CORRUPT
+from trouped.net import containment
+from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member
 from trouped.transport.shm.table import Cell
 
@@ -55,3 +66,47 @@ def test_actors_tick_rarely_beside_an_idle_connection(member: Member) -> None:
         client.put(b"key", b"1")
         eventually(each_has_rested, "every actor rests")
         client.put(b"key", b"2")
+
+
+@pytest.fixture
+def tickless(member: Member) -> Iterator[tuple[Gateway, Client]]:
+    """A gateway in this process, on the database of a stopped member. Its timer never runs."""
+    with Client(member.endpoint) as client:
+        header = client.call(pb.PutRequest(key=b"key"), pb.PutResponse).header
+    member.stop()
+    listener = socket.create_server(("127.0.0.1", 0))
+    endpoint = f"127.0.0.1:{listener.getsockname()[1]}"
+    with tempfile.TemporaryDirectory() as run_dir:  # short enough for Unix sockets
+        raft = RaftStateWriter(FakeMember(Path(run_dir), tuple(NAMES)).shm)
+        raft.member_id, raft.cluster_id = header.member_id, header.cluster_id
+        bare = context(Path(run_dir), "gateway-0", {})
+        sockets = {"client": [listener.detach()]}
+        gateway = Gateway(replace(bare, data_dir=member.data_dir, sockets=sockets))
+        try:
+            gateway.begin()
+            gateway._listeners.release()
+            with Client(endpoint) as client:
+                yield gateway, client
+            gateway.loop.run_until_complete(gateway._listeners.shutdown(0.0))
+        finally:
+            containment.install(None)
+            gateway.links.close()
+            gateway.loop.close()
+
+
+def test_resting_gateway_refreshes_its_flags_before_a_request(
+    tickless: tuple[Gateway, Client],
+) -> None:
+    gateway, client = tickless
+    loop, request = gateway.loop, pb.RangeRequest(key=b"key", serializable=True)
+
+    def read() -> Answer:
+        return loop.run_until_complete(loop.run_in_executor(None, client.answer, request, 60.0))
+
+    transport = TransportStateWriter(gateway.shm)
+    transport.doubted = transport.disputed = 1  # no message announces this
+    assert read().ok, "a gateway that is awake leaves its flags to the next tick"
+
+    gateway._is_resting = True
+
+    assert read().text == CORRUPT.text
