@@ -1,6 +1,7 @@
 """`make bench-idle`: measures what a member of three costs at rest, with mTLS between the peers.
 
-Both clusters are measured at the same time, so that other work on the machine affects them equally.
+All clusters are measured at the same time, so that other work on the machine affects them equally.
+Each figure is the median of five windows.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from statistics import median
 from typing import Any, Final
 
 from benchmarks import bench
@@ -18,6 +20,10 @@ from benchmarks.servers import procfs
 from benchmarks.servers.clusters import Cluster, clusters
 
 SETTLE_SECONDS: Final = 3.0
+WINDOWS: Final = 5
+
+Costs = dict[str, dict[str, float]]
+"""A member's figures, by process and name."""
 
 
 def _role(pid: int) -> str:
@@ -26,7 +32,7 @@ def _role(pid: int) -> str:
     return title.split()[1] if title.startswith("trouped: ") else "main"
 
 
-def measure(pair: Sequence[Cluster], seconds: float) -> list[dict[str, dict[str, float]]]:
+def measure(pair: Sequence[Cluster], seconds: float) -> list[Costs]:
     """Return for each cluster, by process, a member's mean CPU in % and wake-ups per second."""
     before = [
         {
@@ -41,7 +47,7 @@ def measure(pair: Sequence[Cluster], seconds: float) -> list[dict[str, dict[str,
     found = []
     for cluster, earlier in zip(pair, before, strict=True):
         member_seconds = (time.monotonic() - began) * len(cluster.nodes)
-        roles: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))
+        roles: Costs = defaultdict(lambda: defaultdict(float))
         for pid, (cpu_before, sleeps_before) in earlier.items():
             cpu, sleeps = procfs.activity(pid)
             for role in ("member", _role(pid)):
@@ -52,8 +58,17 @@ def measure(pair: Sequence[Cluster], seconds: float) -> list[dict[str, dict[str,
     return found
 
 
+def medians(windows: Sequence[Costs]) -> Costs:
+    """Return each figure's median, for the processes that ran in all windows."""
+    return {
+        role: {name: median(window[role][name] for window in windows) for name in figures}
+        for role, figures in windows[0].items()
+        if all(role in window for window in windows)
+    }
+
+
 def render(result: Mapping[str, Any]) -> str:
-    """Return the table of both servers' totals."""
+    """Return the table of the servers' totals."""
     titles = {
         "cpu_percent": "CPU, % of a core",
         "wake_ups": "wake-ups/s",
@@ -68,13 +83,18 @@ def render(result: Mapping[str, Any]) -> str:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark."""
-    given = bench.parser(__doc__).parse_args(arguments)
-    servers = bench.servers(given)
+    options = bench.parser(__doc__)
+    options.add_argument(
+        "--also", action="append", default=[], metavar="PROGRAM", help="a further server"
+    )
+    given = options.parse_args(arguments)
+    servers = bench.servers(given, *given.also)
     with clusters(servers, 3, given.directory, tls=True) as pair:
         time.sleep(SETTLE_SECONDS)
-        found = measure(pair, 5.0 if given.quick else 20.0)
-    labels = [server.label for server in servers]
-    result = {"facts": results.facts(*servers), "servers": dict(zip(labels, found, strict=True))}
+        windows = [measure(pair, 1.0 if given.quick else 5.0) for _ in range(WINDOWS)]
+    found = [medians(of_server) for of_server in zip(*windows, strict=True)]
+    by_label = dict(zip(results.labels(servers), found, strict=True))
+    result = {"facts": results.facts(*servers[:2]), "servers": by_label}
     rows = [
         [role, *map(tables.figure, cost.values())]
         for role, cost in found[0].items()

@@ -7,7 +7,7 @@ import os
 import platform
 import re
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -62,6 +62,19 @@ def version(server: Server) -> str:
         return _output([str(server.program), "--version"]).splitlines()[0]
     except (OSError, subprocess.CalledProcessError, IndexError):
         return "unknown"
+
+
+def labels(servers: Sequence[Server]) -> list[str]:
+    """Return distinct names for a table. Servers after the first two are named with a release."""
+    found = [server.label for server in servers[:2]]
+    for server in servers[2:]:
+        shown = _output([str(server.program), "--version"])
+        releases = re.findall(r"^(?:etcd|trouped) Version: (\S+)", shown, re.MULTILINE)
+        label = " ".join([server.label, *releases[-1:]])
+        while label in found:
+            label += " again"
+        found.append(label)
+    return found
 
 
 def interpreter(server: Server) -> str:

@@ -1,7 +1,7 @@
 """A real Kubernetes control plane works on trouped, and what that costs beside etcd.
 
-The etcd is the one at $ETCD_3_7, or else the installed one. The test saves its table for
-`make bench-docs`.
+The etcd is the one at $ETCD_3_7, or else the installed one. $BENCH_ALSO may name a further server,
+such as an earlier release. The test saves its table for `make bench-docs`.
 """
 
 from __future__ import annotations
@@ -41,15 +41,17 @@ def test_cost_beside_etcd(tmp_path: Path) -> None:
             workload.run(plane)
         return
     servers = [Server.named("trouped"), Server.named(os.environ.get("ETCD_3_7") or "etcd")]
+    if also := os.environ.get("BENCH_ALSO"):
+        servers.append(Server.named(also))
 
-    ours, theirs = (measure(server, tmp_path / server.label) for server in servers)
+    found = [measure(server, tmp_path / str(number)) for number, server in enumerate(servers)]
 
     rows = [
-        [title, *map(tables.figure, (own, other, own / other))]
-        for title, own, other in zip(TITLES, ours, theirs, strict=True)
+        [title, *map(tables.figure, (own, other, *further, own / other))]
+        for title, own, other, *further in zip(TITLES, *found, strict=True)
     ]
-    table = tables.table(["three members", "trouped", "etcd", "trouped / etcd"], rows)
-    page.save("control-plane", {"facts": results.facts(*servers)}, table)
+    table = tables.table(["three members", *results.labels(servers), "trouped / etcd"], rows)
+    page.save("control-plane", {"facts": results.facts(*servers[:2])}, table)
     print(f"\n{table}")  # noqa: T201
 
 

@@ -15,6 +15,13 @@ WAKE_UPS_MAX = {"member": 180, "transport": 80, "lessor": 12}
 """Per second and member: about a third more than was measured."""
 
 
+def test_medians_ignore_a_busy_window_and_a_short_lived_process() -> None:
+    windows = [{"member": {"cpu_percent": cpu}} for cpu in (9.0, 1.0, 2.0)]
+    windows[0]["helper"] = {"cpu_percent": 7.0}
+
+    assert idle.medians(windows) == {"member": {"cpu_percent": 2.0}}
+
+
 @pytest.mark.long
 @pytest.mark.e2e
 def test_an_idle_member_wakes_rarely(tmp_path: Path) -> None:
