@@ -1,1 +1,1 @@
-"""`trouped demo`: a temporary cluster with a light load, for trying out trouped."""
+"""Temporary clusters: `trouped demo` for trying out trouped, and `trouped sandbox` for tests."""

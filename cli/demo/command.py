@@ -4,37 +4,36 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import gc
 import os
 import shlex
-import signal
-import socket
-import sys
-import tempfile
 from collections.abc import Sequence
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from trouped.base.page_address import PATH
 from trouped.base.redaction import escaped
 from trouped.cli.demo.load import PREFIX, plaintext_config, run_load, why_not_serving
+from trouped.cli.demo.temporary import (
+    port_number,
+    reserved_port,
+    run_until_signal,
+    temporary_cluster,
+)
 from trouped.cli.etcdctl.config import DEFAULT_PORT
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.output import warn
 from trouped.faults import injector
 from trouped.faults.demo_switches import VARIABLE, DemoSwitches
 from trouped.net.client.config import ClientConfig
-from trouped.supervisor.local.cluster import ClusterError, LocalClusterMember, local_cluster
-from trouped.supervisor.local.member import MemberError
+from trouped.supervisor.local.cluster import LocalClusterMember
 from trouped.transport.local.run_directory import RunDirectoryError, find_run_directory
 
 MEMBERS: Final = 3
-FLAGS: Final = ("--enable-faults", "--auto-compaction-retention=10m")
+FLAGS: Final = ("--auto-compaction-retention=10m",)
 RESTART_SECONDS: Final = 10.0
 """How long a member that has failed stays down: long enough to see the cluster without it."""
 POLL_SECONDS: Final = 0.2
-STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 DESCRIPTION: Final = (
     "Start three members on loopback, with temporary data, fault injection and a light load. "
     "Ctrl-C stops them and deletes the data."
@@ -43,29 +42,18 @@ DESCRIPTION: Final = (
 
 def run(argv: Sequence[str]) -> int:
     """Run the demo until it is interrupted, and return the exit code."""
-    arguments = _parser().parse_args(argv)
-    gc.enable()
-    for number in STOP_SIGNALS:
-        signal.signal(number, _interrupt)
-    try:
-        if arguments.endpoints is None:
-            _run_own_cluster(_first_port(arguments.port))
-        else:
-            configs = [plaintext_config(text.strip()) for text in arguments.endpoints.split(",")]
-            asyncio.run(_load_given_cluster(configs))
-    except (CommandError, ClusterError, MemberError, RunDirectoryError, OSError) as error:
-        print("Error: " + escaped(str(error), keep="\n"), file=sys.stderr)
-        return 1
-    except KeyboardInterrupt:
+    code = run_until_signal(partial(_run, _parser().parse_args(argv)))
+    if code == 0:
         print("\nThe demo has stopped.")
-    return 0
+    return code
 
 
-def _interrupt(*_: object) -> None:
-    """End the demo. Further signals are ignored, so that none of them interrupts the cleanup."""
-    for number in STOP_SIGNALS:
-        signal.signal(number, signal.SIG_IGN)
-    raise KeyboardInterrupt
+def _run(arguments: argparse.Namespace) -> None:
+    if arguments.endpoints is None:
+        _run_own_cluster(_default_port() if arguments.port is None else arguments.port)
+    else:
+        configs = [plaintext_config(text.strip()) for text in arguments.endpoints.split(",")]
+        asyncio.run(_load_given_cluster(configs))
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -73,7 +61,7 @@ def _parser() -> argparse.ArgumentParser:
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument(
         "--port",
-        type=_port,
+        type=port_number,
         help=f"m1's client port; 0 is any free port (default: {DEFAULT_PORT} if it is free)",
     )
     choice.add_argument(
@@ -84,50 +72,30 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _port(text: str) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) <= 5 and int(text) <= 65535):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a port number from 0 to 65535")
-    return int(text)
-
-
-def _first_port(given: int | None) -> int:
-    """Return the first member's client port, or 0 for any. Raises CommandError."""
-    port = DEFAULT_PORT if given is None else given
+def _default_port() -> int:
+    """Return etcd's client port if it is free, and otherwise 0 for any."""
     try:
-        socket.create_server(("127.0.0.1", port)).close()
-    except OSError:
-        if given is not None:
-            raise CommandError(
-                f"cannot listen on port {port}; choose another with --port"
-            ) from None
+        with reserved_port(DEFAULT_PORT):
+            return DEFAULT_PORT
+    except CommandError:
         return 0
-    return port
 
 
 def _run_own_cluster(first_port: int) -> None:
-    print(f"Starting {MEMBERS} members...", flush=True)
-    with tempfile.TemporaryDirectory(prefix="trouped-demo-") as folder:
-        switches = DemoSwitches(Path(folder, "switches"))
+    ports = [first_port] + [0] * (MEMBERS - 1)
+    with temporary_cluster("trouped-demo-", ports, FLAGS, stops_gracefully=True) as cluster:
+        print(f"Starting {MEMBERS} members...", flush=True)
+        switches = DemoSwitches(cluster.folder / "switches")
         switches.directory.mkdir()
         os.environ[VARIABLE] = str(switches.directory)  # the members inherit it
-        cluster = local_cluster(Path(folder), MEMBERS, FLAGS)
-        cluster.members[0].client_port = first_port
         for member in cluster.members:
-            member.dies_with_parent = True
             switches.set(member.name, stopped=False)
-        try:
-            cluster.start()
-            _print_instructions(cluster.members, folder)
-            asyncio.run(_serve(cluster.members, switches))
-        finally:
-            for member in cluster.members:
-                if member.running:
-                    with suppress(MemberError):  # it has then been killed instead
-                        member.terminate()
-            cluster.stop()
+        cluster.start()
+        _print_instructions(cluster.members, cluster.folder)
+        asyncio.run(_serve(cluster.members, switches))
 
 
-def _print_instructions(members: list[LocalClusterMember], folder: str) -> None:
+def _print_instructions(members: list[LocalClusterMember], folder: Path) -> None:
     first = members[0]
     key = injector.key(find_run_directory(str(first.data_dir), {}))
     data_dir = shlex.quote(str(first.data_dir))

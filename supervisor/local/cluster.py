@@ -125,8 +125,7 @@ class LocalCluster(Running, Generic[M]):
     def start(self) -> Self:
         """Start all members of a new cluster and wait until each serves. Raises ClusterError."""
         for attempt in range(STARTS_MAX):
-            self._assign_ports()
-            self.spawn()
+            self.spawn_new()
             try:
                 self.wait_ready()
             except ClusterError:
@@ -140,6 +139,11 @@ class LocalCluster(Running, Generic[M]):
             else:
                 break
         return self
+
+    def spawn_new(self) -> None:
+        """Start all members of a new cluster, without waiting."""
+        self._assign_ports()
+        self.spawn()
 
     def spawn(self, members: Sequence[M] | None = None) -> None:
         """Start the given members (default: all) that are not running, without waiting."""

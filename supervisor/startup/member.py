@@ -44,7 +44,13 @@ from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.container import published_page_port
 from trouped.supervisor.tree import MESSAGE_NAMES, children_of
 from trouped.transport.local.log import Logger
-from trouped.transport.local.run_directory import AUDIT_SOCKET, INFO_FILE, KEY_FILE, SHM_FILE
+from trouped.transport.local.run_directory import (
+    AUDIT_SOCKET,
+    INFO_FILE,
+    KEY_FILE,
+    KEY_VARIABLE,
+    SHM_FILE,
+)
 from trouped.transport.shm.int_constants import IntConstants
 from trouped.transport.shm.table import Cell, SharedTable
 
@@ -181,7 +187,7 @@ def make_key(run_dir: Path) -> None:
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     descriptor = os.open(run_dir / KEY_FILE, flags, 0o600)
     try:
-        os.write(descriptor, os.urandom(24).hex().encode())
+        os.write(descriptor, (os.environ.get(KEY_VARIABLE) or os.urandom(24).hex()).encode())
     finally:
         os.close(descriptor)
 

@@ -31,6 +31,8 @@ The file holds names, URLs and the layout of the member's shared memory.
 SHM_FILE: Final = "board"
 KEY_FILE: Final = "faults.key"
 """With --enable-faults, holds the secret that authorises fault injection over HTTP."""
+KEY_VARIABLE: Final = "TROUPED_SANDBOX_KEY"
+"""The environment variable in which `trouped sandbox` gives all its members the same secret."""
 AUDIT_SOCKET: Final = "audit"
 """With --audit-log, the socket at which the supervisor receives the gateways' lines."""
 POINTER: Final = Path("member", "run")

@@ -123,12 +123,13 @@ def test_the_page_stops_and_starts_a_member_with_the_fault_key(
 
 
 @pytest.mark.long
-def test_no_member_outlives_a_killed_demo(demo: subprocess.Popen[bytes]) -> None:
+def test_no_member_outlives_a_killed_demo(demo: subprocess.Popen[bytes], tmp_path: Path) -> None:
     pids = process_tree(demo.pid)
 
     demo.kill()
 
     eventually(lambda: not any(map(alive, pids)), "every process has exited")
+    assert list(tmp_path.glob("trouped-demo-*")) == []
 
 
 def test_bad_arguments_are_refused_before_anything_starts(tmp_path: Path) -> None:

@@ -7,13 +7,16 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import shutil
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.support.image.engine import build, docker, log_of, published, why_not
+from tests.support.image.engine import ROOT, build, docker, log_of, published, why_not
 from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.client import Client
 
@@ -77,6 +80,19 @@ def test_other_commands_run(image: str) -> None:
     assert docker("run", "--rm", image, "--version").startswith("etcd Version: 3.")
     assert docker("run", "--rm", image, "/usr/local/bin/etcdctl", "version").startswith("etcdctl")
     assert "usage: trouped demo" in docker("run", "--rm", image, "demo", "--help")
+
+
+@pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
+@pytest.mark.parametrize("network", ["published", "host"])
+def test_the_ci_recipe_runs_the_go_example(image: str, network: str) -> None:
+    page = (ROOT / "docs" / "observe" / "other-languages.md").read_text()
+    recipe = page.partition("docker build -t trouped .\n")[2].partition("```")[0]
+    recipe = recipe.replace("trouped sandbox", f"{image} sandbox")
+    if network == "host":
+        recipe = re.sub(r" -p \S+", " --network=host", recipe)
+        recipe = re.sub(r" --(port|expose)=[\d.]+", "", recipe)
+
+    assert "PASS" in subprocess.check_output(["sh", "-ec", recipe], cwd=ROOT, text=True)
 
 
 def test_etcdctl_is_a_health_check(start: Start) -> None:
