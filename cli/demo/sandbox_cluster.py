@@ -10,6 +10,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final
 
 from trouped.cli.demo.temporary import stop_member
+from trouped.cli.output import warn
 from trouped.faults import audit, injector
 from trouped.faults.listing import listing
 from trouped.faults.options import InvalidFaultError
@@ -81,6 +82,7 @@ class SandboxCluster:
 
         def job() -> None:
             if view := _view_of(member):
+                _end_fill_quota(view)
                 self._faults_of_stopped += [one | {"active": False} for one in _faults_of(view)]
             stop_member(member, gracefully=gracefully)
 
@@ -155,6 +157,16 @@ class SandboxCluster:
 
     def _views(self) -> list[MemberView]:
         return [view for member in self._members.values() if (view := _view_of(member))]
+
+
+def _end_fill_quota(view: MemberView) -> None:
+    """Disarm an injected alarm. It is replicated, and would outlive the member that must end it."""
+    for fault in listing(view)["faults"]:
+        if fault["verb"] == "fill-quota":
+            try:
+                injector.inject(view, "clear", fault["id"])
+            except ObserveError as error:
+                warn(f"Warning: the NOSPACE alarm may remain; run `etcdctl alarm disarm`: {error}")
 
 
 def _start_error(member: LocalClusterMember) -> MemberError:

@@ -93,6 +93,7 @@ def test_the_only_member_takes_faults_restarts_and_ends_with_standard_input(fold
         assert box.state_of(cleared) == (1, False)
         interrupted = box.call("POST /faults", FAIL_PUTS)
         assert not box.put_succeeds()
+        box.call("POST /faults", {"verb": "fill-quota", "for": 3600})
 
         assert not box.call("POST /members/m1/kill")["running"]
         assert box.state_of(cleared) == box.state_of(interrupted) == (1, False)
@@ -107,6 +108,7 @@ def test_the_only_member_takes_faults_restarts_and_ends_with_standard_input(fold
 
         with box.client() as client:
             assert client.get(b"key", timeout=120) == b"value"
+        assert box.put_succeeds()
         box.call("POST /debug/actors/faults", {"verb": "list"}, url=box.printed["endpoints"][0])
         box.call("POST /faults", {"verb": "freeze", "target": "applier", "for": 3600})
         pids = process_tree(process.pid)
