@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -12,12 +13,13 @@ from trouped.faults import audit
 from trouped.faults.audit import Origin
 from trouped.faults.clients import injection, spec
 from trouped.faults.clients.injection import NoAnswerError, checked
+from trouped.faults.listing import active
 from trouped.faults.options import NUMBERS, InvalidFaultError, check_name, check_options
 from trouped.faults.verbs import CLIENTS, EDGES, LINKS, PEERS, REPAIRS, SUPERVISOR
 from trouped.faults.verbs import VERBS as VERBS
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.peek import ask_actor
-from trouped.transport.local.fault_ledger import LedgerError, new_id
+from trouped.transport.local.fault_ledger import Ledger, LedgerError, new_id
 from trouped.transport.local.run_directory import KEY_FILE as KEY_FILE
 from trouped.transport.shm.table import Cell
 
@@ -99,6 +101,33 @@ def inject_for_clients(
         raise ObserveError("no member is running")
     work = partial(_inject_for_clients, views, verb, target, options)
     return audited(views, audit.LOCAL, validate(verb, target, options), work)
+
+
+def end_fault(view: MemberView, fault_id: str) -> None:
+    """End one fault of any kind, if it is in effect. Raises ObserveError."""
+    fault = next((each for each in active(view) if each["id"] == fault_id), None)
+    if fault is None or (fault["verb"] == "crash" and not fault.get("at_start")):
+        return  # a crash is listed only until it happens
+    if fault["verb"] in CLIENTS:
+        with suppress(InvalidFaultError):  # it has expired meanwhile
+            inject(view, "clear", fault_id)
+    else:
+        request = {"verb": "clear", "target": fault_id}
+        audited([view], audit.LOCAL, request, partial(_end_in_ledger, view, fault))
+
+
+def _end_in_ledger(view: MemberView, fault: Mapping[str, Any]) -> dict[str, Any]:
+    """End a fault's entries, and tell the process that has to undo something, if there is one."""
+    try:
+        Ledger(view.run_dir).end(lambda record: record.id == fault["id"])
+    except OSError as error:
+        raise ObserveError(f"cannot end the fault in the run directory: {error}") from None
+    actor, is_edge, _ = fault["target"].partition(":")
+    if fault["verb"] in SUPERVISOR:
+        return _inject_in_actor(view, "root", "release", {})
+    if is_edge or fault["verb"] == "hog":
+        return _inject_in_actor(view, actor, "release", {})
+    return {}
 
 
 def audited(

@@ -1,5 +1,8 @@
-"""A pytest plugin for injecting faults into trouped, or testing one of its actors in isolation.
+"""A pytest plugin for testing etcd clients under faults, or one of trouped's actors in isolation.
 
-The plugin provides the fixtures `isolated_actor`, `member`, `member_client` and `cluster`, which
-are described in pytest_trouped.plugin.
+docs/reference/pytest.md describes its fixtures, methods and options.
 """
+
+
+class FaultWarning(UserWarning):
+    """An injected fault hit nothing, or ran out before the test ended."""

@@ -87,6 +87,7 @@ class Cluster(LocalCluster[ClusterMember]):
         self._inside = network is not None
         self._flags = list(flags)
         self._clients: dict[str, Client] = {}
+        self._removed: list[ClusterMember] = []
 
     @property
     def faults(self) -> ClientFaults:
@@ -121,13 +122,24 @@ class Cluster(LocalCluster[ClusterMember]):
         (found,) = [other.ID for other in listed.members if other.name == member.name]
         self.client(through).call(pb.MemberRemoveRequest(ID=found), pb.MemberRemoveResponse)
         self.members.remove(member)
+        self._removed.append(member)
 
     def stop(self) -> None:
         """Kill all remaining processes of all members. Their directories are kept."""
+        self.close_clients()
+        super().stop()
+
+    def close(self) -> None:
+        """Like `stop`, but also kill the members that were removed."""
+        super().close()
+        for member in self._removed:
+            member.stop()
+
+    def close_clients(self) -> None:
+        """Close the clients that `client` has returned."""
         for client in self._clients.values():
             client.close()
         self._clients.clear()
-        super().stop()
 
     def client(self, member: ClusterMember) -> Client:
         """Return a client for a member. It is cached until the cluster stops."""

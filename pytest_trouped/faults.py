@@ -1,7 +1,7 @@
 """Lets a test inject faults into a running member, with one method per `troupectl fault` verb.
 
 Every fault expires after the time given in its `seconds` argument. A method that injects a fault
-returns its ID, which `hits` takes. The methods raise observe.member_view.ObserveError if the fault
+returns a Fault, which is its ID. The methods raise observe.member_view.ObserveError if the fault
 is invalid, or if the member was started without --enable-faults.
 """
 
@@ -12,7 +12,16 @@ from typing import Any, Final
 
 from trouped.faults.injector import inject
 from trouped.observe.member_view import MemberView
-from trouped.pytest_trouped.client_faults import ClientFaults
+from trouped.pytest_trouped.client_faults import (
+    ClientFaults,
+    Duration,
+    Peer,
+    describe,
+    name_of,
+    parse_durations,
+)
+from trouped.pytest_trouped.fault_check import CHECK
+from trouped.pytest_trouped.injected import Fault, Injected
 from trouped.transport.shm.table import Cell
 
 SECONDS: Final = 10.0
@@ -30,30 +39,30 @@ class Faults(ClientFaults):
 
     # --- actors -----------------------------------------------------------------------------------
 
-    def kill(self, actor: str) -> str:
+    def kill(self, actor: str) -> Fault:
         """SIGKILL an actor. The supervisor restarts it."""
         return self._inject("kill", actor)
 
-    def crash(self, actor: str) -> str:
+    def crash(self, actor: str) -> Fault:
         """Raise an exception inside an actor."""
         return self._inject("crash", actor)
 
-    def crash_at_start(self, actor: str, seconds: float = STORM_SECONDS) -> str:
+    def crash_at_start(self, actor: str, seconds: Duration = STORM_SECONDS) -> Fault:
         """Kill an actor and make each restart crash, so that the supervisor gives up on it."""
         return self._inject("crash", actor, seconds, at_start=True)
 
-    def freeze(self, actor: str, seconds: float = SECONDS) -> str:
+    def freeze(self, actor: str, seconds: Duration = SECONDS) -> Fault:
         """SIGSTOP an actor for at most `seconds`.
 
         The watchdog may find it stuck and replace it sooner. `ended` then gives the real duration.
         """
         return self._inject("freeze", actor, seconds)
 
-    def suspend(self, actor: str, seconds: float = SECONDS) -> str:
+    def suspend(self, actor: str, seconds: Duration = SECONDS) -> Fault:
         """Pause an actor's message handling. The supervisor does not treat it as stuck."""
         return self._inject("suspend", actor, seconds)
 
-    def hang(self, actor: str, seconds: float = SECONDS, *, message: str = "") -> str:
+    def hang(self, actor: str, seconds: Duration = SECONDS, *, message: str = "") -> Fault:
         """Make an actor get stuck in a message handler.
 
         If `message` names a message type, the actor gets stuck on the next message of that type.
@@ -63,60 +72,63 @@ class Faults(ClientFaults):
 
     def resume(self, actor: str) -> None:
         """End the effect of `freeze`, `suspend`, `hang` or `flood` on an actor."""
-        self._inject("resume", actor)
+        inject(self._view, "resume", actor)
 
-    def slow(self, actor: str, ms: float, seconds: float = SECONDS) -> str:
+    def slow(self, actor: str, ms: Duration, seconds: Duration = SECONDS) -> Fault:
         """Make an actor wait `ms` milliseconds before every message."""
         return self._inject("slow", actor, seconds, ms=ms)
 
-    def slow_p99(self, actor: str, ms: float, seconds: float = SECONDS) -> str:
+    def slow_p99(self, actor: str, ms: Duration, seconds: Duration = SECONDS) -> Fault:
         """Make one message in 50 take `ms` milliseconds, which sets the actor's p99 latency."""
         return self._inject("slow", actor, seconds, p99_ms=ms)
 
-    def hog(self, actor: str, size: int, seconds: float = SECONDS) -> str:
+    def hog(self, actor: str, size: int, seconds: Duration = SECONDS) -> Fault:
         """Make an actor allocate and touch `size` bytes of memory."""
         return self._inject("hog", actor, seconds, bytes=size)
 
     # --- messages ---------------------------------------------------------------------------------
     # These faults apply to messages from `sender` to `to`, or to all receivers if `to` is empty.
     # `message` limits them to one message type, and `ratio` to a fraction of the messages.
+    # Given only a peer, `drop`, `duplicate` and `delay` apply to the messages to that member.
 
     def drop(
         self,
-        sender: str,
+        sender: Peer,
         to: str = "",
         *,
         message: str = "",
         ratio: float = 1.0,
-        seconds: float = SECONDS,
-    ) -> str:
+        seconds: Duration = SECONDS,
+    ) -> Fault:
         """Drop messages from `sender` to `to`."""
-        return self._inject("drop", f"{sender}:{to}", seconds, type=message, ratio=ratio)
+        return self._inject("drop", self._path(sender, to), seconds, type=message, ratio=ratio)
 
     def duplicate(
         self,
-        sender: str,
+        sender: Peer,
         to: str = "",
         *,
         message: str = "",
         ratio: float = 1.0,
-        seconds: float = SECONDS,
-    ) -> str:
+        seconds: Duration = SECONDS,
+    ) -> Fault:
         """Deliver messages from `sender` to `to` twice."""
-        return self._inject("duplicate", f"{sender}:{to}", seconds, type=message, ratio=ratio)
+        return self._inject("duplicate", self._path(sender, to), seconds, type=message, ratio=ratio)
 
     def delay(
         self,
-        sender: str,
+        sender: Peer,
         to: str = "",
         *,
-        ms: float = 100.0,
+        ms: Duration = 100.0,
         message: str = "",
         ratio: float = 1.0,
-        seconds: float = SECONDS,
-    ) -> str:
+        seconds: Duration = SECONDS,
+    ) -> Fault:
         """Delay messages from `sender` to `to` by `ms` milliseconds."""
-        return self._inject("delay", f"{sender}:{to}", seconds, ms=ms, type=message, ratio=ratio)
+        return self._inject(
+            "delay", self._path(sender, to), seconds, ms=ms, type=message, ratio=ratio
+        )
 
     def reorder(
         self,
@@ -125,22 +137,22 @@ class Faults(ClientFaults):
         *,
         message: str = "",
         ratio: float = 1.0,
-        seconds: float = SECONDS,
-    ) -> str:
+        seconds: Duration = SECONDS,
+    ) -> Fault:
         """Reorder messages from `sender` to `to`."""
         return self._inject("reorder", f"{sender}:{to}", seconds, type=message, ratio=ratio)
 
-    def flood(self, sender: str, to: str, count: int = 1000) -> str:
+    def flood(self, sender: str, to: str, count: int = 1000) -> Fault:
         """Send `count` no-op messages from `sender` to `to`."""
         return self._inject("flood", f"{sender}:{to}", count=count)
 
     # --- disk and peers ---------------------------------------------------------------------------
 
-    def fsync_slow(self, ms: float, seconds: float = SECONDS, *, actor: str = "") -> str:
+    def fsync_slow(self, ms: Duration, seconds: Duration = SECONDS, *, actor: str = "") -> Fault:
         """Add `ms` milliseconds to every fsync, or only to those of `actor`."""
         return self._inject("fsync-slow", actor, seconds, ms=ms)
 
-    def fsync_fail(self, seconds: float = SECONDS, *, actor: str = "") -> str:
+    def fsync_fail(self, seconds: Duration = SECONDS, *, actor: str = "") -> Fault:
         """Fail every fsync, or only those of `actor`, with EIO. The member exits with code 74.
 
         The raft node syncs in every batch, the snapshotter at a checkpoint, and the applier when
@@ -148,24 +160,24 @@ class Faults(ClientFaults):
         """
         return self._inject("fsync-fail", actor, seconds)
 
-    def disk_full(self, seconds: float = SECONDS) -> str:
+    def disk_full(self, seconds: Duration = SECONDS) -> Fault:
         """Simulate a full disk: any growth of the Raft log or the database fails with ENOSPC.
 
         Writes to space that is already allocated still succeed.
         """
         return self._inject("disk-full", "", seconds)
 
-    def cut(self, peer: str = "", seconds: float = SECONDS) -> str:
+    def cut(self, peer: Peer = "", seconds: Duration = SECONDS) -> Fault:
         """Drop all traffic to and from `peer`, or all peers if it is empty."""
-        return self._inject("cut", peer, seconds)
+        return self._inject("cut", name_of(peer), seconds)
 
-    def heal(self) -> None:
-        """End every injected fault, including client faults, network cuts, freezes and hangs.
+    def pause(self, peer: Peer = "", seconds: Duration = SECONDS) -> Fault:
+        """Hold the traffic to `peer`, or to all peers, for up to an election timeout."""
+        return self._inject("pause", name_of(peer), seconds)
 
-        An actor that does not answer the request to end its faults is skipped, because it is dead
-        or about to be replaced.
-        """
-        self._inject("heal", "")
+    def mend(self, peer: Peer = "") -> None:
+        """End the faults of the link to `peer`, or of all links."""
+        inject(self._view, "mend", name_of(peer))
 
     # --- observation ------------------------------------------------------------------------------
 
@@ -187,7 +199,16 @@ class Faults(ClientFaults):
                 raise TimeoutError(f"{actor}: no incarnation after {after} in {timeout:g} s")
             time.sleep(POLL_SECONDS)
 
+    def _path(self, sender: Peer, to: str) -> str:
+        """Return the target of a message fault: an edge between actors, or a peer."""
+        name = name_of(sender)
+        return f"{name}:{name_of(to)}" if to or name in ("", *self._view.shm.names) else name
+
     def _inject(
-        self, verb: str, target: str, seconds: float | None = None, **arguments: Any
-    ) -> str:
-        return str(inject(self._view, verb, target, **{"for": seconds}, **arguments).get("id", ""))
+        self, verb: str, target: str, seconds: Duration | None = None, **arguments: Any
+    ) -> Fault:
+        found = inject(self._view, verb, target, **parse_durations(arguments | {"for": seconds}))
+        injected = Injected(found["id"], [self._view], describe(verb, target, arguments))
+        if seconds is not None:  # the others happen once, and cannot miss
+            CHECK.add(injected)
+        return Fault(injected)

@@ -14,8 +14,14 @@ from pathlib import Path
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
 from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.fault_check import CHECK
 from trouped.pytest_trouped.faults import Faults
-from trouped.supervisor.local.member import PROBE_SECONDS, LocalMember, installed_binary
+from trouped.supervisor.local.member import (
+    ENDED_SECONDS,
+    PROBE_SECONDS,
+    LocalMember,
+    installed_binary,
+)
 from trouped.supervisor.local.member import MemberError as MemberError
 from trouped.supervisor.local.ports import free_port as free_port
 from trouped.supervisor.local.processes import alive as alive
@@ -56,6 +62,16 @@ class Member(LocalMember):
     def faults(self) -> Faults:
         """The member's fault injector. The member must have been started with --enable-faults."""
         return Faults(self.view)
+
+    def kill(self) -> float:
+        """Note which faults have run out, and SIGKILL the member; see LocalMember."""
+        CHECK.refresh()
+        return super().kill()
+
+    def terminate(self, timeout: float = ENDED_SECONDS) -> int:
+        """Note which faults have run out, and SIGTERM the member; see LocalMember."""
+        CHECK.refresh()
+        return super().terminate(timeout)
 
     def serves(self) -> bool:
         """Return whether the member serves a linearizable Range request."""

@@ -1,14 +1,4 @@
-"""The pytest plugin: fixtures for tests that isolate an actor, or inject faults into members.
-
-    isolated_actor   a function: `isolated_actor("applier", flags=[...], have={...}, source=...)`
-                     starts that actor alone and returns an IsolatedActor of supervisor.isolate
-    member           a running pytest_trouped.member.Member, with --enable-faults
-    cluster          a running pytest_trouped.cluster.Cluster of three such members
-    member_client    a client of `member` that retries nothing
-
-`@pytest.mark.trouped(flags=["--gateways=2"], size=5)` gives members extra flags and sets the
-cluster size. Everything runs on loopback, under the test's tmp_path, and is stopped after the test.
-If a test fails, its report includes the last lines of the logs.
+"""The pytest plugin's fixtures, options and hooks, which docs/reference/pytest.md describes.
 
 Expensive modules are imported only when a fixture is used, because every pytest run in the
 environment loads this plugin.
@@ -16,24 +6,31 @@ environment loads this plugin.
 
 from __future__ import annotations
 
+import logging
+import sys
+import warnings
+from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 import pytest
 
-from trouped.pytest_trouped import old_names
+from trouped.pytest_trouped import FaultWarning, old_names
 
 if TYPE_CHECKING:
     from trouped.pytest_trouped.client import Client
     from trouped.pytest_trouped.cluster import Cluster
     from trouped.pytest_trouped.member import Member
+    from trouped.pytest_trouped.shared import Shared
     from trouped.supervisor.isolate.isolated_actor import IsolatedActor
 
 old_names.install()  # before any test module is imported
 
 KEYWORDS = ("flags", "size")
 """The arguments of the `trouped` marker."""
+Stores = Mapping[tuple[str, bool], "Shared[Any]"]
 Logs = list[tuple[str, Callable[[], str]]]
 LOGS = pytest.StashKey[Logs]()
 """The logs to show if a test fails, each as (title, function that returns the log)."""
@@ -52,6 +49,13 @@ class IsolatedActors(Protocol):
         info: Mapping[str, list[int]] | None = None,
     ) -> IsolatedActor:
         """Start an actor in isolation; see supervisor.isolate.isolated_actor.IsolatedActor."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Register the option that makes a fault without hits a failure."""
+    text = "fail a test if one of its injected faults hit nothing"
+    parser.getgroup("trouped").addoption("--trouped-strict-faults", action="store_true", help=text)
+    parser.addini("trouped_strict_faults", text, type="bool", default=False)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -77,6 +81,40 @@ def _refuse_marker(argument: str, word: str) -> None:
     meant = get_close_matches(word, KEYWORDS)
     hint = f"did you mean {meant[0]}=?" if meant else f"the keywords are {' and '.join(KEYWORDS)}"
     pytest.fail(f"@pytest.mark.trouped: {argument}; {hint}", pytrace=False)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
+    """Report the test's faults that hit nothing or ran out."""
+    __tracebackhide__ = True
+    try:
+        result = yield
+    except BaseException:
+        missed, expired = _take_fault_messages()  # they may explain the failure
+        item.add_report_section("call", "faults", "\n".join(missed + expired))
+        raise
+    missed, expired = _take_fault_messages()
+    option = "trouped_strict_faults"
+    is_strict = item.config.getoption(option) or item.config.getini(option)
+    if missed and is_strict and not item.get_closest_marker("xfail"):  # xfail would hide it
+        pytest.fail("\n".join(missed + expired), pytrace=False)
+    line = (item.location[1] or 0) + 1
+    for message in missed + expired:
+        warnings.warn_explicit(message, FaultWarning, str(item.path), line)
+    return result
+
+
+def pytest_runtest_logfinish() -> None:
+    """Forget the faults of a teardown or a failed setup, so that the next test is not blamed."""
+    _take_fault_messages()
+
+
+def _take_fault_messages() -> tuple[list[str], list[str]]:
+    if "trouped.pytest_trouped.fault_check" not in sys.modules:  # so no fault was injected
+        return [], []
+    from trouped.pytest_trouped.fault_check import CHECK
+
+    return CHECK.take()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -136,10 +174,67 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
     """A running cluster with fault injection enabled."""
     from trouped.pytest_trouped.cluster import Cluster
 
-    size = int(_marked(request).get("size", 3))
-    with Cluster(tmp_path / "cluster", size, flags=_flags(request)) as started:
+    with Cluster(tmp_path / "cluster", _size(request), flags=_flags(request)) as started:
         _register_log(request, "logs of the cluster", started.log_ends)
         yield started
+
+
+@pytest.fixture(scope="session")
+def _trouped_stores() -> Iterator[Stores]:
+    """The shared stores, by kind and by whether the test has a marker.
+
+    Marked tests have their own, so that the other tests keep theirs, and at most four run.
+    """
+    from trouped.pytest_trouped.shared import Shared
+
+    def report(reason: str) -> None:
+        logging.getLogger("trouped").info("the shared processes are not reused: %s", reason)
+
+    with ExitStack() as stack:
+        yield defaultdict(lambda: stack.enter_context(closing(Shared(report))))
+
+
+@pytest.fixture
+def shared_member(
+    request: pytest.FixtureRequest,
+    tmp_path_factory: pytest.TempPathFactory,
+    _trouped_stores: Stores,
+) -> Member:
+    """Like `member`, but reset instead of started for each test."""
+    from trouped.pytest_trouped.member import Member
+
+    flags = _flags(request)
+    shared: Shared[Member] = _trouped_stores["member", bool(_marked(request))]
+    found = shared.acquire(flags, lambda: Member(tmp_path_factory.mktemp("member"), flags=flags))
+    _register_log(request, "log of the shared member", lambda: _end(found.log))
+    return found
+
+
+@pytest.fixture
+def shared_member_client(shared_member: Member) -> Iterator[Client]:
+    """A connection to `shared_member`."""
+    from trouped.pytest_trouped.client import Client
+
+    with Client(shared_member.endpoint) as client:
+        yield client
+
+
+@pytest.fixture
+def shared_cluster(
+    request: pytest.FixtureRequest,
+    tmp_path_factory: pytest.TempPathFactory,
+    _trouped_stores: Stores,
+) -> Cluster:
+    """Like `cluster`, but reset instead of started for each test."""
+    from trouped.pytest_trouped.cluster import Cluster
+
+    size, flags = _size(request), _flags(request)
+    shared: Shared[Cluster] = _trouped_stores["cluster", bool(_marked(request))]
+    found = shared.acquire(
+        (size, flags), lambda: Cluster(tmp_path_factory.mktemp("cluster"), size, flags=flags)
+    )
+    _register_log(request, "logs of the shared cluster", found.log_ends)
+    return found
 
 
 def _register_log(request: pytest.FixtureRequest, title: str, log: Callable[[], str]) -> None:
@@ -151,6 +246,10 @@ def _marked(request: pytest.FixtureRequest) -> dict[str, Any]:
     for mark in request.node.iter_markers("trouped"):
         found = {**mark.kwargs, **found}  # the closest marker wins
     return found
+
+
+def _size(request: pytest.FixtureRequest) -> int:
+    return int(_marked(request).get("size", 3))
 
 
 def _flags(request: pytest.FixtureRequest) -> list[str]:

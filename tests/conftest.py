@@ -70,6 +70,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
     Otherwise every worker, and each of hundreds of members, would compile all modules again.
     """
+    # Many of these tests let a fault miss or run out on purpose.
+    config.addinivalue_line("filterwarnings", "ignore::trouped.pytest_trouped.FaultWarning")
     if os.environ.pop("PYTHONDONTWRITEBYTECODE", None):
         cache = config.cache.mkdir("bytecode") if hasattr(config, "cache") else None
         if cache is None:

@@ -156,7 +156,8 @@ class ActorFaults:
         self._actor = actor
         self._name = name
         self._ledger = ledger
-        self._release_memory = threading.Event()
+        self._hogs: dict[Entry, threading.Event] = {}  # setting the event frees the memory
+        self._rules: dict[Entry, Rule] = {}
         self._hang_entry: Entry | None = None  # of a hang that waits for its message
         self._hang_tag = 0
         self._slow_entry: Entry | None = None
@@ -172,6 +173,7 @@ class ActorFaults:
             "flood": self._flood,
             "hog": self._hog,
             "heal": self._heal,
+            "release": self._release,
             **dict.fromkeys(VERBS, self._edge),
         }
 
@@ -306,19 +308,30 @@ class ActorFaults:
         if not 0 < size <= HOG_BYTES_MAX:
             raise BadFaultError(f"a hog takes between 1 and {HOG_BYTES_MAX} bytes, not {size}")
         entry = self._record(request, seconds, bytes=size)
-        held = (size, entry.until, self._release_memory)
+        self._drop_ended()
+        self._hogs[entry] = threading.Event()
+        held = (size, entry.until, self._hogs[entry])
         threading.Thread(target=hold_memory, args=held, name="hog", daemon=True).start()
         entry.hit()
         return {"for": seconds, "bytes": size}
 
-    def _heal(self, _: dict[str, Any], __: float) -> dict[str, Any]:
-        self._release_memory.set()
-        self._release_memory = threading.Event()
+    def _heal(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         self._end(*self._verbs)
+        return self._release(request, seconds)
+
+    def _release(self, _: dict[str, Any], __: float) -> dict[str, Any]:
+        self._drop_ended()
+        return {}
+
+    def _drop_ended(self) -> None:
+        """Undo the hogs and edge faults that have ended. Other faults poll their ledger entries."""
+        now = time.monotonic()
+        for entry in [entry for entry in self._hogs if entry.until <= now]:
+            self._hogs.pop(entry).set()
+        self._rules = {entry: rule for entry, rule in self._rules.items() if entry.until > now}
         faults = self._actor.links.faults
         if faults is not None:
-            faults.rules = ()
-        return {}
+            faults.rules = tuple(self._rules.values())
 
     def _edge(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         links = self._actor.links
@@ -329,8 +342,9 @@ class ActorFaults:
         entry = self._record(request, seconds, f":{receiver}", **options)
         rule = Rule(request["verb"], receiver, tag, entry.until, ratio, ms / 1000, entry.hit)
         faults = links.faults or EdgeFaults(time.monotonic, random.SystemRandom().random)
-        now = time.monotonic()
-        faults.rules = (*(old for old in faults.rules if old.until > now), rule)
+        self._drop_ended()
+        self._rules[entry] = rule
+        faults.rules = tuple(self._rules.values())
         links.faults = faults
         return {"for": seconds}
 

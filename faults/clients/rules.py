@@ -101,10 +101,8 @@ class Rules:
 
         The rule shares its ID and count with `twin`, a rule of another member on this file system.
         """
+        self.end_expired()
         now = time.monotonic()
-        for old in self._read():
-            if old.until <= now:
-                self.end(old)
         if len(self.active()) >= RULES_MAX:
             raise ObserveError(f"{RULES_MAX} client faults are active; clear some first")
         name = twin.id if twin else os.urandom(4).hex()
@@ -122,6 +120,12 @@ class Rules:
     def records(self) -> list[Record]:
         """Return the active rules, and the expired ones that have not moved to the ledger yet."""
         return [rule.record() for rule in self._read()]
+
+    def end_expired(self) -> None:
+        """Move the expired rules to the ledger. Raises LedgerError."""
+        for rule in self._read():
+            if rule.until <= time.monotonic():
+                self.end(rule)
 
     def end(self, rule: Rule) -> None:
         """End a rule, and keep its hits in the ledger. Raises LedgerError."""

@@ -21,7 +21,14 @@ from typing import Any, Final
 from trouped.actors.runtime.faults import REFUSED, BadFaultError, number_of, seconds_of
 from trouped.faults.verbs import FOR_SECONDS_MAX
 from trouped.supervisor.faults import pidfd
-from trouped.transport.local.fault_ledger import ON_REQUEST, REPLACED, Entry, Ledger, LedgerError
+from trouped.transport.local.fault_ledger import (
+    BY_WATCHDOG,
+    ON_REQUEST,
+    REPLACED,
+    Entry,
+    Ledger,
+    LedgerError,
+)
 
 DISK_FILE: Final = "disk-faults"
 """The file in the run directory that describes the current disk fault to storage.fs.faults."""
@@ -71,7 +78,7 @@ class SupervisorFaults:
     def exited(self, name: str, pid: int, *, was_stuck: bool) -> None:
         """Record that the faults of a child's process have ended with it."""
         if self._ledger is not None:
-            reason = f"the watchdog killed {name} as stuck" if was_stuck else f"{name} exited"
+            reason = f"{BY_WATCHDOG} {name} as stuck" if was_stuck else f"{name} exited"
             self._ledger.end(lambda found: found.pid == pid, reason)
 
     def _inject(self, verb: Any, request: dict[str, Any], seconds: float) -> dict[str, Any]:
@@ -82,6 +89,9 @@ class SupervisorFaults:
             return self._signal(verb, actor, seconds, record)
         if verb == "crash" and request.get("at_start"):
             return self._crash_at_start(actor, seconds, record)
+        if verb == "release":
+            self._release()
+            return {}
         if verb == "heal":
             self._heal()
             return {}
@@ -104,6 +114,14 @@ class SupervisorFaults:
         for actor in tuple(self._frozen):
             self._thaw(actor)
         self._heal_disk(self._disk_entry)
+
+    def _release(self) -> None:
+        """Undo the freezes and the disk fault whose ledger entries have been ended."""
+        for actor, (descriptor, _, entry) in tuple(self._frozen.items()):
+            if entry.has_ended_early:
+                self._thaw(actor, descriptor)
+        if self._disk_entry is not None and self._disk_entry.has_ended_early:
+            self._heal_disk(self._disk_entry)
 
     def _pid(self, actor: str) -> int:
         try:

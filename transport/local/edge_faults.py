@@ -47,6 +47,10 @@ class _Held:
     stream: int
     frame: bytes
     transmit: Transmit
+    rule: Rule | None = None  # None if the frame only waits behind another
+
+    def is_due(self, now: float, rules: tuple[Rule, ...]) -> bool:
+        return self.due <= now or self.rule not in rules
 
 
 class EdgeFaults:
@@ -84,14 +88,14 @@ class EdgeFaults:
             return
         rule.hit()
         if rule.verb == "delay":
-            self._hold(receiver, _Held(now + rule.seconds, stream, frame, transmit))
+            self._hold(receiver, _Held(now + rule.seconds, stream, frame, transmit, rule))
         elif rule.verb == "duplicate":
             transmit(frame)
             transmit(frame)
         elif rule.verb == "reorder":
             waiting = self._held.pop(receiver, None)
             if waiting is None:
-                self._hold(receiver, _Held(rule.until, stream, frame, transmit))
+                self._hold(receiver, _Held(rule.until, stream, frame, transmit, rule))
                 return
             transmit(frame)
             for held in waiting:
@@ -99,16 +103,14 @@ class EdgeFaults:
                     held.transmit(held.frame)
 
     def release(self, now: float, streams: dict[str, int]) -> None:
-        """Send the delayed frames that are due, or all of them if no fault rule is left.
+        """Send the delayed frames that are due, or whose fault rule has been removed.
 
         `streams` maps each receiver to the id of its current stream. Frames of earlier streams are
         discarded.
         """
-        if not self.rules:
-            now = float("inf")
         for receiver, stream in streams.items():
             waiting = self._held.get(receiver)
-            while waiting and (waiting[0].stream != stream or waiting[0].due <= now):
+            while waiting and (waiting[0].stream != stream or waiting[0].is_due(now, self.rules)):
                 held = waiting.popleft()
                 if held.stream == stream:
                     held.transmit(held.frame)

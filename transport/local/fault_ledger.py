@@ -30,6 +30,7 @@ ACTIVE_MAX: Final = 256
 ENDED_KEPT: Final = 64
 ON_REQUEST: Final = "it was ended on request"
 REPLACED: Final = "a later fault replaced it"
+BY_WATCHDOG: Final = "the watchdog killed"
 _STAMP: Final = "changed"
 _STAMP_BYTES: Final = 8
 _REASON_BYTES: Final = 112
@@ -72,6 +73,11 @@ class Entry:
             state = memoryview(mmap.mmap(file.fileno(), _STATE.size))
         self._hits, self._until = state[:8].cast("Q"), state[8:16].cast("d")
         self._reason = state[16:]
+
+    @property
+    def hits(self) -> int:
+        """How often the fault has had an effect."""
+        return self._hits[0]
 
     @property
     def until(self) -> float:

@@ -6,58 +6,34 @@ So do the unchanged examples of release 0.1, because users' tests may be based o
 from __future__ import annotations
 
 import json
-import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.support.plugin.examples import EXAMPLES, GUIDES
+from tests.support.plugin.user import BIN, run_pytest
 
 pytestmark = pytest.mark.e2e
 SCRIPT = re.compile(r"^```jsonl isolate=(\S+)\n(.*?)^```", re.M | re.S)
-BIN = Path(sys.executable).parent
-
-
-def run_pytest(folder: Path, *arguments: str) -> tuple[int, str]:
-    """Run pytest in a directory as a user would, and return its exit code and output."""
-    environ = {k: v for k, v in os.environ.items() if not k.startswith(("PYTEST", "PYTHON"))}
-    ended = subprocess.run(
-        [str(BIN / "python"), "-m", "pytest", "-p", "no:cacheprovider", *arguments],
-        cwd=folder,
-        capture_output=True,
-        text=True,
-        timeout=180,
-        check=False,
-        env=environ,
-    )
-    return ended.returncode, ended.stdout + ended.stderr
-
-
-@pytest.mark.parametrize("guide", GUIDES)
-def test_there_are_examples_of_all_three_fixtures(guide: str) -> None:
-    assert len(EXAMPLES[guide]) == 3
-    for name, example in zip(("isolated_actor", "member", "cluster"), EXAMPLES[guide], strict=True):
-        assert f"({name}" in example
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("guide", ["today", pytest.param("first", marks=pytest.mark.long)])
-def test_the_examples_of_one_actor_and_one_member_pass(guide: str, tmp_path: Path) -> None:
+def test_the_first_two_examples_pass(guide: str, tmp_path: Path) -> None:
     for number in (0, 1):
         (tmp_path / f"test_example_{number}.py").write_text(EXAMPLES[guide][number])
+    strict = ["--trouped-strict-faults"] if guide == "today" else []
 
-    code, printed = run_pytest(tmp_path, "--strict-markers")
+    code, printed = run_pytest(tmp_path, "--strict-markers", *strict)
 
     assert code == 0, printed
 
 
 @pytest.mark.slow  # starts three members
-@pytest.mark.parametrize("guide", GUIDES)
-def test_the_examples_of_a_cluster_pass(guide: str, tmp_path: Path) -> None:
-    (tmp_path / "test_example.py").write_text(EXAMPLES[guide][2])
+def test_the_first_example_of_a_cluster_passes(tmp_path: Path) -> None:
+    (tmp_path / "test_example.py").write_text(EXAMPLES["first"][2])
 
     code, printed = run_pytest(tmp_path, "--strict-markers")
 
@@ -86,7 +62,9 @@ def test_a_mistake_in_the_marker_is_an_error(tmp_path: Path) -> None:
 
 
 def test_the_guides_isolate_script_prints_the_appliers_state(tmp_path: Path) -> None:
-    ((actor, text),) = SCRIPT.findall(GUIDES["today"].with_name("isolation.md").read_text())
+    ((actor, text),) = SCRIPT.findall(
+        (GUIDES["today"].parents[1] / "observe/isolation.md").read_text()
+    )
     script = tmp_path / "script"
     script.write_text(text)
 

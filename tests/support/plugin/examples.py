@@ -1,4 +1,4 @@
-"""The Python examples from the current fault-injection guide and from that of release 0.1."""
+"""The Python examples from the plugin's reference page and from the guide of release 0.1."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 GUIDES = {
-    "today": Path(__file__).parents[3] / "docs" / "observe" / "fault-injection.md",
+    "today": Path(__file__).parents[3] / "docs" / "reference" / "pytest.md",
     "first": Path(__file__).with_name("first_guide.md"),
 }
 EXAMPLES = {

@@ -160,3 +160,16 @@ def test_delayed_messages_are_handled_in_order(pair: tuple[FakeActor, FakeActor]
 
     assert [applier.handle().index for _ in range(3)] == [0, 1, 2]
     assert raft_node.links.faults is None
+
+
+def test_removing_one_rule_releases_only_its_frames() -> None:
+    faults, sent = EdgeFaults(lambda: 0.0, lambda: 0.0), []
+    kept = Rule("delay", "lessor", 0, 9.0, seconds=5.0)
+    faults.rules = (kept, Rule("reorder", "applier", 0, 9.0))
+    for receiver in ("lessor", "applier"):
+        faults.send(receiver, TAG, 1, receiver.encode(), sent.append)
+
+    faults.rules = (kept,)
+    faults.release(0.0, {"lessor": 1, "applier": 1})
+
+    assert sent == [b"applier"]
