@@ -22,7 +22,7 @@ CLUSTER: Final = Target(
     (*shared.CONNECTION, *shared.TIMEOUTS, *shared.GRPC), "it connects to --endpoints"
 )
 MEMBER: Final = Target((*shared.SELECTION, *shared.CONNECTION, *shared.TIMEOUTS), "it uses HTTP")
-"""The member at --endpoints if the user names any, and otherwise a LOCAL_MEMBER."""
+"""The member at --endpoints if the user names any, and otherwise a LOCAL_MEMBER if one runs."""
 LOCAL_MEMBER: Final = Target(
     (*shared.SELECTION, shared.COMMAND_TIMEOUT),
     "it works through the run directory of a member on this machine",
@@ -79,6 +79,10 @@ class Command(NamedTuple):
     """Whether those variables win over ETCD_DATA_DIR, as for a report on the whole cluster."""
     reads_argument: bool = False
     """Whether an argument names a file that the command works on instead of its target."""
+    local_flags: tuple[str, ...] = ()
+    """The command's own flags that work only on a LOCAL_MEMBER."""
+    is_destructive: bool = False
+    """Whether it can cost data or availability. Such a command is never suggested for a typo."""
 
     @property
     def output_flags(self) -> tuple[Option, ...]:
@@ -101,6 +105,8 @@ class Command(NamedTuple):
             matches = [
                 one for one in group if one.name.startswith(name) or one.alias.startswith(name)
             ]
+            if len(matches) > 1:  # `fault --f` has always meant --for
+                matches = [one for one in matches if one.name != "fault-key"]
             if matches:
                 return matches[0] if len(matches) == 1 else None
         return None
@@ -120,7 +126,9 @@ class Arguments(NamedTuple):
     has_dash: bool
     """Whether `--` ended the flags."""
     is_remote: bool
-    """Whether a flag or a variable directs the command to the network."""
+    """Whether the command is directed to the network."""
+    is_fallback: bool = False
+    """Whether that is only because nothing names a member, and none runs on this machine."""
 
     @property
     def wants_json(self) -> bool:

@@ -5,28 +5,32 @@
 3. A command of target MEMBER connects if a connection flag is given or a variable names endpoints,
    unless a flag selects a member on this machine. ETCD_DATA_DIR selects one too, and wins over
    the other variables: a container's health check must not depend on the member's peers.
-4. A shared flag that the command does not obey is never ignored silently. It is an error if it
+4. If nothing names a member and none runs on this machine, such a command falls back to the
+   default endpoint, as `get` does. It never does in a member's container.
+5. A shared flag that the command does not obey is never ignored silently. It is an error if it
    could mean another member, and a warning otherwise.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from trouped.cli import shared_flags as shared
 from trouped.cli.command import FILES, LOCAL_MEMBER, MEMBER, Arguments, Command, Target
-from trouped.cli.command_table import COMMANDS
+from trouped.cli.command_table import COMMANDS, ETCDCTL_COMMANDS, ETCDCTL_DESTRUCTIVE
 from trouped.cli.etcdctl.errors import BAD_FEATURE, CommandError, UsageError
 from trouped.cli.output import warn
 from trouped.cli.pflag import DASH, Option, OptionError, read_values, scan
+from trouped.faults.verbs import DESTRUCTIVE
 from trouped.net.go_syntax import quote
 
 
 class Parser:
     """Parses one command line. After an error, its attributes tell how far it got."""
 
-    def __init__(self) -> None:
+    def __init__(self, expects_local_member: Callable[[], bool] = lambda: True) -> None:
+        self._expects_local_member = expects_local_member
         self.path: list[str] = []
         """The words of the command's name."""
         self.candidates: Sequence[Command] = COMMANDS
@@ -41,13 +45,13 @@ class Parser:
     def parse(self, argv: Sequence[str], environ: Mapping[str, str]) -> Arguments:
         """Return the arguments. Raises OptionError, CommandError and HelpRequested."""
         positional, settings, has_dash = [], [], False
-        for name, text in scan(argv, self._find_flag):
+        for name, text in scan(argv, self.find_flag):
             if name == DASH:
                 has_dash = True
             elif name:
                 settings.append((name, text))
             elif self.command is None:
-                self._descend(text)
+                self.descend(text)
             else:
                 positional.append(text)
         if (command := self.command) is None:
@@ -56,17 +60,21 @@ class Parser:
         values = read_values((_flag_of(command, name), text) for name, text in settings)
         if command.counts_arguments:
             _check_arguments(command, positional)
-        return _resolve(command, positional, values, environ)._replace(has_dash=has_dash)
+        arguments = _resolve(command, positional, values, environ, self._expects_local_member)
+        return arguments._replace(has_dash=has_dash)
 
-    def _find_flag(self, name: str) -> Option | None:
+    def find_flag(self, name: str) -> Option | None:
         """Return a candidate's flag. If it is a boolean for only some, it takes a value."""
         found = filter(None, (command.find_flag(name) for command in self.candidates))
         return max(found, key=lambda flag: flag.kind != "bool", default=None)
 
-    def _descend(self, word: str) -> None:
+    def descend(self, word: str) -> None:
+        """Read the next word of the command's name. Raises OptionError."""
         if word not in (words := self._next_words()):
-            problem = f"unknown command {quote(word)} for {quote(self._program)}"
-            raise OptionError(f"{problem}. {_suggestion(word, words)}")
+            known = words if self.path else [*words, *ETCDCTL_COMMANDS]
+            destructive = [one.name.split()[-1] for one in self.candidates if one.is_destructive]
+            hint = _suggestion(word, known, [*destructive, *ETCDCTL_DESTRUCTIVE], self._program)
+            raise OptionError(f"unknown command {quote(word)} for {quote(self._program)}. {hint}")
         depth = len(self.path)
         self.candidates = [one for one in self.candidates if one.name.split()[depth] == word]
         self.path.append(word)
@@ -79,11 +87,13 @@ class Parser:
         return " ".join(("troupectl", *self.path))
 
 
-def _suggestion(word: str, choices: Sequence[str]) -> str:
+def _suggestion(word: str, known: Sequence[str], destructive: Iterable[str], call: str) -> str:
+    """Suggest the nearest known word, unless following a wrong guess could do harm."""
     from difflib import get_close_matches
 
-    near = get_close_matches(word, choices, n=1)
-    return f"Did you mean {near[0]}?" if near else f"Choose from {', '.join(choices)}"
+    near = get_close_matches(word, known, n=1)
+    is_harmless = near and near[0] not in destructive
+    return f"Did you mean {near[0]}?" if is_harmless else f"See {call} --help"
 
 
 def _flag_of(command: Command, name: str) -> Option:
@@ -100,41 +110,51 @@ def _check_arguments(command: Command, words: Sequence[str]) -> None:
         raise UsageError(f"{command.name} takes {wanted}, but was given {len(words)}")
     if command.choices and words[0] not in command.choices:
         problem = f"unknown {names[0].lower()} {quote(words[0])}"
-        raise UsageError(f"{problem}. {_suggestion(words[0], command.choices)}")
+        hint = _suggestion(words[0], command.choices, DESTRUCTIVE, f"troupectl {command.name}")
+        raise UsageError(f"{problem}. {hint}")
 
 
 def _resolve(
-    command: Command, positional: list[str], values: dict[str, Any], environ: Mapping[str, str]
+    command: Command,
+    positional: list[str],
+    values: dict[str, Any],
+    environ: Mapping[str, str],
+    expects_local_member: Callable[[], bool],
 ) -> Arguments:
     """Decide what the command works on, and complete `values` with variables and defaults."""
     typed = frozenset(values)
     typed_shared = typed - {flag.name for flag in command.flags}
     target = FILES if command.reads_argument and positional else command.target
-    is_remote = bool(target.flags)
-    if target in (MEMBER, LOCAL_MEMBER):
+    is_remote, is_fallback = bool(target.flags), False
+    if target is MEMBER:
         selects_local = any(values.get(name) for name in shared.SELECTING)
-        if target is MEMBER and selects_local and (addresses := typed_shared & shared.ADDRESSES):
+        if selects_local and (addresses := typed_shared & shared.ADDRESSES):
             raise CommandError(
                 f"give either --{min(addresses)}, or --data-dir, --run-dir or --local",
                 command.exit_codes.two_targets,
             )
         is_remote = not selects_local and (
-            bool(typed_shared & shared.CONNECTING) or _connects_by_variables(command, environ)
+            bool(typed_shared & shared.CONNECTING)
+            or "fault-key" in typed
+            or _connects_by_variables(command, environ)
         )
+        if not (is_remote or typed & {*shared.SELECTING, *command.local_flags}):
+            is_remote = is_fallback = not expects_local_member()
         target = target if is_remote else LOCAL_MEMBER
     _report_unused(command, target, typed_shared)
     if values.get("json") and command.formats:
         values["write-out"] = "json"
     overridden = {*values, *(shared.ADDRESSES if typed & shared.ADDRESSES else ())}
     readable = (*command.output_flags, *target.flags) if command.target.flags else ()
-    readable += shared.CONNECTION if is_remote else ()  # a LOCAL_MEMBER is compared with them
     unset = (flag for flag in readable if flag.name not in overridden)
     values |= _variables(unset, environ, is_strict=is_remote)
     defaults = {one.name: one.default for group in (*shared.GROUPS, command.flags) for one in group}
     flags = defaults | values
     if command.formats and flags["write-out"] not in command.formats:
         _report_format(command, flags["write-out"], is_typed="write-out" in typed)
-    return Arguments(command, positional, flags, typed, frozenset(values), False, is_remote)
+    return Arguments(
+        command, positional, flags, typed, frozenset(values), False, is_remote, is_fallback
+    )
 
 
 def _connects_by_variables(command: Command, environ: Mapping[str, str]) -> bool:
@@ -145,7 +165,7 @@ def _connects_by_variables(command: Command, environ: Mapping[str, str]) -> bool
 
 def _report_unused(command: Command, target: Target, typed: frozenset[str]) -> None:
     obeyed = {flag.name for flag in (*command.output_flags, *target.flags, shared.DEBUG)}
-    is_strict = not target.tolerates_others and (command.target, target) != (MEMBER, LOCAL_MEMBER)
+    is_strict = not target.tolerates_others and target is not LOCAL_MEMBER
     for name in sorted(typed - obeyed):
         if is_strict and name in shared.CONNECTING | shared.SELECTING:
             raise OptionError(f"{command.name} does not take --{name}: {target.reason}")
@@ -160,7 +180,7 @@ def _report_unused(command: Command, target: Target, typed: frozenset[str]) -> N
 def _report_format(command: Command, name: str, *, is_typed: bool) -> None:
     """Refuse a format, unless a variable that is meant for etcdctl would fail a health check."""
     hint = f"{command.name} supports {', '.join(command.formats)}, but not {quote(name)}"
-    if is_typed or command.target not in (MEMBER, LOCAL_MEMBER):
+    if is_typed or command.target is not MEMBER:
         error = CommandError("unsupported output format", BAD_FEATURE)  # etcdctl's words
         error.add_note(hint)
         raise error

@@ -12,7 +12,6 @@ from trouped.cli.command import (
     CLUSTER,
     DATA_DIRECTORY,
     FILES,
-    LOCAL_MEMBER,
     MEMBER,
     UNIX_CODES,
     Command,
@@ -81,7 +80,7 @@ _KEYS: Final = (
             Option("max-mod-rev", "int", 0, "only keys last changed at or before this revision"))),
     _key_command(
         "del", "KEY [RANGE_END]", "delete a key or a range of keys",
-        "/jobs/ --prefix", "etcdctl.keys:delete", flags=(
+        "/jobs/ --prefix", "etcdctl.keys:delete", is_destructive=True, flags=(
             _PREFIX, _FROM_KEY, _PREV_KV,
             Option("range", "bool", False, "delete up to RANGE_END without warning and delay"))),
     _key_command(
@@ -150,7 +149,7 @@ _ACTORS: Final = (
     _inspection("edges", "", "show message rates between actors, busiest first",
                 "-w json", "member_commands:show_edges"),
     _inspection("events", "", "show recent actor starts, exits and kills",
-                "--follow", "member_commands:show_events",
+                "--follow", "member_commands:show_events", local_flags=("follow",),
                 flags=(Option("follow", "bool", False, "keep printing; needs a local member"),)),
     _inspection("peek", "ACTOR", "show an actor's current message and mailbox, even if it is stuck",
                 "applier", "member_commands:show_mailbox"),
@@ -161,13 +160,13 @@ _ACTORS: Final = (
                 "transport", "member_commands:show_state"),
     _inspection(
         "tap", "ACTOR", "stream the messages that an actor receives and sends",
-        "raft-node --type Propose --for 5s", "member_commands:show_tap", target=LOCAL_MEMBER,
+        "raft-node --type Propose --for 5s", "member_commands:show_tap", local_flags=("values",),
         flags=(
             Option("type", "strings", (), "only messages of these types"),
             Option("from", "strings", (), "only messages to or from these actors"),
             _count("limit", default=0, usage="exit after this many messages"),
             _seconds("for", default=0.0, usage="exit after this time"),
-            Option("values", "bool", False, "show keys and values"))),
+            Option("values", "bool", False, "show keys and values; needs a local member"))),
     _inspection("crash list", "", "list the crash reports, also of a stopped member",
                 "--data-dir m1.etcd", "member_commands:list_crashes"),
     _inspection("crash show", "[NAME]", "show the latest crash report, or one by name or prefix",
@@ -198,7 +197,7 @@ _BACKUPS: Final = (
               "backup.db --endpoints localhost:2379", "tools.snapshot:save", CLUSTER),
     _snapshot("snapshot restore", "FILE", "create a data directory from a trouped or etcd backup",
               "backup.db --data-dir restored.etcd", "tools.snapshot:restore_file", FILES,
-              (*_RESTORE, _NOT_LOCKED)),
+              (*_RESTORE, _NOT_LOCKED), is_destructive=True),
     _snapshot("snapshot status", "FILE", "print hash, revision, keys and size of a backup",
               "backup.db -w table", "tools.snapshot:status", FILES, (_NOT_LOCKED,),
               (*_TABLE, "fields")),
@@ -215,7 +214,8 @@ _BACKUPS: Final = (
     Command("backup restore", "URL", "create a data directory or a snapshot file",
             "s3://bucket/prod --to-revision 1200 --output a.db", "tools.backup:restore_target",
             FILES, (*_POINT_IN_TIME, *_RESTORE,
-                    Option("output", "string", "", "write this snapshot file, not a directory"))),
+                    Option("output", "string", "", "write this snapshot file, not a directory")),
+            is_destructive=True),
     Command("backup export", "URL", "print keys as they were",
             "s3://bucket/prod --to-revision 1200 --prefix /jobs/", "tools.backup:export", FILES,
             (*_POINT_IN_TIME, _VALUE_ONLY,
@@ -227,32 +227,42 @@ _WAIT: Final = Option("wait", "duration", 600 * SECOND, "how long to wait for th
 _ADMINISTRATION: Final = (
     Command("leave", "[NAME|ID]", "remove a member, by default the one at --endpoints",
             "m3 --endpoints m1:2379", "tools.leave:run", CLUSTER,
-            (Option("wait", "duration", 30 * SECOND, "how long to retry while unhealthy"),)),
+            (Option("wait", "duration", 30 * SECOND, "how long to retry while unhealthy"),
+             Option("yes", "bool", False, "do not ask for confirmation", alias="-y")),
+            details="On a terminal, it asks first. A script gives NAME, --endpoints or --yes.",
+            is_destructive=True),
     Command("follow status", "", "show the lag of a live migration, and compare HashKV",
             "--compare=false", "tools.follow:status", CLUSTER,
             (Option("compare", "bool", True, "compare HashKV, which reads all keys"), _WAIT),
             _JSON),
     Command("follow promote", "", "fence the source of a live migration, and take over",
             "--endpoints new1:2379", "tools.follow:promote", CLUSTER,
-            (Option("force", "bool", False, "promote although the source is gone"), _WAIT), _JSON),
+            (Option("force", "bool", False, "promote although the source is gone"), _WAIT), _JSON,
+            is_destructive=True),
     Command("defrag", "", "defragment the database of a stopped member",
             "--data-dir m1.etcd", "tools.defrag:run", DATA_DIRECTORY, (
                 Option("data-dir", "string", "", "the member's data directory (required)"),
                 Option("timeout", "duration", 10 * SECOND, "wait for its lock; 0: no limit")),
-            counts_arguments=False),
+            details="With --endpoints or --cluster instead of --data-dir, this runs etcdctl.",
+            counts_arguments=False, is_destructive=True),
     _inspection("keygen", "DIR NAME", "write the CURVE keys NAME.secret and NAME.pub of a member",
                 "keys m1", "member_commands:generate_curve_keys", target=FILES, formats=_JSON),
     Command("completion", "SHELL", "print a completion script for bash, zsh or fish",
             "bash", "completion:run", FILES, choices=("bash", "zsh", "fish"),
             details="bash, zsh: source <(troupectl completion SHELL)\n"
                     "fish:      troupectl completion fish | source"),
+    Command("help", "[COMMAND...]", "show a command's flags and an example",
+            "snapshot save", "help:run", FILES, exit_codes=UNIX_CODES),
+    Command("version", "", "print the version", "", "help:print_version", FILES),
 )
 
 _TESTING: Final = (
     _inspection(
         "fault", "VERB [TARGET]", "inject a fault into client calls, an actor, the disk or a link",
-        "slow applier --ms 50 --for 30s", "member_commands:inject_fault", target=LOCAL_MEMBER,
-        formats=_JSON, choices=VERBS, details=VERBS_HELP, flags=(
+        "slow applier --ms 50 --for 30s", "member_commands:inject_fault", is_destructive=True,
+        formats=_JSON, choices=VERBS, details=VERBS_HELP, local_flags=("at-start",), flags=(
+            Option("fault-key", "string", "",
+                   "the key of the member at --endpoints (or TROUPED_FAULT_KEY)"),
             _seconds("for", default=None, usage="the fault's duration (default 10, at most 3600)"),
             Option("method", "strings", None, "affect only these RPCs, such as Put or Txn"),
             Option("prefix", "string", None, "affect only keys with this prefix"),
@@ -296,6 +306,13 @@ _TESTING: Final = (
             _seconds("seconds", default=0.0, usage="exit after this time"),
             Option("keep", "string", "", "keep the data and the log output in this directory"))),
 )
+
+ETCDCTL_DESTRUCTIVE: Final = (
+    "check", "compaction", "downgrade", "make-mirror", "move-leader", "txn")
+ETCDCTL_COMMANDS: Final = (
+    "alarm", "auth", "elect", "endpoint", "lease", "lock", "member", "options", "role", "user",
+    *ETCDCTL_DESTRUCTIVE)
+"""The commands for which troupectl runs etcdctl (etcdctl/delegation.py)."""
 # fmt: on
 
 SECTIONS: Final = {

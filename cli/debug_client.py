@@ -23,9 +23,11 @@ REASON_CHARACTERS_MAX: Final = 500
 class DebugError(CommandError):
     """A request to a debug route has failed. `reason` is the text without the endpoint."""
 
-    def __init__(self, endpoint: Endpoint, reason: str) -> None:
+    def __init__(self, endpoint: Endpoint, reason: str, *, may_have_arrived: bool = False) -> None:
         super().__init__(f"{endpoint.text}: {reason}")
         self.reason = reason
+        self.may_have_arrived = may_have_arrived
+        """Whether the member may have acted on a request whose response is missing."""
 
 
 class UnreachableError(DebugError):
@@ -92,9 +94,13 @@ class DebugClient:
                         raise DebugError(endpoint, _refusal(response))
                     yield response
             except TimeoutError:
-                raise UnreachableError(endpoint, "no response in time") from None
+                raise UnreachableError(
+                    endpoint, "no response in time", may_have_arrived=True
+                ) from None
             except (OSError, HTTPException, ValueError, RecursionError) as error:
-                raise DebugError(endpoint, f"no valid HTTP response: {error!r}") from None
+                raise DebugError(
+                    endpoint, f"no valid HTTP response: {error!r}", may_have_arrived=True
+                ) from None
 
     def connect(self, endpoint: Endpoint) -> socket.socket:
         """Open a connection, with TLS if the endpoint uses it. Raises OSError."""

@@ -1,4 +1,4 @@
-"""Formats `troupectl --help` and each command's help from the command table."""
+"""`troupectl help`, `--help` and `version`. The help is derived from the command table."""
 
 from __future__ import annotations
 
@@ -6,11 +6,32 @@ from collections.abc import Sequence
 from textwrap import fill
 from typing import Final
 
-from trouped.cli.command import Command
-from trouped.cli.command_table import SECTIONS
+from trouped import __version__
+from trouped.cli.command import Arguments, Command
+from trouped.cli.command_line import Parser
+from trouped.cli.command_table import COMMANDS, ETCDCTL_COMMANDS, SECTIONS
 from trouped.cli.pflag import Option
 
 COLUMNS: Final = 80
+
+
+def run(arguments: Arguments) -> None:
+    """Run `troupectl help`. Words after the command's name are ignored, as in `help fault kill`."""
+    parser = Parser()
+    for word in arguments.positional:
+        if parser.command is None:
+            parser.descend(word)
+    print(help_text(parser))
+
+
+def print_version(_: Arguments) -> None:
+    """Run `troupectl version`."""
+    print(f"troupectl version: {__version__}")
+
+
+def help_text(parser: Parser) -> str:
+    """Return the help for as much of a command's name as the parser has read."""
+    return command_help(parser.command) if parser.command else overview(parser.candidates)
 
 
 def overview(commands: Sequence[Command]) -> str:
@@ -19,6 +40,9 @@ def overview(commands: Sequence[Command]) -> str:
     for title, section in SECTIONS.items():
         if lines := [_entry(one.name, one.summary, 20) for one in section if one in commands]:
             parts.append("\n".join([f"{title}:", *lines]))
+    if commands == COMMANDS:
+        names = fill(", ".join(sorted(ETCDCTL_COMMANDS)), COLUMNS - 2, break_on_hyphens=False)
+        parts.append(f"Passed to etcdctl, if it is installed:\n{names}".replace("\n", "\n  "))
     return "\n\n".join([*parts, "troupectl COMMAND --help shows its flags and an example."])
 
 

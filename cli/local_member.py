@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from trouped.cli.command import LOCAL_MEMBER, Arguments
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.privileges import enter_run_directory
-from trouped.cli.shared_flags import CONNECTING
+from trouped.cli.shared_flags import REMOTE_ONLY
 from trouped.net.go_syntax import SECOND
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.transport.local.control import ControlTimeoutError
@@ -38,9 +38,14 @@ def local_member(arguments: Arguments) -> Iterator[MemberView]:
         raise CommandError(str(error)) from None
 
 
+def local_flags(arguments: Arguments) -> list[str]:
+    """Return the flags that are set and need a member on this machine."""
+    return [name for name in arguments.command.local_flags if arguments.flags[name]]
+
+
 def _refusal(arguments: Arguments) -> CommandError:
-    name = arguments.command.name + (" --follow" if arguments.flags.get("follow") else "")
-    if typed := arguments.typed & CONNECTING:
+    name = " --".join((arguments.command.name, *local_flags(arguments)))
+    if typed := arguments.typed & REMOTE_ONLY:
         return CommandError(f"{name} does not take --{min(typed)}: {LOCAL_MEMBER.reason}")
     variable = "ETCDCTL_DISCOVERY_SRV" if arguments.flags["discovery-srv"] else "ETCDCTL_ENDPOINTS"
     return CommandError(f"{name} cannot use {variable}: {LOCAL_MEMBER.reason}")
@@ -48,7 +53,7 @@ def _refusal(arguments: Arguments) -> CommandError:
 
 def member_at_endpoints(arguments: Arguments) -> MemberView | None:
     """Return the local member if it listens at all of ETCDCTL_ENDPOINTS, or else None."""
-    if arguments.typed & CONNECTING or arguments.flags["discovery-srv"]:
+    if arguments.typed & REMOTE_ONLY or arguments.flags["discovery-srv"]:
         return None
     try:
         view = _open(arguments)

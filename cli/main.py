@@ -26,7 +26,7 @@ def main() -> None:
         sys.exit(print(USAGE, end=""))
     del sys.argv[0]
     quick_imports.begin()
-    if os.path.basename(sys.argv[0]) == "troupectl":
+    if os.path.basename(sys.argv[0]) in ("troupectl", "etcdctl"):
         from trouped.cli.troupectl import main as program
     else:  # the server may be linked under any name, such as etcd
         from trouped.cli.server import main as program

@@ -20,7 +20,7 @@ from trouped.base.page_address import PATH, page_url
 from trouped.base.redaction import map_strings, printable, redact_urls
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.errors import CommandError, failing_on
-from trouped.cli.local_member import local_member, member_at_endpoints
+from trouped.cli.local_member import local_flags, local_member, member_at_endpoints
 from trouped.cli.output import warn
 from trouped.cli.privileges import become_data_owner
 from trouped.faults import injector
@@ -48,7 +48,7 @@ def _remote_client(arguments: Arguments) -> DebugClient | None:
     The run directory is preferred even if ETCDCTL_ENDPOINTS names that member, because it needs
     neither a login nor a working gateway.
     """
-    if not arguments.is_remote:
+    if not arguments.is_remote or local_flags(arguments):
         return None
     client = _client(arguments)  # first, because opening a local member drops root's privileges
     return None if member_at_endpoints(arguments) else client
@@ -67,8 +67,12 @@ def _fetch_of_actor(arguments: Arguments, read: Callable[[MemberView, str], Any]
     if (client := _remote_client(arguments)) is None:
         with local_member(arguments) as view:
             return read(view, _actor(arguments, list(view.actors())))
-    actors = [child["name"] for child in client.get_from_any("tree.json")["children"]]
-    return client.get_from_any(f"{arguments.command.name}/{_actor(arguments, actors)}.json")
+    actor = _actor(arguments, _remote_actors(client))
+    return client.get_from_any(f"{arguments.command.name}/{actor}.json")
+
+
+def _remote_actors(client: DebugClient) -> list[str]:
+    return [child["name"] for child in client.get_from_any("tree.json")["children"]]
 
 
 def _actor(arguments: Arguments, actors: list[str]) -> str:
@@ -208,6 +212,12 @@ def show_tap(arguments: Arguments) -> None:
         line = json.dumps(message) if arguments.wants_json else printable(tap.line(message))
         print(line, flush=True)
 
+    client = _remote_client(arguments)
+    if skipped := _tap_remote(arguments, show, client) if client else _tap_local(arguments, show):
+        warn(f"Warning: {skipped} messages were skipped")
+
+
+def _tap_local(arguments: Arguments, show: Callable[[dict[str, Any]], None]) -> int:
     flags = arguments.flags
     with local_member(arguments) as view:
         found = tap.tap(
@@ -220,8 +230,21 @@ def show_tap(arguments: Arguments) -> None:
             limit=flags["limit"],
             seconds=flags["for"],
         )
-    if found["dropped"]:
-        warn(f"Warning: {found['dropped']} messages were skipped")
+    return found["dropped"]
+
+
+@failing_on(ObserveError)
+def _tap_remote(
+    arguments: Arguments, show: Callable[[dict[str, Any]], None], client: DebugClient
+) -> int:
+    from trouped.actors.runtime.instrumentation import MESSAGE_NAMES
+    from trouped.cli import remote_member
+
+    actors = _remote_actors(client)
+    tap.check_names("actor", arguments.positional, actors)
+    tap.check_names("actor", arguments.flags["from"], ["root", *actors])
+    tap.check_names("message type", arguments.flags["type"], sorted(MESSAGE_NAMES.values()))
+    return remote_member.tap(client, arguments.positional[0], show, arguments.flags)
 
 
 def show_explanation(arguments: Arguments) -> None:
@@ -253,12 +276,19 @@ def inject_fault(arguments: Arguments) -> None:
     verb, target, *_ = *arguments.positional, ""
     options = {flag.name: arguments.flags[flag.name] for flag in arguments.command.flags}
     options["p99_ms"], options["at_start"] = options.pop("p99"), options.pop("at-start") or None
-    with local_member(arguments) as view:
-        found = injector.inject(view, verb, target, **options)
+    key = options.pop("fault-key")
+    if client := _remote_client(arguments):
+        from trouped.cli.remote_member import FAULT_SECONDS, inject
+
+        seconds = 0.0 if "command-timeout" in arguments.given else FAULT_SECONDS
+        found = inject(client, key, {"verb": verb, "target": target, **options}, seconds)
+    else:
+        with local_member(arguments) as view:
+            found = injector.inject(view, verb, target, **options)
     if verb == "list":
-        active = *found["faults"], *found["other_faults"]
+        active = *found["faults"], *found.get("other_faults", ())  # 0.3 lists only the first
         lines = list(map(injector.describe_listed, active)) or ["no fault is active"]
-        lines += map(injector.describe_listed, found["ended"][-ENDED_FAULTS_SHOWN:])
+        lines += map(injector.describe_listed, found.get("ended", [])[-ENDED_FAULTS_SHOWN:])
     else:
         lines = [injector.describe(verb, target, found)]
     if verb in injector.WATCHED:

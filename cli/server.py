@@ -13,6 +13,8 @@ from trouped.supervisor.config.command_line import SUBCOMMANDS, read_arguments
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
 from trouped.supervisor.spawn.process_title import hide_secret_arguments
 
+COMMANDS = ("demo", "sandbox", *SUBCOMMANDS, "help", "version")
+
 
 def main() -> None:
     """Run the `trouped` command and exit, with etcd's exit code if etcd has one for the outcome.
@@ -32,6 +34,10 @@ def main() -> None:
 
 def run(argv: list[str]) -> int:
     """Run a member with these arguments until it is stopped; return the exit code."""
+    if argv[:1] == ["help"]:
+        return _help(argv[1:])
+    if argv[:1] == ["version"]:
+        argv = ["--version", *argv[1:]]
     if argv[:1] == ["demo"]:
         from trouped.cli.demo.command import run as run_demo
 
@@ -44,12 +50,8 @@ def run(argv: list[str]) -> int:
         from trouped.cli.proxies import run as run_proxy
 
         return run_proxy(argv)
-    if argv and not argv[0].startswith("-"):
-        from difflib import get_close_matches
-
-        if near := get_close_matches(argv[0], ("demo", "sandbox", *SUBCOMMANDS), n=1):
-            print(f"Error: unknown command {argv[0]!r}. Did you mean {near[0]}?", file=sys.stderr)
-            return 1
+    if argv and not argv[0].startswith("-") and (hint := _suggestion(argv[0])):
+        return _unknown(argv[0], hint)
     try:
         settings = read_arguments(argv)
     except (HelpRequested, VersionRequested) as request:
@@ -62,6 +64,28 @@ def run(argv: list[str]) -> int:
     from trouped.supervisor.startup.start import run as start
 
     return start(settings)
+
+
+def _help(words: list[str]) -> int:
+    """Print the help of the command that `words` begin with; return the exit code."""
+    name, *_ = *words, "help"
+    if name in ("help", "version") or name.startswith("-"):
+        return run(["--help"])
+    if name not in COMMANDS:
+        return _unknown(name, _suggestion(name) or "See trouped help, or troupectl help")
+    return run([name, "start", "--help"] if name in SUBCOMMANDS else [name, "--help"])
+
+
+def _suggestion(word: str) -> str:
+    from difflib import get_close_matches
+
+    near = get_close_matches(word, COMMANDS, n=1)
+    return f"Did you mean {near[0]}?" if near else ""
+
+
+def _unknown(word: str, hint: str) -> int:
+    print(f"Error: unknown command {word!r}. {hint}", file=sys.stderr)
+    return 1
 
 
 if __name__ == "__main__":

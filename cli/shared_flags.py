@@ -54,5 +54,7 @@ GROUPS: Final = (SELECTION, FORMAT, CONNECTION, (HEX, *TIMEOUTS, *GRPC, DEBUG))
 ADDRESSES: Final = frozenset({"endpoints", "discovery-srv"})
 LOGIN: Final = frozenset({"user", "password", "auth-jwt-token"})
 CONNECTING: Final = frozenset(flag.name for flag in CONNECTION)
+REMOTE_ONLY: Final = CONNECTING | {"fault-key"}
 SELECTING: Final = frozenset(flag.name for flag in SELECTION)
 WITHOUT_VARIABLE: Final = SELECTING | {"json"}
+FAULT_KEY_VARIABLE: Final = "TROUPED_FAULT_KEY"

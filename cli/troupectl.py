@@ -8,20 +8,21 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from importlib import import_module
 from io import TextIOWrapper
 
-from trouped import __version__
-from trouped.cli.command import LOCAL_MEMBER, MEMBER, UNIX_CODES, Arguments
+from trouped.base.image import IN_CONTAINER
+from trouped.cli.command import MEMBER, UNIX_CODES, Arguments
 from trouped.cli.command_line import Parser
+from trouped.cli.etcdctl.delegation import etcdctl_command, run_etcdctl
 from trouped.cli.etcdctl.errors import BAD_ARGUMENTS, FAILED, CommandError
 from trouped.cli.output import warn
 from trouped.cli.pflag import OptionError
-from trouped.cli.shared_flags import CONNECTING
+from trouped.cli.shared_flags import REMOTE_ONLY
 from trouped.supervisor.config.errors import HelpRequested
 from trouped.supervisor.spawn.process_title import hide_secret_arguments
-from trouped.transport.local.run_directory import RunDirectoryError
+from trouped.transport.local.run_directory import RunDirectoryError, bases, is_living, members
 
 
 def main() -> None:
@@ -35,7 +36,7 @@ def main() -> None:
 def run(argv: Sequence[str]) -> int:
     """Run one command; return the exit code."""
     hide_secret_arguments()
-    parser = Parser()
+    parser = Parser(lambda: expects_local_member(os.environ))
     try:
         code = _execute(parser, argv)
         sys.stdout.flush()  # here, so that a failure is handled below
@@ -46,26 +47,34 @@ def run(argv: Sequence[str]) -> int:
     return code
 
 
+def expects_local_member(environ: Mapping[str, str]) -> bool:
+    """Return whether a member runs on this machine, or the environment says that one should."""
+    is_configured = any(map(environ.get, ("ETCD_DATA_DIR", "ETCD_RUN_DIR", IN_CONTAINER)))
+    return is_configured or any(is_living(one) for base in bases(environ) for one in members(base))
+
+
 def _execute(parser: Parser, argv: Sequence[str]) -> int:
     if argv and argv[0] == "--version":
-        print(f"troupectl version: {__version__}")
-        return 0
+        argv = ["version"]
+    if command := etcdctl_command(argv):
+        run_etcdctl(command, argv)
     try:
         arguments = parser.parse(argv or ["--help"], os.environ)
     except HelpRequested:
-        from trouped.cli.help import command_help, overview
+        from trouped.cli.help import help_text
 
-        text = command_help(parser.command) if parser.command else overview(parser.candidates)
-        print(text, file=sys.stdout if argv else sys.stderr)
+        print(help_text(parser), file=sys.stdout if argv else sys.stderr)
         return 0 if argv else UNIX_CODES.bad_arguments
+    if arguments.is_fallback:
+        warn(f"No local member found; trying {','.join(arguments.flags['endpoints'])}.")
     try:
         return _call_handler(arguments)
     except CommandError as error:
         target = arguments.command.target
         if target is MEMBER and isinstance(error.__cause__, RunDirectoryError):
             error.add_note("For a member on another machine, use --endpoints.")
-        is_by_variable = arguments.is_remote and not arguments.typed & CONNECTING
-        if is_by_variable and target in (MEMBER, LOCAL_MEMBER):
+        is_typed = arguments.typed & REMOTE_ONLY
+        if target is MEMBER and arguments.is_remote and not (is_typed or arguments.is_fallback):
             error.add_note("ETCDCTL_* variables chose the member; --local overrides them.")
         raise
 

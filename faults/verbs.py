@@ -18,6 +18,7 @@ CLIENT_OPTIONS: Final = ("method", "prefix", "error")
 """The options that only client faults take."""
 VERBS: Final = (*CLIENTS, *SUPERVISOR, *ACTORS, *EDGES, *PEERS, "heal")
 REPAIRS: Final = ("resume", "mend", "heal", "clear")
+DESTRUCTIVE: Final = frozenset(VERBS) - {*REPAIRS, "list"}
 
 FOR_SECONDS_MAX: Final = 3600.0
 SLOW_SECONDS_MAX: Final = 1.0
@@ -62,4 +63,4 @@ list                  show the active and recent faults, with their hits
 heal                  clear all faults on the member
 
 The member must have been started with --enable-faults. Every fault expires
-automatically."""
+automatically. With --endpoints, name one member, and give its --fault-key."""

@@ -94,7 +94,8 @@ def tap(
     messages shown and dropped. Raises ControlTimeoutError if the actor does not respond. Raises
     ObserveError if the actor rejects the tap, or if `types` or `peers` contains an unknown name.
     """
-    _check(view, types, peers)
+    check_names("message type", types, view.type_names())
+    check_names("actor", peers, view.shm.names)
     shown = 0
     with TapReader(view, name, types=types, peers=peers, values=values, remote=remote) as reader:
         until = time.monotonic() + seconds if seconds else None
@@ -111,15 +112,11 @@ def tap(
                 time.sleep(POLL_SECONDS)
 
 
-def _check(view: MemberView, types: Sequence[str], peers: Sequence[str]) -> None:
+def check_names(kind: str, asked: Sequence[str], known: Sequence[str]) -> None:
     """Raise ObserveError for an unknown type or actor, since such a filter would match nothing."""
-    for kind, asked, known in (
-        ("message type", types, view.type_names()),
-        ("actor", peers, view.shm.names),
-    ):
-        for name in asked:
-            if name not in known:
-                raise ObserveError(f"no {kind} {name!r}; there are {', '.join(known)}")
+    for name in asked:
+        if name not in known:
+            raise ObserveError(f"no {kind} {name!r}; there are {', '.join(known)}")
 
 
 def line(message: dict[str, Any]) -> str:

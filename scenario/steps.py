@@ -81,7 +81,7 @@ def read_step(value: Value, setting: Setting) -> Step:
     for name in ("at", "fault"):
         if name not in given:
             raise value.error(f"a fault needs `{name}`, as in {{at: 2s, fault: change-leader}}")
-    verb = given["fault"].choice(tuple(OPTIONS))
+    verb = given["fault"].choice(tuple(OPTIONS), guesses=False)  # a wrong guess could do harm
     for name in given:
         if name not in ("at", "fault", "member", *OPTIONS[verb]):
             raise given[name].error(

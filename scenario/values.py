@@ -102,8 +102,8 @@ def _is_null(node: yaml.Node) -> bool:
     return bool(node.tag == _CORE_TAG + "null")
 
 
-def _suggestion(word: str, known: Collection[str]) -> str:
-    close = get_close_matches(word[:40], known, 1)
+def _suggestion(word: str, known: Collection[str], *, guesses: bool = True) -> str:
+    close = get_close_matches(word[:40], known, 1) if guesses else []
     return f"did you mean {close[0]}?" if close else f"use {', '.join(known)}"
 
 
@@ -171,10 +171,11 @@ class Value:
         """Return a scalar in lower case, with dashes for underscores and spaces."""
         return re.sub(r"[\s_]+", "-", self.text().strip().lower())
 
-    def choice(self, known: Collection[str]) -> str:
-        """Return which of the `known` words this is."""
+    def choice(self, known: Collection[str], *, guesses: bool = True) -> str:
+        """Return which of the `known` words this is. With `guesses`, an error names the nearest."""
         if (word := self.word()) not in known:
-            raise self.error(f"unknown {self.name} {self.text()!r:.40}; {_suggestion(word, known)}")
+            hint = _suggestion(word, known, guesses=guesses)
+            raise self.error(f"unknown {self.name} {self.text()!r:.40}; {hint}")
         return word
 
     def number(self, least: float, most: float) -> float:

@@ -16,6 +16,7 @@ from trouped.cli.render import top
 from trouped.cli.render.console import console
 from trouped.cli.render.findings import STYLES, header
 from trouped.cli.render.keyboard import quits
+from trouped.cli.render.screen import fitted
 from trouped.cli.render.table import Column, table
 from trouped.observe.health.model import judged
 
@@ -60,8 +61,8 @@ def show_live(overview: dict[str, Any], fetch: Callable[[], dict[str, Any]]) -> 
     with quits() as wait_for_quit, live:
         while True:
             head = Text.assemble(time.strftime("%H:%M:%S  "), ("q: quit  ", "dim"), status)
-            live.update(Group(head, render(map_strings(printable, overview), output.width)))
-            live.refresh()
+            tables = render(map_strings(printable, overview), output.width)
+            live.update(fitted(Group(head, tables), output), refresh=True)
             if wait_for_quit(top.SECOND):
                 return
             try:

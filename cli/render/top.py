@@ -17,6 +17,7 @@ from trouped.cli.render.console import console
 from trouped.cli.render.findings import header
 from trouped.cli.render.keyboard import quits
 from trouped.cli.render.peers import below
+from trouped.cli.render.screen import fitted
 from trouped.cli.render.table import Column, table
 from trouped.observe import top
 from trouped.observe.cluster.members import can_diagnose, local_members
@@ -93,7 +94,7 @@ def show_live(view: MemberView) -> None:
             rows = [top.row(now[name], before[name], at - began) for name in now]
             rows, peers, report = map_strings(printable, (rows, links.rows(), diagnose()))
             tables = render(rows, output.width, links=peers, report=report)
-            live.update(Group(_head(view), tables), refresh=True)
+            live.update(fitted(Group(_head(view), tables), output), refresh=True)
             before, began, pause = now, at, SECOND
 
 

@@ -8,14 +8,18 @@ the remaining members, because the member that leaves may stop before it has ans
 from __future__ import annotations
 
 import asyncio
+import os
+import sys
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from trouped.base.image import IN_CONTAINER
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.client import explain, with_client
 from trouped.cli.etcdctl.config import client_config, parse_endpoint
 from trouped.cli.etcdctl.errors import CommandError, UsageError
+from trouped.cli.shared_flags import ADDRESSES
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import MEMBER_NOT_FOUND, Code
 from trouped.net.client.client import Client
@@ -35,9 +39,26 @@ def run(arguments: Arguments) -> None:
     member = _select(listed, arguments.positional)
     if not any(other.ID != member.ID and not other.isLearner for other in listed.members):
         raise CommandError(f"member {_label(member)} is the last voter, and cannot leave")
+    confirm(arguments, f"member {_label(member)} from cluster {listed.header.cluster_id:x}")
     remaining = _through_others(config, listed, member)
     asyncio.run(_remove(remaining, member, arguments.flags["wait"] / SECOND))
     print(f"Member {_label(member)} has left cluster {listed.header.cluster_id:x}")
+
+
+def confirm(arguments: Arguments, what: str) -> None:
+    """Raise CommandError unless the user wants to remove `what`.
+
+    A script is not asked, but must say which member it means. A hook in a member's container, such
+    as Kubernetes' preStop, means that member.
+    """
+    if arguments.flags["yes"]:
+        return
+    if all(stream and stream.isatty() for stream in (sys.stdin, sys.stderr)):
+        print(f"Permanently remove {what}? [y/N] ", end="", file=sys.stderr, flush=True)
+        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+            raise CommandError("not confirmed; no member was removed")
+    elif not (arguments.positional or arguments.typed & ADDRESSES or os.environ.get(IN_CONTAINER)):
+        raise UsageError(f"this would permanently remove {what}; name the member, or add --yes")
 
 
 async def _list_members(client: Client) -> pb.MemberListResponse:

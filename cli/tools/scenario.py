@@ -13,14 +13,13 @@ import sys
 import tempfile
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 from trouped.base.redaction import escaped
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.config import client_config
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.output import warn
-from trouped.cli.shared_flags import ADDRESSES, CONNECTING, CONNECTION
+from trouped.cli.shared_flags import ADDRESSES, CONNECTING, CONNECTION, FAULT_KEY_VARIABLE
 from trouped.cli.tools.scenario_access import given_cluster, member_client
 from trouped.net.client.config import ClientConfig
 from trouped.scenario import report
@@ -31,8 +30,6 @@ from trouped.scenario.injected import Injected
 from trouped.scenario.plan import Scenario, ScenarioError
 from trouped.scenario.runner import Result, Runner
 from trouped.supervisor.local.cluster import ClusterError
-
-KEY_VARIABLE: Final = "TROUPED_FAULT_KEY"
 
 
 def run(arguments: Arguments) -> int:
@@ -106,7 +103,8 @@ def _on_own_cluster(scenario: Scenario, arguments: Arguments) -> Result:
 def _on_given(scenario: Scenario, arguments: Arguments) -> Result:
     config = client_config(arguments)
     keys = (
-        arguments.flags["fault-key"] or os.environ.get(KEY_VARIABLE, "").replace(",", " ").split()
+        arguments.flags["fault-key"]
+        or os.environ.get(FAULT_KEY_VARIABLE, "").replace(",", " ").split()
     )
 
     async def drive() -> Result:

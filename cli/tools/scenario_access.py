@@ -7,19 +7,18 @@ import json
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any
 from urllib.parse import urlencode
 
 from trouped.cli.debug_client import BODY_BYTES_MAX, DebugClient, DebugError
 from trouped.cli.etcdctl.config import parse_endpoint
 from trouped.cli.etcdctl.errors import CommandError
+from trouped.cli.remote_member import FAULT_SECONDS
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.client.client import Client
 from trouped.net.client.config import ClientConfig, Endpoint
 from trouped.net.client.errors import CallError
 from trouped.scenario.clusters import FaultError, GivenCluster
-
-FAULT_SECONDS: Final = 40.0
 
 
 def member_client(config: ClientConfig, address: str) -> Client:

@@ -106,4 +106,5 @@ def _suggest_replacement(name: str) -> str:
         if gate.lower() == normalized:
             return f"It is --feature-gates={gate}=true now."
     near = get_close_matches(plain, SETTINGS, n=1, cutoff=0.75)
-    return f"Did you mean --{near[0]}?" if near else ""
+    is_harmless = near and not near[0].startswith(("force-", "unsafe-"))
+    return f"Did you mean --{near[0]}?" if is_harmless else ""

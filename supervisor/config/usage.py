@@ -18,11 +18,11 @@ Usage:
   trouped [flags]
     Start a member.
 
-  trouped --version
+  trouped version | --version
     Show the version.
 
-  trouped -h | --help
-    Show this help.
+  trouped help [COMMAND] | -h | --help
+    Show this help, or that of a command.
 
   trouped --config-file PATH
     Start a member from a YAML or JSON file; all other flags and variables are

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from trouped.base.image import IN_CONTAINER
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
 from trouped.policy.memory import needed_bytes
 from trouped.supervisor.config.config import Config
 
-IN_CONTAINER: Final = "TROUPED_IN_CONTAINER"
-"""The environment variable that trouped's image sets."""
 PAGE_PORT: Final = "TROUPED_PAGE_PORT"
 """The environment variable that names the host's port for the status page."""
 ROOT_PASSWORD_VARIABLES: Final = ("ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE")

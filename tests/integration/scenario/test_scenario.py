@@ -88,7 +88,7 @@ def given(member: Member) -> tuple[str, str]:
 def test_bad_file_is_refused_before_anything_starts(tmp_path: Path) -> None:
     code, printed = run(tmp_path, SHORT + "faults:\n  - {at: 0, fault: kil}\n")
 
-    assert (code, printed) == (2, "Error: test.yaml:4: unknown fault 'kil'; did you mean kill?\n")
+    assert (code, printed.partition("; use ")[0]) == (2, "Error: test.yaml:4: unknown fault 'kil'")
     assert [path.name for path in tmp_path.iterdir()] == ["test.yaml"]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import shlex
 import subprocess
 from importlib import import_module
@@ -16,7 +17,8 @@ from trouped.cli.command_table import COMMANDS
 from trouped.cli.etcdctl.config import client_config, parse_endpoint
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.pflag import OptionError
-from trouped.cli.troupectl import run
+from trouped.cli.troupectl import expects_local_member, run
+from trouped.transport.local import run_directory
 
 
 def parse(line: str, **environ: str) -> Arguments:
@@ -45,6 +47,7 @@ def test_every_command_has_a_handler_and_help_with_a_valid_example(capsys) -> No
         ("follow --force promote --json", "follow promote", "write-out", "json"),
         ("--json tree --d get", "tree", "data-dir", "get"),
         ("explain --slower-than 0.5s", "explain", "over", 500),
+        ("fault no-leader --f 3", "fault", "for", 3),
         ("fault fail-calls --count 010", "fault", "count", 10),
         ("fault hog applier --bytes 0900", "fault", "bytes", 900),
         ("fault hog applier --bytes 0x100", "fault", "bytes", 256),
@@ -109,7 +112,14 @@ def test_a_bad_variable_is_named_only_where_it_applies() -> None:
     [
         ("gte a", 2, 'Error: unknown command "gte" for "troupectl". Did you mean get?'),
         ("snapshot svae f", 1, "Did you mean save?"),
-        ("fault kil applier", 2, 'unknown verb "kil". Did you mean kill?'),
+        ("fault kil applier", 2, 'unknown verb "kil". See troupectl fault --help'),
+        ("fault hael", 2, "Did you mean heal?"),
+        ("membr list", 2, "Did you mean member?"),
+        ("help gte", 2, "Did you mean get?"),
+        ("tap applier --values --endpoints unix:a", 1, "tap --values does not take --endpoints"),
+        ("fault crash lessor --at-start --endpoints unix:a", 1, "fault --at-start does not take"),
+        ("fault heal --endpoints unix:a,unix:b", 2, "a fault goes to one member"),
+        ("fault heal --endpoints unix:a", 1, "needs its fault key in --fault-key"),
         ("crash", 2, "needs a command: list, show"),
         ("peek", 2, "peek takes ACTOR, but was given 0"),
         ("tree --limit 1", 2, "unknown flag: --limit"),
@@ -118,7 +128,7 @@ def test_a_bad_variable_is_named_only_where_it_applies() -> None:
         ("usage --endpoints a --data-dir d", 128, "give either --endpoints, or --data-dir"),
         ("hot --endpoints a --run-dir d", 128, "give either --endpoints, or --data-dir"),
         ("tree --user root --run-dir absent", 1, "Warning: --user has no effect on tree"),
-        ("fault heal --endpoints a --local", 2, "fault does not take --endpoints"),
+        ("fault heal --endpoints a --local", 1, "give either --endpoints, or --data-dir"),
         ("snapshot version --endpoints a", 0, "--endpoints has no effect on snapshot version"),
     ],
 )
@@ -127,10 +137,55 @@ def test_mistakes_are_explained(line: str, code: int, text: str, capsys) -> None
     assert text in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    "line",
+    ["leav", "dell k", "defra", "compact 1", "follow remote", "backup store", "fault compat"],
+)
+def test_destructive_command_is_not_suggested(line: str, capsys) -> None:
+    assert run(line.split())
+    assert capsys.readouterr().err.endswith(" --help\n")
+
+
+@pytest.mark.parametrize("name", ["", "get", "snapshot", "snapshot save", "fault kill"])
+def test_help_command_equals_the_flag(name: str, capsys) -> None:
+    assert run([*name.split(), "--help"]) == 0
+    expected = capsys.readouterr()
+
+    assert run(["help", *name.split()]) == 0
+    assert capsys.readouterr() == expected
+
+
+def test_default_endpoint_is_used_only_if_no_member_is_selected_or_running(
+    monkeypatch, tmp_path
+) -> None:
+    def connects(line: str, **environ: str) -> bool:
+        parser = Parser(lambda: expects_local_member(environ))
+        return parser.parse(line.split(), environ).is_remote
+
+    monkeypatch.setattr("trouped.cli.troupectl.bases", lambda _: [tmp_path])
+    (tmp_path / "m1").mkdir()
+    (root_file := tmp_path / "m1" / run_directory.ROOT_FILE).touch()
+    for name in ("health", "doctor", "top"):
+        assert connects(name)
+        for flag in ("--local", "--data-dir=d", "--data-dir=", "--run-dir=r"):
+            assert not connects(f"{name} {flag}")
+        for variable in ("ETCD_DATA_DIR", "ETCD_RUN_DIR", "TROUPED_IN_CONTAINER"):
+            assert not connects(name, **{variable: "x"})
+    assert not connects("events --follow")
+    with root_file.open() as held:
+        fcntl.flock(held, fcntl.LOCK_EX)  # as the supervisor does
+        assert not connects("health")
+        assert connects("fault heal --fault-key k")
+
+
 @pytest.mark.e2e
 def test_bash_completes_commands_choices_and_flags(capsys) -> None:
     offers = {"sn": "snapshot", "--hex snapshot s": "save status", "fault ki": "kill"}
-    offers |= {"get watch --pre": "--prefix", "tap --e": "", "snapshot status s": ""}
+    offers |= {"get watch --pre": "--prefix", "keygen --e": "", "snapshot status s": ""}
+    offers |= {"peek a": "applier archiver", "peek applier a": "", "tap applier --from l": "lessor"}
+    offers |= {"fault --for 3 kill l": "lessor", "fault cut l": "", "help crash l": "list"}
+    offers |= {"fault fail-calls --method Put,Tx": "Put,Txn", "fault --error = no-l": "no-leader"}
+    offers |= {"--endpoints a : 1 fault drop applier : l": "lessor", "--user get tre": "tree"}
     assert run(["completion", "bash"]) == 0
     script = capsys.readouterr().out + "".join(
         f"COMP_WORDS=(troupectl {line}); COMP_CWORD={len(line.split())}; _troupectl\n"

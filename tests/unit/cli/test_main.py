@@ -109,3 +109,20 @@ def test_trouped_suggests_the_nearest_command(typo: str, meant: str) -> None:
     done = subprocess.run(command, capture_output=True, text=True, check=False)
 
     assert meant in done.stderr.partition("Did you mean")[2]
+
+
+@pytest.mark.e2e
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ("troupectl version", "troupectl version: "),
+        ("trouped version", "etcd Version: "),
+        ("trouped help", "--listen-client-urls"),
+        ("trouped help demo", "usage: trouped demo"),
+        ("trouped help gateway", "--listen-addr"),
+    ],
+)
+def test_help_and_version_are_commands(line: str, text: str) -> None:
+    program, *words = line.split()
+
+    assert text in subprocess.check_output([BIN / program, *words], text=True)

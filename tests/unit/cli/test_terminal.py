@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from rich.console import Console
 
 from trouped.base.page_address import page_url
 from trouped.cli.render import edges, state
 from trouped.cli.render.console import show
+from trouped.cli.render.screen import fitted
 
 HOSTILE = "\x1b[2J\x9b\u202e\n[/red]"
 ESCAPED = r"\x1b[2J\u009b\u202e\n[/red]"
@@ -25,6 +27,17 @@ def test_name_of_a_peer_is_escaped(capsys: pytest.CaptureFixture[str]) -> None:
     show(edges.render, [], links=[link | {"name": HOSTILE, "id": "1", "state": "active"}])
 
     assert capsys.readouterr().out.splitlines()[-1].startswith(ESCAPED)
+
+
+@pytest.mark.parametrize(
+    ("height", "last"), [(5, "e"), (4, "2 more rows cut off; --once shows all")]
+)
+def test_live_view_counts_the_rows_that_do_not_fit(height: int, last: str, capsys) -> None:
+    output = Console(width=40, height=height, color_system=None)
+
+    output.print(fitted("\n".join("abcde"), output))
+
+    assert capsys.readouterr().out.splitlines() == [*"abcde"[: height - 1], last]
 
 
 @pytest.mark.parametrize(

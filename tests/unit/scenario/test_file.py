@@ -140,7 +140,7 @@ def fault(text: str) -> str:
         ("cluster:\n  flags:\n    - --metrics=basic\n    - --nope\n", 4, "not defined: -nope"),
         ("cluster:\n  flags:\n    - --data-dir=/\n", 3, "set by the scenario runner"),
         ("faults:\n  - fault: cut\n", 2, "needs `at`"),
-        (fault("fault: kil"), 3, "did you mean kill"),
+        (fault("fault: kil"), 3, "unknown fault 'kil'; use "),
         (fault("fault: kill"), 3, "needs an actor"),
         (fault("fault: kill, target: aplier"), 3, "unknown actor 'aplier'"),
         (fault("fault: kill, target: gateway-63"), 3, "unknown actor"),

@@ -34,6 +34,11 @@ def test_wrong_flag_gets_a_hint(name: str, text: str) -> None:
     assert text in about_flag(name)
 
 
+@pytest.mark.parametrize("name", ["new-cluster", "safe-rejoin", "unsafe-fsync"])
+def test_dangerous_flag_is_not_suggested(name: str) -> None:
+    assert "Did you mean" not in about_flag(name)
+
+
 @pytest.mark.parametrize(
     ("arguments", "word"),
     [
