@@ -11,6 +11,7 @@ cat <<'END'
 # Give each cluster its own token, and add --initial-cluster-state=existing once it runs.
 # Clients use http://trouped-client:2379. Backups: backup.yaml.
 # To grow, run `kubectl scale`. To shrink, first run `troupectl leave` for each pod that will go.
+# Then delete its claim too, because a pod exits on a removed member's volume.
 END
 # Versions of Helm differ in their blank lines.
 printf '%s\n' "$objects" | sed -e '/^# Source: /d' -e '/^$/d'

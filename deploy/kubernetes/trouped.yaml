@@ -5,6 +5,7 @@
 # Give each cluster its own token, and add --initial-cluster-state=existing once it runs.
 # Clients use http://trouped-client:2379. Backups: backup.yaml.
 # To grow, run `kubectl scale`. To shrink, first run `troupectl leave` for each pod that will go.
+# Then delete its claim too, because a pod exits on a removed member's volume.
 ---
 # Without peer TLS, any host that can reach a peer port can act as a member.
 apiVersion: networking.k8s.io/v1

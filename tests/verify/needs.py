@@ -14,6 +14,7 @@ PROGRAMS: Final = {
     "cc": "apt install gcc",
     "chromium": "apt install chromium",
     "go": "install Go",
+    "helm": "install kubernetes-helm from conda-forge",
     "ip": "apt install iproute2",
     "iptables": "apt install iptables",
     "jq": "apt install jq",

@@ -158,6 +158,7 @@ SUITES: Final = (
         "The image and the compose files work",
         "image/test_compose_*.py image/test_replaces_etcd.py",
     ),
+    Suite("chart", "The Helm chart is valid, and its commands work", "deploy/test_chart_*.py"),
     Suite(
         "grafana", "Grafana loads the demo's dashboard", "image/test_grafana.py", is_optional=True
     ),

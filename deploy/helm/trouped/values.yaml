@@ -65,6 +65,7 @@ tls:
 # After each installation or upgrade, a Job creates the user root and enables authentication, unless
 # it is on already. Until then, clients need no password. The Job needs the image's etcdctl 3.5 and
 # a quorum; upgrade with --no-hooks while there is none.
+# Members do not hold the password, so commands in `kubectl exec` need --user=root or --local.
 auth:
   # Turning this off only omits the Job. To open the cluster again, run `etcdctl auth disable`.
   enabled: false
@@ -93,7 +94,7 @@ backup:
     endpoint: ""
   # Fills an empty volume from the backup at this URL, with the claim or S3 settings above. Install
   # with replicas=1 and a new `url`; then upgrade with restoreFrom="" and more replicas.
-  # A volume with data is left alone, so first delete the claims of an earlier release of this name.
+  # A used volume is left alone, so first delete the claims of an earlier release of this name.
   restoreFrom: ""
   # More flags for `troupectl backup restore`, such as --to-revision=1200.
   restoreArgs: []

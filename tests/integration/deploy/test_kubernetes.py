@@ -6,9 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
-import urllib.error
-import urllib.request
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +14,7 @@ import pytest
 import yaml
 
 from tests.integration.deploy.conftest import TIMEOUT_SECONDS
-from tests.support.deploy.containers import Containers
-from tests.support.netns import Network, unavailable
+from tests.support.deploy.pods import Pods, expanded, simulated_pods
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
@@ -69,66 +66,12 @@ def test_selectors_and_volumes_refer_to_existing_objects() -> None:
         claims = set()
 
 
-def expanded(text: str, variables: Mapping[str, str]) -> str:
-    """Expand $(NAME) as Kubernetes does, leaving unknown names unchanged."""
-    return re.sub(r"\$\((.*?)\)", lambda match: variables.get(match[1], match[0]), text)
-
-
-class Pods:
-    """Runs the StatefulSet's pods as plain processes, and probes them like a kubelet."""
-
-    def __init__(self, network: Network, containers: Containers, folder: Path) -> None:
-        self.network = network
-        self.containers = containers
-        self.folder = folder
-        (self.container,) = find("StatefulSet", "trouped")["template"]["spec"]["containers"]
-
-    def start(self, ordinal: int, *more: str) -> None:
-        """Start one pod with the image's entry point and the manifest's arguments."""
-        fields = {"metadata.name": f"trouped-{ordinal}", "metadata.namespace": "default"}
-        environ: dict[str, str] = {}
-        for entry in self.container["env"]:
-            source = entry.get("valueFrom")
-            text = fields[source["fieldRef"]["fieldPath"]] if source else entry["value"]
-            environ[entry["name"]] = expanded(text, environ)
-        arguments = [expanded(text, environ) for text in self.container["args"]]
-        data = {"/var/lib/trouped": self.folder / f"data-{ordinal}"}
-        self.containers.start(ordinal, ["trouped", *arguments, *more], environ, data)
-
-    def passes(self, ordinal: int, probe: str) -> bool:
-        """Return whether a pod passes the named HTTP probe."""
-        asked = self.container[probe]["httpGet"]
-        ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
-        url = f"http://{self.network.address(ordinal)}:{ports[asked['port']]}{asked['path']}"
-        try:
-            with urllib.request.urlopen(
-                url, timeout=self.container[probe].get("timeoutSeconds", 1)
-            ):
-                return True
-        except (urllib.error.URLError, TimeoutError, ConnectionError):
-            return False
-
-    def become_ready(self, *ordinals: int) -> None:
-        """Wait until the pods pass their readiness probe."""
-
-        def are_ready() -> bool:
-            return all(self.passes(ordinal, "readinessProbe") for ordinal in ordinals)
-
-        eventually(are_ready, f"{ordinals} are ready", TIMEOUT_SECONDS)
-
-
 @pytest.fixture
 def pods(tmp_path: Path) -> Iterator[Pods]:
     """Pods that are not started yet. The last network namespace is for a job or a fourth pod."""
-    why_not = unavailable()
-    if why_not:
-        pytest.skip(why_not)
-    names = {f"trouped-{ordinal}.trouped.default.svc": ordinal for ordinal in range(SIZE + 1)}
-    with (
-        Network(SIZE + 1) as network,
-        Containers(network, tmp_path, names | {"trouped-client": 1}) as containers,
-    ):
-        yield Pods(network, containers, tmp_path)
+    with simulated_pods(tmp_path, SIZE + 1) as simulated:
+        simulated.apply(OBJECTS)
+        yield simulated
 
 
 @pytest.mark.e2e

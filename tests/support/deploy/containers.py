@@ -7,6 +7,7 @@ test directories. Users, resource limits and the image itself are tested in test
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from typing import Final, Self
 from tests.support.netns import Network
 
 STOP_SECONDS: Final = 10.0
+RUN_SECONDS: Final = 300.0
 _WITH_NAMES: Final = 'mount --bind "$0" /etc/hosts && exec "$@"'
 """Bind-mounts our hosts file; `ip netns exec` gives the command its own mount namespace."""
 
@@ -73,12 +75,16 @@ class Containers:
                 stdout=log,
                 stderr=log,
                 cwd=self._folder,
-                env=_environ() | dict(environ or {}),
+                env=_environ(environ or {}, volumes or {}),
                 start_new_session=True,
             )
 
     def run(
-        self, number: int, command: Sequence[str], volumes: Mapping[str, Path] | None = None
+        self,
+        number: int,
+        command: Sequence[str],
+        volumes: Mapping[str, Path] | None = None,
+        environ: Mapping[str, str] | None = None,
     ) -> str:
         """Run a command in namespace `number` until it exits, and return its output."""
         ended = subprocess.run(
@@ -87,7 +93,8 @@ class Containers:
             stderr=subprocess.STDOUT,
             text=True,
             cwd=self._folder,
-            env=_environ(),
+            env=_environ(environ or {}, volumes or {}),
+            timeout=RUN_SECONDS,
             check=False,
         )
         assert ended.returncode == 0, f"{command}: {ended.stdout}"
@@ -98,11 +105,7 @@ class Containers:
     ) -> list[str]:
         """Return the command line that runs `command` in namespace `number`."""
         placed = [*self._network.inside(number), "sh", "-c", _WITH_NAMES, str(self._hosts)]
-        for word in command:
-            for path, folder in volumes.items():
-                word = word.replace(path, str(folder))
-            placed.append(word)
-        return placed
+        return placed + [_mounted(word, volumes) for word in command]
 
     def stop(self, number: int, grace: float = STOP_SECONDS) -> int:
         """Send SIGTERM, as engines do, and return the exit code. Waits at most `grace` seconds."""
@@ -110,6 +113,13 @@ class Containers:
         return self._running[number].wait(grace)
 
 
-def _environ() -> dict[str, str]:
+def _mounted(text: str, volumes: Mapping[str, Path]) -> str:
+    """Replace each mount path by its directory."""
+    paths = "|".join(map(re.escape, volumes))
+    return re.sub(paths, lambda match: str(volumes[match[0]]), text) if volumes else text
+
+
+def _environ(given: Mapping[str, str], volumes: Mapping[str, Path]) -> dict[str, str]:
     own = {name: os.environ[name] for name in ("HOME", "TMPDIR") if name in os.environ}
-    return own | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    own["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    return own | {name: _mounted(text, volumes) for name, text in given.items()}

@@ -2,7 +2,7 @@
 set -eu
 cd /var/lib/trouped
 if [ -d member.etcd ]; then
-    echo "The volume has data, so nothing is restored"
+    echo "Nothing is restored, because a member has already used this volume"
     exit
 fi
 rm -rf restoring

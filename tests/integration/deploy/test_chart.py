@@ -1,0 +1,92 @@
+"""What the Helm chart renders, and which values it refuses."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.support.deploy.chart import CHART, NEEDS_HELM, ROOT, ToolError, only, render, run
+
+pytestmark = [pytest.mark.e2e, NEEDS_HELM]
+MISTAKES = {
+    "replicaCount=3": "replicaCount",
+    "replicas=0": "replicas",
+    "tls.client.enable=true": "enable",
+    "storage.size=8GB": "storage.size",
+    "resources.limits.memory=512m": "limits.memory",
+    "resources.limits.memory=128Mi": "at least 256Mi",
+    "image.repository=trouped:1": "move that to image.tag",
+    r"podLabels.app\.kubernetes\.io/name=a": "selects the members",
+    "tls.client.enabled=true": "needs tls.client.existingSecret",
+    "tls.client.existingSecret=a": "set tls.client.enabled=true",
+    "tls.client.requireCertificate=true": "set tls.client.enabled=true",
+    "tls.client.extraDnsNames={a}": "needs tls.client.issuerRef.name",
+    "tls.peer.existingSecret=a,tls.peer.issuerRef.name=b": "choose one",
+    "auth.enabled=true": "needs auth.existingSecret",
+    "auth.existingSecret=a": "set auth.enabled=true",
+    "auth.enabled=true,auth.existingSecret=a": "needs tls.peer.enabled",
+    "backup.retention=7d": "backup.retention",
+    "backup.url=s3://key:secret@bucket": "must not contain credentials",
+    "backup.url=file:///var/backups": "must be s3://BUCKET/PREFIX or file:///backup/",
+    "backup.url=file:///backup/a": "needs backup.existingClaim",
+    "backup.s3.existingSecret=a": "set backup.url",
+    "backup.restoreFrom=s3://a": "needs replicas=1",
+    "backup.restoreFrom=s3://a,backup.url=s3://a/,replicas=1": "must differ",
+    "alerts.enabled=true": "needs serviceMonitor.enabled",
+    "extraEnv[0].name=ETCD_DATA_DIR": "conflicts with the flag --data-dir",
+}
+"""Settings on top of the plain manifest's, each with a pattern of its message."""
+
+
+def test_the_plain_manifest_is_current() -> None:
+    """If not: `make manifest`."""
+    committed = (ROOT / "deploy" / "kubernetes" / "trouped.yaml").read_text()
+
+    assert committed == run(CHART.parent / "plain-manifest.sh")
+
+
+def test_the_chart_passes_helms_linter() -> None:
+    run("helm", "lint", "--strict", CHART)
+
+
+@pytest.mark.parametrize("setting", MISTAKES)
+def test_a_wrong_value_is_named(setting: str) -> None:
+    with pytest.raises(ToolError, match=MISTAKES[setting]):
+        render("plain", setting)
+
+
+@pytest.mark.parametrize("release", ["1st", "a.b", "a" * 45])
+def test_a_release_name_that_pods_cannot_have_is_refused(release: str) -> None:
+    with pytest.raises(ToolError, match="choose another release name"):
+        render("plain", release=release)
+
+
+def test_scaling_changes_neither_pods_nor_certificates() -> None:
+    three, five = render("cert-manager"), render("cert-manager", "replicas=5")
+    only(three, "StatefulSet")["spec"]["replicas"] = 5
+
+    assert three == five
+
+
+def test_alerts_are_the_shared_ones_restricted_to_the_release() -> None:
+    shared = yaml.safe_load((ROOT / "deploy" / "prometheus" / "alerts.yaml").read_text())
+    rendered = only(render("manual", release="db", namespace="shop"), "PrometheusRule")
+
+    assert rendered["metadata"]["labels"]["release"] == "prometheus"
+    for theirs, ours in zip(shared["groups"], rendered["spec"]["groups"], strict=True):
+        for original, rule in zip(theirs["rules"], ours["rules"], strict=True):
+            assert rule | {"expr": original["expr"]} == original
+            rest = re.sub(r'\w+\{job="db-trouped", namespace="shop"[^}]*\}', "", rule["expr"])
+            assert not re.search(r"\b(up\b|etcd_|trouped_|process_|grpc_server_)", rest)
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool (apt install prometheus)")
+def test_prometheus_accepts_the_restricted_alerts(tmp_path: Path) -> None:
+    rules = only(render("manual"), "PrometheusRule")["spec"]
+    (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules))
+
+    run("promtool", "check", "rules", tmp_path / "rules.yaml")

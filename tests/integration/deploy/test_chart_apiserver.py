@@ -1,0 +1,229 @@
+"""A real kube-apiserver validates each variant of the chart, and Helm upgrades releases on it.
+
+No controller or kubelet runs. TROUPED_TEST_CRDS may name a directory with the upstream CRDs of
+CUSTOM_KINDS. Without it, these kinds get CRDs with no schema, which check only their metadata.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+
+from benchmarks.servers.children import tied_to_parent
+from tests.support.certificates import Authority
+from tests.support.deploy.chart import (
+    CHART,
+    MANUAL,
+    NEEDS_HELM,
+    ROOT,
+    VARIANTS,
+    Object,
+    ToolError,
+    only,
+    render,
+    run,
+)
+from tests.support.supervisor.toys import eventually
+from trouped.pytest_trouped.member import Member
+from trouped.supervisor.local.ports import free_port
+
+pytestmark = [
+    pytest.mark.e2e,
+    pytest.mark.slow,
+    NEEDS_HELM,
+    pytest.mark.skipif(
+        not (shutil.which("kube-apiserver") and shutil.which("kubectl")),
+        reason="needs kube-apiserver and kubectl (conda-forge: kubernetes-server and -client)",
+    ),
+]
+CUSTOM_KINDS = {
+    "Certificate": "cert-manager.io",
+    "ServiceMonitor": "monitoring.coreos.com",
+    "PrometheusRule": "monitoring.coreos.com",
+}
+
+
+class Namespace:
+    """Runs kubectl and Helm in one namespace of the test's API server."""
+
+    def __init__(self, home: Path, name: str) -> None:
+        self.home = home
+        self.name = name
+
+    def kubectl(self, *arguments: str, stdin: str = "") -> str:
+        return run("kubectl", "--namespace", self.name, *arguments, stdin=stdin, home=self.home)
+
+    def create(self, objects: list[Object], *flags: str) -> None:
+        strict = ("--validate=strict", "--warnings-as-errors")
+        self.kubectl("create", "-f-", *strict, *flags, stdin=yaml.safe_dump_all(objects))
+
+    def helm(self, *arguments: str | Path, stdin: str = "") -> None:
+        """Hooks are left out, because nothing would run their Job."""
+        run("helm", "-n", self.name, *arguments, "--no-hooks", stdin=stdin, home=self.home)
+
+    def upgrade(self, variant: str, *flags: str) -> None:
+        self.helm("upgrade", "--install", "trouped", CHART, "-f-", *flags, stdin=VARIANTS[variant])
+
+
+def crd_without_schema(kind: str, group: str) -> Object:
+    plural = f"{kind.lower()}s"
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    return {
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": f"{plural}.{group}"},
+        "spec": {
+            "group": group,
+            "scope": "Namespaced",
+            "names": {"kind": kind, "plural": plural},
+            "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+        },
+    }
+
+
+def configure(admin: Namespace) -> list[str]:
+    """Write a kubeconfig, and return the command of the API server that it leads to."""
+    pair, ca = Authority(admin.home).issue("apiserver"), admin.home / "ca.crt"
+    port = free_port()
+    server = (f"--server=https://127.0.0.1:{port}", f"--certificate-authority={ca}")
+    user = (f"--client-certificate={pair.cert}", f"--client-key={pair.key}")
+    admin.kubectl("config", "set-cluster", "test", *server)
+    admin.kubectl("config", "set-credentials", "test", *user)
+    admin.kubectl("config", "set-context", "test", "--cluster=test", "--user=test")
+    admin.kubectl("config", "use-context", "test")
+    return [
+        "kube-apiserver",
+        "--bind-address=127.0.0.1",
+        "--advertise-address=127.0.0.1",
+        "--endpoint-reconciler-type=none",
+        f"--secure-port={port}",
+        f"--tls-cert-file={pair.cert}",
+        f"--tls-private-key-file={pair.key}",
+        f"--client-ca-file={ca}",
+        "--service-cluster-ip-range=10.96.0.0/16",
+        "--service-account-issuer=test",
+        f"--service-account-key-file={pair.key}",
+        f"--service-account-signing-key-file={pair.key}",
+        "--disable-admission-plugins=ServiceAccount",
+    ]
+
+
+@pytest.fixture(scope="module")
+def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """A home directory with the kubeconfig of a running API server."""
+    folder = tmp_path_factory.mktemp("apiserver")
+    admin = Namespace(folder, "default")
+
+    def is_ready() -> bool:
+        assert server.poll() is None, (folder / "log").read_text()
+        try:
+            return admin.kubectl("get", "--raw=/readyz") == "ok"
+        except ToolError:
+            return False
+
+    with Member(folder / "store") as store, (folder / "log").open("wb") as log:
+        command = [*configure(admin), f"--etcd-servers=http://{store.endpoint}"]
+        server = subprocess.Popen(tied_to_parent(command), stdout=log, stderr=log)
+        try:
+            eventually(is_ready, "the API server is ready", 120)
+            if upstream := os.environ.get("TROUPED_TEST_CRDS"):
+                admin.kubectl("create", "-f", upstream)
+            else:
+                admin.create([crd_without_schema(*each) for each in CUSTOM_KINDS.items()])
+            admin.kubectl("wait", "crd", "--all", "--for=condition=Established")
+            yield folder
+        finally:
+            server.kill()
+            server.wait()
+
+
+@pytest.fixture
+def namespace(home: Path) -> Namespace:
+    """A new namespace that enforces the strictest Pod Security Standard."""
+    made = Namespace(home, f"test-{os.urandom(4).hex()}")
+    metadata = {"name": made.name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
+    made.create([{"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}])
+    return made
+
+
+def pod_of(owner: Object, ordinal: int = 0) -> Object:
+    """Return the pod that a controller would create, which is checked more than its template."""
+    template = owner["spec"]["template"]
+    claims = [
+        {"name": claim["metadata"]["name"], "persistentVolumeClaim": {"claimName": "claim"}}
+        for claim in owner["spec"].get("volumeClaimTemplates", ())
+    ]
+    metadata = template.get("metadata", {}) | {"name": f"{owner['metadata']['name']}-{ordinal}"}
+    spec = template["spec"] | {"volumes": template["spec"].get("volumes", []) + claims}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_a_variant_and_its_pods_are_valid_and_install(namespace: Namespace, variant: str) -> None:
+    objects = render(variant, release="a" * 44, namespace=namespace.name)
+    pods = [pod_of(one) for one in objects if one["kind"] in ("StatefulSet", "Job")]
+
+    namespace.create(objects + pods, "--dry-run=server")
+    namespace.upgrade(variant)
+
+
+def test_nothing_replaces_the_generated_certificate(namespace: Namespace) -> None:
+    read = ("get", "secret", "trouped-peer-generated", "-o=jsonpath={.data}")
+    namespace.upgrade("default")
+    first = namespace.kubectl(*read)
+
+    namespace.upgrade("users", "--set=replicas=5,image.tag=next,bootstrap=false")
+    namespace.upgrade("cert-manager", "--set=replicas=5")
+    namespace.helm("rollback", "trouped")
+    namespace.helm("uninstall", "trouped")
+    namespace.upgrade("default")
+    templated = only(render("default", namespace=namespace.name), "Secret")
+    with pytest.raises(ToolError, match="immutable"):
+        namespace.kubectl("apply", "-f-", stdin=yaml.safe_dump(templated))
+
+    assert "tls.key" in first
+    assert namespace.kubectl(*read) == first
+
+
+@pytest.mark.parametrize("setting", ["tls.peer.enabled=false", "clusterToken=other"])
+def test_an_upgrade_cannot_change_what_members_store(namespace: Namespace, setting: str) -> None:
+    namespace.upgrade("default")
+
+    with pytest.raises(ToolError, match=f"{setting.partition('=')[0]} cannot change"):
+        namespace.upgrade("default", "--set", setting)
+
+
+def test_a_scale_down_is_refused_while_the_pod_is_ready(namespace: Namespace) -> None:
+    def report_ready(status: str) -> None:
+        patch = json.dumps({"status": {"conditions": [{"type": "Ready", "status": status}]}})
+        namespace.kubectl("patch", "pod", "trouped-3", "--subresource=status", "-p", patch)
+
+    namespace.upgrade("default", "--set=replicas=5")
+    namespace.create([pod_of(only(render("default"), "StatefulSet"), 3)])
+
+    report_ready("True")
+    with pytest.raises(ToolError, match="troupectl leave trouped-3"):
+        namespace.upgrade("default", "--set=replicas=3")
+    report_ready("False")
+    namespace.upgrade("default", "--set=replicas=3")
+
+
+def test_the_manuals_commands_install_the_chart(home: Path, tmp_path: Path) -> None:
+    (commands,) = re.findall(r"^```sh\n([^`]*^helm install [^\n]*)", MANUAL, re.M)
+    (tmp_path / "deploy").symlink_to(ROOT / "deploy")
+    (tmp_path / "my-values.yaml").write_text(VARIANTS["manual"])
+    for name in ("password", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        (tmp_path / name).write_text("secret")
+
+    run("sh", "-ec", f'cd "$0"\n{commands} --no-hooks', tmp_path, home=home)
+
+    secret = Namespace(home, "default").kubectl("get", "secret", "trouped-tls", "-o=json")
+    assert set(json.loads(secret)["data"]) == {"ca.crt", "tls.crt", "tls.key"}

@@ -1,0 +1,105 @@
+"""Renders the Helm chart, and names the variants of its values that the tests use."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+import yaml
+
+ROOT: Final = Path(__file__).parents[3]
+CHART: Final = ROOT / "deploy" / "helm" / "trouped"
+NEEDS_HELM: Final = pytest.mark.skipif(
+    not shutil.which("helm"), reason="needs helm in PATH (conda-forge: kubernetes-helm)"
+)
+MANUAL: Final = (ROOT / "docs" / "operate" / "deployment.md").read_text()
+VARIANTS: Final = {
+    "default": "",
+    "plain": (CHART.parent / "plain-values.yaml").read_text(),
+    "manual": re.findall(r"^```yaml\n(.*?)^```", MANUAL, re.M | re.S)[0],
+    "users": "auth: {enabled: true, existingSecret: root}",
+    "secrets": """
+        tls:
+          peer: {existingSecret: peers}
+          client: {enabled: true, existingSecret: clients, requireCertificate: true}
+        auth: {enabled: true, existingSecret: root}
+        backup: {url: "file:///backup/first", existingClaim: backups}
+    """,
+    "cert-manager": """
+        tls:
+          peer: {issuerRef: {name: ca}}
+          client: {enabled: true, issuerRef: {name: ca}, extraDnsNames: ["*.example.com"]}
+        auth: {enabled: true, existingSecret: root}
+    """,
+    "restore": """
+        replicas: 1
+        backup:
+          url: file:///backup/second
+          existingClaim: backups
+          restoreFrom: file:///backup/first
+          restoreArgs: [--bump-revision=1000, --mark-compacted]
+    """,
+    "tuned": """
+        replicas: 5
+        bootstrap: false
+        image: {repository: "registry.example.com:5000/trouped", tag: "1.0", pullSecrets: [pull]}
+        resources: {requests: {cpu: 0.5}, limits: {cpu: null, memory: 1.5Gi}}
+        storage: {size: 20Gi, className: fast}
+        backup: {url: "s3://b/p?sse=aws:kms&sse-kms-key-id=k", retention: 0}
+        networkPolicy: {enabled: false}
+        serviceMonitor: {enabled: true}
+        alerts: {enabled: true}
+        extraArgs: [--quota-backend-bytes=8589934592]
+        extraEnv: [{name: ETCD_LOG_LEVEL, value: warn}]
+        extraVolumes: [{name: keys, secret: {secretName: keys}}]
+        extraVolumeMounts: [{name: keys, mountPath: /keys}]
+        serviceAccountName: store
+        priorityClassName: system-cluster-critical
+        podLabels: {team: "1"}
+        podAnnotations: {example.com/audited: "true"}
+        nodeSelector: {disk: ssd}
+        tolerations: [{operator: Exists}]
+        affinity:
+          podAntiAffinity:
+            requiredDuringSchedulingIgnoredDuringExecution:
+              - {topologyKey: zone, labelSelector: {matchLabels: {team: "1"}}}
+    """,
+}
+Object = dict[str, Any]
+
+
+class ToolError(Exception):
+    """helm or kubectl has failed. The text is its message."""
+
+
+def run(*command: str | Path, stdin: str = "", home: Path = Path("/nonexistent")) -> str:
+    """Run a tool that knows no cluster but the one in `home`/.kube, and return its output."""
+    environ = {"PATH": os.environ["PATH"], "HOME": str(home)}
+    done = subprocess.run(
+        command, input=stdin, capture_output=True, text=True, env=environ, check=False
+    )
+    if done.returncode:
+        raise ToolError(done.stderr or done.stdout)
+    return done.stdout
+
+
+def render(
+    variant: str, *settings: str, release: str = "trouped", namespace: str = "default"
+) -> list[Object]:
+    """Return a variant's objects. Each setting is an argument of Helm's --set."""
+    flags = ["--namespace", namespace, "--values", "-"]
+    for setting in settings:
+        flags += ["--set", setting]
+    text = run("helm", "template", release, CHART, *flags, stdin=VARIANTS[variant])
+    return [document for document in yaml.safe_load_all(text) if document]
+
+
+def only(objects: list[Object], kind: str) -> Object:
+    """Return the single object of a kind."""
+    (found,) = (one for one in objects if one["kind"] == kind)
+    return found
