@@ -183,7 +183,6 @@ def test_nothing_replaces_the_generated_certificate(namespace: Namespace) -> Non
     namespace.upgrade("users", "--set=replicas=5,image.tag=next,bootstrap=false")
     namespace.upgrade("cert-manager", "--set=replicas=5")
     namespace.helm("rollback", "trouped")
-    namespace.helm("uninstall", "trouped")
     namespace.upgrade("default")
     templated = only(render("default", namespace=namespace.name), "Secret")
     with pytest.raises(ToolError, match="immutable"):

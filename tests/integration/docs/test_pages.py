@@ -20,7 +20,7 @@ PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*/*.md"), ROOT / "storage" 
 FOREIGN = {
     "build", "cluster", "command-timeout", "consistency", "endpoints", "home-dir", "learner",
     "entrypoint", "load", "now", "peer-urls", "profile", "shell", "sort-by", "stream", "system",
-    "from-file", "greeting-pause", "physical", "replicas", "user",
+    "from-file", "greeting-pause", "network", "no-healthcheck", "physical", "replicas", "user",
 }  # fmt: skip
 """Options of etcdctl, pip, docker, kubectl and systemctl that the pages use."""
 
