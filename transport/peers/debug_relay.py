@@ -122,17 +122,17 @@ class DebugRelay:
                     self._forward(one, _Payload(False, client, body, now))
 
     def _reachable(self) -> list[int]:
-        links = self._peers.links
-        return [self._peers.settings.member_id, *(one for one in links if links[one].takes_debug)]
+        others = [member for member, link in self._peers.links.items() if link.can_be_queried]
+        return [self._peers.settings.member_id, *others]
 
     def _forward(self, member: int, query: _Payload) -> None:
         link = self._peers.links.get(member)
         if member == self._peers.settings.member_id:
             self._start_serving(member, query)
-        elif link is not None and link.takes_debug:
+        elif link is not None and link.can_be_queried:
             self._send(member, query)
         else:
-            is_older = link is not None and link.active_since is not None
+            is_older = link is not None and link.active_since is not None and not link.takes_debug
             self._reply(
                 query.client, member, Answer(problem=OLDER_RELEASE if is_older else NOT_CONNECTED)
             )

@@ -151,6 +151,11 @@ class Link:
         return self.refusal is not None and self.active_since is None
 
     @property
+    def can_be_queried(self) -> bool:
+        """Whether debug queries can reach the peer. Its last ping may be read after it has gone."""
+        return self.takes_debug and self.connections[0].up
+
+    @property
     def sent_bytes(self) -> int:
         """The total size of the frames sent on all three connections."""
         return sum(connection.sent_bytes for connection in self.connections)

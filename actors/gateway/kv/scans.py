@@ -234,7 +234,7 @@ class Scans:
         self._began[call] = monotonic()
         self._schedule()
 
-    def _make_room(self, connection: str) -> bool:
+    def _make_room(self, connection: str | int) -> bool:
         """Return whether the backlog can take a job, if need be in place of a greedier client's."""
         if len(self._backlog) < BACKLOG_MAX:
             return True

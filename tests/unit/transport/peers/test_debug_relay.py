@@ -82,6 +82,12 @@ def test_query_is_answered_with_no_clock_offset_on_one_machine(world: Relays) ->
     assert world.ask(3) == world.ask(99) == Answer(problem=NOT_CONNECTED)
 
 
+def test_ping_read_after_a_peer_has_gone_does_not_make_it_reachable(world: Relays) -> None:
+    world[1].links[3].takes_debug = True
+
+    assert world.ask(3) == Answer(problem=NOT_CONNECTED)
+
+
 def test_query_crosses_an_injected_cut(world: Relays) -> None:
     for member, peer in ((1, 2), (2, 1)):
         world[member].faults.add("", "cut", (peer, ""), 60)
