@@ -84,7 +84,8 @@ class Reset:
 
     def _check_processes(self, views: Sequence[MemberView]) -> None:
         """A restart counts against an actor's limit, so it would affect later tests."""
-        if not all(map(can_run, self._pids)):
+        current = [view.shm.get(name, Cell.PID) for view in views for name in view.actors()]
+        if not all(can_run(pid) for pid in {*self._pids, *current} if pid):
             raise ResetError("a process has exited or is frozen")
         for view in views:
             for name in view.shm.names:
