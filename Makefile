@@ -1,6 +1,8 @@
 PYTHON ?= python3
+HELM ?= helm
+BUILDERS ?= docker podman
 
-.PHONY: install test quick long slow verify soak lint format proto flags-page sim mutants
+.PHONY: install test quick long slow verify soak lint format proto flags-page sim mutants dist
 
 install:        ## an editable install with all development tools
 	$(PYTHON) -m pip install -e '.[dev]'
@@ -28,6 +30,9 @@ sim:            ## one simulated run with its trace (SEED=7), or all of SEEDS=0.
 
 mutants:        ## the share of COUNT=300 random mutants that the tests catch; SEED=1, PATHS='raft kv/txn.py'
 	$(PYTHON) -m tests.mutation $(PATHS) $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT))
+
+dist:           ## the wheel, source archive, chart and image in dist/, with checksums; BUILDERS= leaves the image out
+	$(PYTHON) deploy/dist.py --helm '$(HELM)' --base-image '$(PYTHON_IMAGE)' --builders $(BUILDERS)
 
 lint:           ## what CI checks besides the tests
 	ruff check .

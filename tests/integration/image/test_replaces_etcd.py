@@ -1,4 +1,4 @@
-"""Runs the image in the ways in which etcd's image is run.
+"""Runs the image that `make dist` saves, in the ways in which etcd's image is run.
 
 Set TROUPED_TEST_IMAGE to test an existing image instead of building one.
 """
@@ -16,8 +16,10 @@ from typing import Any
 
 import pytest
 
-from tests.support.image.engine import ROOT, build, docker, log_of, published, why_not
+from tests.support.image.engine import BUILD_SECONDS, ROOT, docker, log_of, published, why_not
+from tests.support.packaging.environment import make_dist
 from tests.support.supervisor.toys import eventually
+from trouped import __version__
 from trouped.pytest_trouped.client import Client
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e]
@@ -27,13 +29,20 @@ PUBLISH = "--publish=127.0.0.1::2379"
 
 
 @pytest.fixture(scope="module")
-def image(request: pytest.FixtureRequest) -> str:
+def image(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> str:
     if given := os.environ.get("TROUPED_TEST_IMAGE"):
         if reason := why_not(given):
             pytest.skip(reason)
         return given
-    build(request.getfixturevalue("checkout"), "trouped:image-test")
-    return "trouped:image-test"
+    source = tmp_path_factory.mktemp("release") / "source"
+    shutil.copytree(request.getfixturevalue("checkout"), source, symlinks=True)
+    for name in ("Makefile", ".gitignore"):
+        shutil.copy(ROOT / name, source)
+    command = make_dist("BUILDERS=docker", "PIP_NO_INDEX=1")
+    subprocess.run(command, cwd=source, check=True, timeout=BUILD_SECONDS)
+    docker("rmi", f"trouped:{__version__}")
+    docker("load", f"--input={source}/dist/trouped-{__version__}-image.tar")
+    return f"trouped:{__version__}"
 
 
 @pytest.fixture

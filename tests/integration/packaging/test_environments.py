@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.support.packaging.environment import NOT_SOURCES, ROOT, Environment, environ, run
+from tests.support.packaging.environment import Environment, environ, run
 from tests.support.plugin.examples import EXAMPLES
 from trouped import __version__
 from trouped.pytest_trouped.member import free_port
@@ -22,28 +21,6 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
     return Environment(tmp_path_factory.mktemp("environment") / "venv")
-
-
-@pytest.fixture(scope="module")
-def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A copy of this tree, under git."""
-    folder = tmp_path_factory.mktemp("source") / "trouped"
-    shutil.copytree(ROOT, folder, symlinks=True, ignore=shutil.ignore_patterns(*NOT_SOURCES))
-    git = ("git", "-c", "user.name=t", "-c", "user.email=t@localhost")
-    run(folder, "git", "init", "-q")
-    run(folder, "git", "add", "-A")
-    run(folder, *git, "commit", "-qm", "All")
-    return folder
-
-
-@pytest.fixture(scope="module")
-def built(source: Path) -> Path:
-    """A directory with a wheel and an sdist."""
-    folder = source.parent / "dist"
-    run(source, sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", folder, source)
-    backend = f"from setuptools import build_meta as b; b.build_sdist({str(folder)!r})"
-    run(source, sys.executable, "-c", backend)
-    return folder
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Runs `docker` commands and builds the image. DOCKER_HOST selects the engine.
+"""Runs `docker` commands and prepares builds. DOCKER_HOST selects the engine.
 
 Without a registry, import a base image from `debootstrap` with the tests' version of Python, and
 name it in `PYTHON_IMAGE`. `TROUPED_TEST_IMAGE` names an image that is already built. The base must
@@ -88,9 +88,3 @@ def copy_checkout(folder: Path) -> None:
         subprocess.run(command, cwd=folder, check=True, timeout=600)
     for wheel in wheelhouse.glob("trouped-*.whl"):
         wheel.unlink()
-
-
-def build(checkout: Path, tag: str) -> None:
-    """Build the image, with etcdctl, from a folder that `copy_checkout` has filled."""
-    arguments = [f"--build-arg=PYTHON_IMAGE={BASE}", "--build-arg=PIP_NO_INDEX=1", f"--tag={tag}"]
-    docker("build", *arguments, str(checkout), timeout=BUILD_SECONDS)

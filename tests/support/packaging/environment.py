@@ -11,7 +11,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 TIMEOUT_SECONDS = 300
-NOT_SOURCES = (".*", "__pycache__", "*.egg-info", "build", "dist")
+NOT_SOURCES = (".git", *(line.rstrip("/") for line in (ROOT / ".gitignore").read_text().split()))
 
 
 def environ() -> dict[str, str]:
@@ -33,6 +33,11 @@ def run(folder: Path, *command: str | Path) -> str:
     )
     assert ended.returncode == 0, ended.stdout
     return ended.stdout
+
+
+def make_dist(*variables: str) -> list[str]:
+    """Return the command `make dist`. It builds no image unless `variables` set BUILDERS."""
+    return ["make", "dist", f"PYTHON={sys.executable}", "BUILDERS=", *variables]
 
 
 class Environment:
