@@ -5,7 +5,6 @@ test_environments.py installs the wheel and the source archive, and ../image run
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import tarfile
 import zipfile
@@ -14,6 +13,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.support.deploy.chart import NEEDS_HELM
 from tests.support.packaging.environment import environ, make_dist, run
 from trouped import __version__
 
@@ -80,12 +80,10 @@ def test_the_source_archive_is_complete_and_builds_the_same_release(
     assert in_wheel(unpacked / "dist") == in_wheel(built)
 
 
+@NEEDS_HELM
 def test_the_packaged_chart_renders_like_its_source_with_the_releases_image(
     source: Path, built: Path, tmp_path: Path
 ) -> None:
-    if shutil.which("helm") is None:
-        pytest.skip("needs helm")
-
     render = ("helm", "template", "--set=tls.peer.existingSecret=peers")
 
     chart = yaml.safe_load(run(tmp_path, "helm", "show", "chart", built / CHART))
