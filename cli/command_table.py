@@ -229,7 +229,7 @@ _ADMINISTRATION: Final = (
             "m3 --endpoints m1:2379", "tools.leave:run", CLUSTER,
             (Option("wait", "duration", 30 * SECOND, "how long to retry while unhealthy"),
              Option("yes", "bool", False, "do not ask for confirmation", alias="-y")),
-            details="On a terminal, it asks first. A script gives NAME, --endpoints or --yes.",
+            details="On a terminal, it asks first.",
             is_destructive=True),
     Command("follow status", "", "show the lag of a live migration, and compare HashKV",
             "--compare=false", "tools.follow:status", CLUSTER,

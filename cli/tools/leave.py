@@ -8,18 +8,15 @@ the remaining members, because the member that leaves may stop before it has ans
 from __future__ import annotations
 
 import asyncio
-import os
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from trouped.base.image import IN_CONTAINER
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.client import explain, with_client
 from trouped.cli.etcdctl.config import client_config, parse_endpoint
 from trouped.cli.etcdctl.errors import CommandError, UsageError
-from trouped.cli.shared_flags import ADDRESSES
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import MEMBER_NOT_FOUND, Code
 from trouped.net.client.client import Client
@@ -48,8 +45,7 @@ def run(arguments: Arguments) -> None:
 def confirm(arguments: Arguments, what: str) -> None:
     """Raise CommandError unless the user wants to remove `what`.
 
-    A script is not asked, but must say which member it means. A hook in a member's container, such
-    as Kubernetes' preStop, means that member.
+    A script is not asked, because earlier releases let it run even a bare `leave`.
     """
     if arguments.flags["yes"]:
         return
@@ -57,8 +53,6 @@ def confirm(arguments: Arguments, what: str) -> None:
         print(f"Permanently remove {what}? [y/N] ", end="", file=sys.stderr, flush=True)
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
             raise CommandError("not confirmed; no member was removed")
-    elif not (arguments.positional or arguments.typed & ADDRESSES or os.environ.get(IN_CONTAINER)):
-        raise UsageError(f"this would permanently remove {what}; name the member, or add --yes")
 
 
 async def _list_members(client: Client) -> pb.MemberListResponse:

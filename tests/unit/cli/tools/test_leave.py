@@ -44,11 +44,7 @@ def test_terminal_is_asked(line: str, answer: bytes, expected: bool, monkeypatch
         assert proceeds(line) == expected
 
 
-def test_script_must_say_which_member_it_means(monkeypatch) -> None:
+def test_scripts_of_earlier_releases_are_not_asked(monkeypatch) -> None:
     monkeypatch.setattr(sys, "stdin", None)
-    monkeypatch.delenv("TROUPED_IN_CONTAINER", raising=False)
 
-    assert all(map(proceeds, ("leave m1", "leave --endpoints a", "leave -y")))
-    assert not proceeds("leave")
-    monkeypatch.setenv("TROUPED_IN_CONTAINER", "true")
-    assert proceeds("leave")
+    assert all(map(proceeds, ("leave m1", "leave --endpoints a", "leave")))
