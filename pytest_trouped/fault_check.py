@@ -57,7 +57,7 @@ class FaultCheck:
         ]
         expired = [
             f"the fault {fault.description} {fault.expiry}, before the test ended; "
-            "raise seconds=, end it in time with a `with` block, or call .unchecked() on it"
+            "raise seconds=, end it sooner, or call .unchecked() on it"
             for fault in faults
             if fault.expiry
         ]
