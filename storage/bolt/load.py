@@ -25,7 +25,7 @@ from trouped.kv.store import (
     Row,
     row_id,
 )
-from trouped.storage.bolt.pages import BoltError
+from trouped.storage.bolt.pages import LEAF, BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import (
     AUTH,
@@ -77,7 +77,7 @@ def load(
     file: BoltFile,
     store: SqliteStore,
     bump: int = 0,
-    after_batch: Callable[[], object] = lambda: None,
+    after_batch: Callable[[int], object] = lambda done: None,
     replay: Replay | None = None,
 ) -> Progress:
     """Import a backup that passed `check` into an empty store. Raises BoltError.
@@ -85,19 +85,21 @@ def load(
     Returns a Progress with the imported revision, compact revision and hash. A non-zero `bump`
     raises the revision by that amount and marks all earlier history as compacted. A client that
     resumes a watch from the old cluster then gets a "compacted" error, instead of silently missing
-    events. `after_batch()` is called after each megabyte. `replay(store, progress)` may add later
-    changes before the revision is raised.
+    events. `after_batch(done)` is called after each megabyte, with the bytes imported so far.
+    `replay(store, progress)` may add later changes before the revision is raised.
     """
     progress = Progress(compact_revision=compact_revision(file))
     progress.revision = max(1, progress.compact_revision)
     blanks: list[int] = []
-    last = b""
+    last, done = b"", 0
     for batch in _batches(file):
         _write(store, _decode(batch, last, blanks))
-        progress.hash = crc32(b"".join(chain.from_iterable(batch)), progress.hash)
+        data = b"".join(chain.from_iterable(batch))
+        progress.hash = crc32(data, progress.hash)
         last = batch[-1][0]
         progress.revision = max(progress.revision, decode_revision(last)[0])
-        after_batch()
+        done += len(data) + LEAF.size * len(batch)
+        after_batch(done)
     _load_auth(file, store)
     for lease in decode_leases(file):
         store.save_lease(lease)

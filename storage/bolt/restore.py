@@ -11,7 +11,7 @@ restored, or not from the same data, has another origin and is refused (policy/o
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -58,14 +58,15 @@ def restore(
     wal_dir: Path | None,
     bump: int = 0,
     replay: Replay | None = None,
+    progress: Callable[[int, int], None] = lambda done, total: None,
 ) -> None:
     """Fill an empty or missing data directory from a file that passed `load.check`.
 
     On return the result is complete and durable. If BoltError, OSError or apsw.Error is raised,
-    nothing is left behind. `bump` and `replay` are passed to `load`.
+    nothing is left behind. `bump` and `replay` are passed to `load`, `progress` to `make_database`.
     """
     with restoring(data_dir, founding, wal_dir) as member:
-        make_database(file, member, founding, bump, replay)
+        make_database(file, member, founding, bump, replay, progress)
 
 
 @contextmanager
@@ -108,9 +109,18 @@ def restoring(data_dir: Path, founding: NewCluster, wal_dir: Path | None) -> Ite
 
 
 def make_database(
-    file: BoltFile, member: Path, founding: NewCluster, bump: int = 0, replay: Replay | None = None
+    file: BoltFile,
+    member: Path,
+    founding: NewCluster,
+    bump: int = 0,
+    replay: Replay | None = None,
+    progress: Callable[[int, int], None] = lambda done, total: None,
 ) -> None:
-    """Create the database in the directory that `restoring` has yielded."""
+    """Create the database in the directory that `restoring` has yielded.
+
+    `progress(done, total)` reports how many bytes of the file have been imported. The two are equal
+    only in the last call, when the database is complete.
+    """
     directory, files = member / "db", OsFiles()
     create(directory, files, choose_page_bytes(sample_lengths(file), file.size, PAGE_BYTES))
     path = directory / generation(directory)
@@ -120,13 +130,19 @@ def make_database(
     connection.pragma("synchronous", "OFF")
     store = SqliteStore(connection)
     store.begin()
-    progress = load(file, store, bump, WriteBehind(descriptor_of(path)).advance, replay)
+    write_behind = WriteBehind(descriptor_of(path))
+
+    def after_batch(done: int) -> None:
+        write_behind.advance()
+        progress(done, file.size)
+
+    reached = load(file, store, bump, after_batch, replay)
     ids = founding.ids()
     for one, name in ids.items():
         store.save_member(Member(one, name, tuple(founding.members[name])))
     store.save_conf_state(ConfState(tuple(sorted(ids))))
-    progress.applied_index, progress.applied_term = len(ids), FIRST_TERM
-    store.save_progress(progress)
+    reached.applied_index, reached.applied_term = len(ids), FIRST_TERM
+    store.save_progress(reached)
     store.commit()
     connection.pragma("journal_mode", "WAL")
     store.close()
@@ -135,6 +151,7 @@ def make_database(
         files.fdatasync(descriptor)
     finally:
         files.close(descriptor)
+    progress(file.size, file.size)
 
 
 def _make_raft_log(directory: Path, founding: NewCluster, files: Files) -> None:
