@@ -1,10 +1,11 @@
 """`make bench-maintenance`: times the upkeep of a large store, and its effect on writes.
 
 One member is filled with `--megabytes` of 10 KB values and restarted. Under a steady trickle of
-puts, it then saves a backup and brings a new member up to date. Half of its keys are deleted, in
-runs spread over the file, and it is compacted and defragmented. Last, the backup is restored.
+puts, it then saves a backup and brings a new member up to date. That member is stopped, misses
+200 MB of writes, and catches up again. Half of the keys are deleted, in runs spread over the file,
+and the store is compacted and defragmented. Last, the backup is restored.
 
-etcd goes through the same steps afterwards, unless `--alone` is given. The disk needs room for five
+Runs of trouped and etcd alternate, and the table has their medians. The disk needs room for five
 times the data.
 """
 
@@ -12,10 +13,11 @@ from __future__ import annotations
 
 import os
 import shutil
+import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -38,6 +40,7 @@ PUT_KEYS: Final = 100
 """The trickle of puts overwrites this many keys."""
 QUIET_SECONDS: Final = 4.0
 WORK_SECONDS: Final = 3600.0  # longer than all the steps take
+MISSED_PUTS: Final = 20_000
 DELETED_AT_ONCE: Final = 500
 POLL_SECONDS: Final = 0.05
 FLAGS: Final = ("--quota-backend-bytes", str(1 << 40), "--snapshot-count", "1000")
@@ -45,6 +48,7 @@ FLAGS: Final = ("--quota-backend-bytes", str(1 << 40), "--snapshot-count", "1000
 STEPS: Final = {
     "backup": "Backup",
     "catch_up": "Catch-up of a new member",
+    "rejoin": "Catch-up after 200 MB of missed writes",
     "compaction": "Compaction",
     "defragmentation": "Defragmentation",
 }
@@ -121,6 +125,12 @@ def catch_up(learner: Member, revision: int) -> None:
         time.sleep(POLL_SECONDS)
 
 
+def fill(member: Member, keys: int) -> None:
+    """Write each of the first `keys` keys once."""
+    options = Options(op="fill", in_flight=200, count=keys, keys=keys, value_bytes=VALUE_BYTES)
+    load(member.endpoint, options)
+
+
 def delete_half(member: Member, keys: int) -> None:
     """Delete every other run of DELETED_AT_ONCE keys."""
     for first in range(DELETED_AT_ONCE, keys, 2 * DELETED_AT_ONCE):
@@ -129,32 +139,44 @@ def delete_half(member: Member, keys: int) -> None:
 
 
 def maintain(
-    member: Member, keys: int, backup: Path, quiet: float
+    member: Member, keys: int, backup: Path, quiet: float, steps: Collection[str]
 ) -> dict[str, tuple[float, float]]:
-    """Go through the steps; return when each began and ended."""
+    """Go through `steps` and the steps that they need; return when each began and ended."""
     spans: dict[str, tuple[float, float]] = {}
 
     def timed(step: str, work: Callable[..., object], *arguments: object) -> None:
+        os.sync()  # a step must not pay for the writes of the previous one
         began = time.monotonic()
         work(*arguments)
         spans[step] = began, time.monotonic()
 
     timed("quiet", time.sleep, quiet)
-    etcdctl = tool(member.server, "etcdctl"), f"--endpoints={member.endpoint}"
-    timed("backup", run, *etcdctl, "snapshot", "save", backup)
-    learner, learner_id = add_learner(member, member.folder / "learner")
-    try:
-        timed("catch_up", catch_up, learner, put(member.endpoint, timeout=WORK_SECONDS))
-    finally:
-        learner.kill()
-    request(member, "Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=learner_id))
-    delete_half(member, keys)
-    timed("compaction", compact, member.endpoint, put(member.endpoint, timeout=WORK_SECONDS))
-    timed("defragmentation", request, member, "Maintenance/Defragment", rpc_pb2.DefragmentRequest())
+    if "backup" in steps or "restore" in steps:
+        etcdctl = tool(member.server, "etcdctl"), f"--endpoints={member.endpoint}"
+        timed("backup", run, *etcdctl, "snapshot", "save", backup)
+    if "catch_up" in steps or "rejoin" in steps:
+        learner, learner_id = add_learner(member, member.folder / "learner")
+        try:
+            timed("catch_up", catch_up, learner, put(member.endpoint, timeout=WORK_SECONDS))
+            if "rejoin" in steps:
+                learner.stop()
+                fill(member, min(keys, MISSED_PUTS))
+                timed("rejoin", catch_up, learner, put(member.endpoint, timeout=WORK_SECONDS))
+        finally:
+            learner.kill()
+        request(member, "Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=learner_id))
+    if "compaction" in steps or "defragmentation" in steps:
+        delete_half(member, keys)
+        timed("compaction", compact, member.endpoint, put(member.endpoint, timeout=WORK_SECONDS))
+    if "defragmentation" in steps:
+        defragment = "Maintenance/Defragment", rpc_pb2.DefragmentRequest()
+        timed("defragmentation", request, member, *defragment)
     return spans
 
 
-def maintain_under_puts(member: Member, keys: int, backup: Path, quiet: float) -> dict[str, float]:
+def maintain_under_puts(
+    member: Member, keys: int, backup: Path, quiet: float, steps: Collection[str]
+) -> dict[str, float]:
     """Return the duration of each step, and the p99 of the puts that were due during it."""
     options = Options(
         op="put",
@@ -168,7 +190,7 @@ def maintain_under_puts(member: Member, keys: int, backup: Path, quiet: float) -
     )
     with running(member.endpoint, options) as puts:
         time.sleep(max(0.0, puts.started - time.monotonic()))
-        spans = maintain(member, keys, backup, quiet)
+        spans = maintain(member, keys, backup, quiet, steps)
         puts.end()
     assert puts.result is not None
     samples = read_samples(member.folder / "samples")
@@ -180,7 +202,9 @@ def maintain_under_puts(member: Member, keys: int, backup: Path, quiet: float) -
     return found
 
 
-def measure(server: Server, folder: Path, keys: int, quiet: float) -> dict[str, float]:
+def measure(
+    server: Server, folder: Path, keys: int, quiet: float, steps: Collection[str]
+) -> dict[str, float]:
     """Return the figures of ROWS for one server."""
     (member,) = Cluster.of(replace(server, extra=FLAGS), folder, 1).nodes
     backup = folder / "backup.db"
@@ -188,15 +212,16 @@ def measure(server: Server, folder: Path, keys: int, quiet: float) -> dict[str, 
     try:
         member.start()
         found["empty_start_seconds"], found["empty_memory_mb"] = restart(member)
-        fill = Options(op="fill", in_flight=200, count=keys, keys=keys, value_bytes=VALUE_BYTES)
-        load(member.endpoint, fill)
+        fill(member, keys)
         found["filled_memory_mb"] = member.pss_bytes() / 1e6
         found["start_seconds"], found["memory_mb"] = restart(member)
         found["database_mb"] = database_mb(member)
-        found |= maintain_under_puts(member, keys, backup, quiet)
+        found |= maintain_under_puts(member, keys, backup, quiet, steps)
         found["defragmented_mb"] = database_mb(member)
     finally:
         member.kill()
+    if "restore" not in steps:
+        return found
     shutil.rmtree(member.folder)
     os.sync()  # freeing the space must not slow the restore
     restorer = tool(server, "troupectl" if "trouped" in server.program.name else "etcdutl")
@@ -204,6 +229,12 @@ def measure(server: Server, folder: Path, keys: int, quiet: float) -> dict[str, 
     run(restorer, "snapshot", "restore", backup, f"--data-dir={folder / 'restored'}")
     found["restore_seconds"] = time.monotonic() - began
     return found
+
+
+def summary(runs: Sequence[dict[str, float]]) -> dict[str, float]:
+    """Return the median of each figure, but the total of the failed puts."""
+    medians = {name: statistics.median(one[name] for one in runs) for name in runs[0]}
+    return medians | {"failed_puts": sum(one["failed_puts"] for one in runs)}
 
 
 def _cell(number: float) -> str:
@@ -216,6 +247,7 @@ def render(result: dict[str, Any]) -> str:
     rows = [
         [title, *(_cell(column[name]) for column in columns.values())]
         for name, title in ROWS.items()
+        if all(name in column for column in columns.values())
     ]
     return tables.table([f"{result['megabytes']:,} MB of 10 KB values", *columns], rows)
 
@@ -227,21 +259,28 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--megabytes", type=bench.positive(int), help="size of the data (1000; 100 with --quick)"
     )
     options.add_argument("--alone", action="store_true", help="do not measure etcd")
+    options.add_argument("--runs", type=bench.positive(int), help="per server (3; 1 with --quick)")
+    steps = [*STEPS, "restore"]
+    options.add_argument("--only", nargs="+", choices=steps, help="measure only these steps")
     given = options.parse_args(arguments)
     megabytes = given.megabytes or (100 if given.quick else 1000)
     servers = bench.servers(given)[: 1 if given.alone else 2]
+    keys, quiet = megabytes * 10**6 // VALUE_BYTES, 1.0 if given.quick else QUIET_SECONDS
+
+    def run_once(which: int) -> dict[str, float]:
+        os.sync()
+        with folder_for_servers(given.directory) as folder:
+            return measure(servers[which], folder, keys, quiet, given.only or steps)
+
+    found = bench.alternate(given.runs or (1 if given.quick else 3), run_once, len(servers))
     result: dict[str, Any] = {
         "facts": results.facts(*servers),
         "megabytes": megabytes,
-        "servers": {},
+        "servers": {one.label: summary(runs) for one, runs in zip(servers, found, strict=True)},
+        "runs": found,
     }
-    for server in servers:  # one after the other: they would compete for the page cache
-        with folder_for_servers(given.directory) as folder:
-            keys, quiet = megabytes * 10**6 // VALUE_BYTES, 1.0 if given.quick else QUIET_SECONDS
-            result["servers"][server.label] = measure(server, folder, keys, quiet)
-        os.sync()
     print(render(result))
-    if megabytes == 1000 and not (given.quick or given.no_docs):
+    if megabytes == 1000 and not (given.quick or given.no_docs or given.only or given.alone):
         page.publish(f"maintenance-{megabytes}", result, render(result))
     return 0
 
