@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from typing import Final
 
@@ -46,6 +47,16 @@ def size(count: int) -> str:
 def counted(count: int, noun: str) -> str:
     """Format a count with its noun: `1 request`, `3 requests`."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
+def done_of(done: int, total: int, unit: str) -> str:
+    """Format progress: `1.2 MiB of 108 MiB` if the unit is "bytes", or `30 of 1,200 entries`."""
+    return f"{size(done)} of {size(total)}" if unit == "bytes" else f"{done:,} of {total:,} {unit}"
+
+
+def time_left(length: float) -> str:
+    """Format an estimate given in seconds: `about 3 min 20 s left`."""
+    return f"about {_long(math.ceil(length))} left"
 
 
 def clock(ts: float) -> str:

@@ -6,6 +6,7 @@ Each process reports what it knows. A part is missing if no process that has it 
       uptime_seconds, is_ready, is_stopping
       leaderless_seconds, elections   for how long no leader is known, and the recent leader changes
       behind_seconds                  the age of the oldest committed entry that is not applied here
+      catch_up                        how far a catch-up has come, and the time left
       raft_heard                      the peers whose raft nodes have just been heard
       pace                            latencies, and what the actors wait for
       disk, volumes, cgroup, backup, certificates, flags, faults

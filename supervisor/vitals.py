@@ -13,7 +13,13 @@ from collections import deque
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
-from trouped.actors.metrics.layout import ApplierMetric, ArchiverMetric, Histogram, RaftMetric
+from trouped.actors.metrics.layout import (
+    ApplierMetric,
+    ArchiverMetric,
+    Histogram,
+    RaftMetric,
+    SnapshotterMetric,
+)
 from trouped.actors.shared.applier_state import NO_INODES, ApplierState
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.actors.shared.raft_state import RaftState
@@ -21,6 +27,7 @@ from trouped.actors.shared.transport_state import TransportState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.redaction import HIDDEN, redact_flag
 from trouped.base.settings import SETTINGS
+from trouped.supervisor.catch_up import CatchUpMeter, Position
 from trouped.supervisor.pace import PaceSampler
 from trouped.supervisor.volumes import volumes
 from trouped.transport.local.cgroup import Cgroup, CgroupUsage
@@ -62,7 +69,7 @@ class SupervisorVitals:
         self._run_dir = run_dir
         self._started = self._led_at = now
         # Tests supervise other actors than a member's, which have no vitals.
-        self._is_member = {"raft-node", "applier", "transport"} <= set(shm.names)
+        self._is_member = {"raft-node", "applier", "transport", "snapshotter"} <= set(shm.names)
         if self._is_member:
             self._raft, self._applier = RaftState(shm), ApplierState(shm)
             self._transport = TransportState(shm)
@@ -71,6 +78,7 @@ class SupervisorVitals:
         self._samples = deque([_Sample(now, 0, 0, 0.0)], maxlen=WINDOW_SECONDS + 1)
         self._elections: deque[tuple[float, int]] = deque(maxlen=ELECTIONS_SECONDS)
         self._was_ready = self._has_leader = False
+        self._catch_up = CatchUpMeter()
         self._cgroup = Cgroup()
         self._usages: deque[tuple[float, CgroupUsage]] = deque(maxlen=2)
         self._expiries: Expiries | None = None
@@ -88,6 +96,8 @@ class SupervisorVitals:
             return
         self._samples.append(self._sample(now))
         self._was_ready = self._was_ready or self._is_ready()
+        is_away = not (self._was_ready and self._has_leader)
+        self._catch_up.add(self._position(self._samples[-1]), is_away=is_away)
         term = self._raft.term
         if self._raft.leader and not (self._elections and self._elections[-1][1] == term):
             self._elections.append((now, term))
@@ -106,6 +116,13 @@ class SupervisorVitals:
         indexes = [peer.applied_index for peer in self._transport.peers()]
         return _Sample(now, max([self._raft.committed_index, *indexes]), sum(counts), seconds)
 
+    def _position(self, sample: _Sample) -> Position:
+        if size := self._metric("snapshotter", SnapshotterMetric.INCOMING_SIZE):
+            offset = self._metric("snapshotter", SnapshotterMetric.INCOMING_OFFSET)
+            return Position(sample.taken, min(offset, size), size, is_snapshot=True)
+        applied, generation = self._applier.applied_index, self._applier.generation
+        return Position(sample.taken, applied, sample.known_index, generation=generation)
+
     def read(self) -> MemberVitals:
         """Return the vitals."""
         if not self._is_member:
@@ -122,6 +139,7 @@ class SupervisorVitals:
             "leaderless_seconds": 0.0 if self._raft.leader else round(now - self._led_at, 1),
             "elections": {"count": len(elections), "seconds": ELECTIONS_SECONDS},
             "behind_seconds": round(now - behind_since, 1),
+            "catch_up": self._catch_up.progress,
             "raft_heard": [
                 f"{peer.id:x}"
                 for peer in self._transport.peers()

@@ -239,6 +239,8 @@ class SnapshotterMetric(IntConstants):
     RECEIVED_BYTES = 10
     REJECTED = 11
     PURGED = 12
+    INCOMING_OFFSET = 30
+    INCOMING_SIZE = 31  # of the snapshot that is being received, in bytes, or 0
     CHECKPOINT = 32
     MAKE = 48  # the slots from here on are used by actors/metrics/snapshot.py
     SEND = 72

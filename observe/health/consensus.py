@@ -1,4 +1,4 @@
-"""Rules about Raft: the quorum, the leader, members that lag, and members that are joining."""
+"""Rules about Raft: the quorum, the leader, and members that lag, catch up or are joining."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from typing import Final
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import SETTLING_SECONDS, Cluster, Member, listed
 from trouped.observe.health.network import link_error
-from trouped.observe.units import counted, seconds
+from trouped.observe.health.schema import CatchUp
+from trouped.observe.units import counted, done_of, seconds, time_left
 from trouped.transport.peers.link_failure import Failure
 
 LEADERLESS_ELECTION_TIMEOUTS: Final = 4
@@ -123,6 +124,7 @@ def _left_behind(cluster: Cluster, member: Member) -> Iterator[Finding]:
     leader = next(one for one in cluster.members if one.is_leader)
     silent = [link["name"] for link in member.links.values() if link["state"] != "active"]
     error, remedy = link_error(member, leader)
+    is_late = behind >= BEHIND_SECONDS
     if _is_cut_off(member, leader):
         waited = seconds(member.vitals.get("leaderless_seconds", 0))
         state = "cannot become ready" if member.is_starting else f"has known no leader for {waited}"
@@ -143,7 +145,9 @@ def _left_behind(cluster: Cluster, member: Member) -> Iterator[Finding]:
         yield Finding(
             Kind.NO_LEADER, Severity.WARNING, name, "knows no leader", effect, cause, remedy, True
         )
-    elif behind >= BEHIND_SECONDS:
+    elif (progress := member.vitals.get("catch_up")) and (is_late or member.is_starting):
+        yield _catching_up(name, progress)
+    elif is_late:
         newest = max(other.raft["commit_index"] for other in cluster.answering)
         entries = max(1, newest - member.raft["applied_index"])
         yield Finding(
@@ -156,6 +160,24 @@ def _left_behind(cluster: Cluster, member: Member) -> Iterator[Finding]:
             f"{entries} Raft {'entry' if entries == 1 else 'entries'} to apply",
             remedy="If it is not catching up after a restart, check its disk, CPU and network.",
         )
+
+
+def _catching_up(name: str, progress: CatchUp) -> Finding:
+    source = "a snapshot" if progress["unit"] == "bytes" else "the Raft log"
+    figures = done_of(progress["done"], progress["total"], progress["unit"])
+    if left := progress["seconds_left"]:
+        figures += f", {time_left(left)}"
+    return Finding(
+        Kind.MEMBER_CATCHING_UP,
+        Severity.WARNING,
+        name,
+        brief="catching up",
+        effect=f"Clients of {name} must wait or use another member",
+        cause=f"{name} is catching up from {source}: {figures}",
+        remedy="Wait, and stop no other member. If it is slow, check its disk, CPU and network.",
+        disables=True,
+        progress=progress,
+    )
 
 
 def _elections(cluster: Cluster) -> Iterator[Finding]:

@@ -6,6 +6,7 @@ from enum import Enum, StrEnum, auto
 from typing import Any, Final
 
 from trouped.base.records import frozen
+from trouped.observe.health.schema import CatchUp
 
 _MEMBERSHIP: Final = "operate/clustering.md#changing-the-membership"
 _OVERVIEW: Final = "observe/observing.md#the-whole-cluster-through-one-port"
@@ -64,6 +65,7 @@ class Kind(Enum):
     MEMBER_UNREACHABLE = "member-unreachable", _MEMBERSHIP, Role.ABSENCE
     MEMBER_UNSTARTED = "member-unstarted", _MEMBERSHIP, Role.ABSENCE
     MEMBER_STOPPING = "member-stopping", "operate/troubleshooting.md#exit-codes", Role.ABSENCE
+    MEMBER_CATCHING_UP = "member-catching-up", "observe/diagnosis.md#findings", Role.ABSENCE
     MEMBER_STARTING = "member-starting", "operate/troubleshooting.md#symptoms", Role.ABSENCE
     CPU_THROTTLED = "cpu-throttled", "operate/deployment.md#running-in-a-container", Role.FAULT
     MEMORY_LOW = "memory-low", "operate/deployment.md#running-in-a-container", Role.FAULT
@@ -135,6 +137,7 @@ class Finding:
     """Whether the finding is about a setting or limit, which no slowness can explain."""
     symptoms: tuple[str, ...] = ()
     """What else was observed that this fault explains."""
+    progress: CatchUp | None = None
 
     @property
     def rank(self) -> tuple[int, int]:
@@ -152,4 +155,5 @@ class Finding:
             "symptoms": list(self.symptoms),
             "remedy": self.remedy,
             "manual": self.kind.manual,
+            **({"progress": self.progress} if self.progress else {}),
         }

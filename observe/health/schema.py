@@ -134,6 +134,15 @@ class Elections(TypedDict):
     seconds: int
 
 
+class CatchUp(TypedDict):
+    """The progress of a catch-up. `unit` is "bytes" of a snapshot, or "entries" of the Raft log."""
+
+    unit: str
+    done: int
+    total: int
+    seconds_left: int | None
+
+
 class Disk(TypedDict):
     """The free space, and the Raft log's syncs of the last `seconds`."""
 
@@ -310,6 +319,7 @@ class MemberVitals(TypedDict, total=False):
     leaderless_seconds: float
     elections: Elections
     behind_seconds: float
+    catch_up: CatchUp | None
     raft_heard: list[str]
     disk: Disk
     cgroup: CgroupLimits

@@ -14,9 +14,11 @@ export const severityMark = severity =>
   make("i", MARKS[severity], { class: `severity ${SEVERITY_CLASSES[severity]}`, role: "img", "aria-label": severity, title: severity });
 const withCode = text => text.split(/`([^`]*)`/).map((part, i) => i % 2 ? make("code", part) : part);
 
-const item = ({ severity, effect, cause, remedy, manual, symptoms = [] }) => make("li", [
+const bar = ({ done, total }) => make("progress", null, { value: done, max: total, "aria-label": "Catch-up" });
+
+const item = ({ severity, effect, cause, remedy, manual, progress, symptoms = [] }) => make("li", [
   severityMark(severity),
-  make("div", [make("b", effect, { class: SEVERITY_CLASSES[severity] }), ": ", make("span", cause)]),
+  make("div", [make("b", effect, { class: SEVERITY_CLASSES[severity] }), ": ", make("span", cause), progress && bar(progress)]),
   make("div", symptoms.map(symptom => make("div", withCode(symptom))), { class: "symptoms" }),
   make("div", [withCode(remedy), " ", manual && make("a", "Manual", { href: `actors/${manual}`, target: "_blank" })], { class: "remedy" }),
 ], { class: SEVERITY_CLASSES[severity] });
