@@ -1,13 +1,10 @@
-"""Draws the results of `troupectl usage` and `troupectl hot`, and a progress bar."""
+"""Draws the results of `troupectl usage` and `troupectl hot`."""
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from typing import Any, Final
 
-from rich.console import Console, Group, RenderableType
+from rich.console import Group, RenderableType
 from rich.text import Text
 
 from trouped.base.records import replaced
@@ -34,19 +31,6 @@ _KEY_TABLES: Final = {
 }
 NAME_CELLS_MIN: Final = 24
 """Names wrap rather than push out other columns, as long as they keep this width."""
-
-
-@contextmanager
-def progress_bar(label: str) -> Iterator[Callable[[float], None]]:
-    """Yield a function that shows a fraction as a bar, if standard error is a terminal."""
-    if not sys.stderr.isatty():
-        yield lambda _: None
-        return
-    from rich.progress import Progress
-
-    with Progress(console=Console(stderr=True), transient=True) as bar:
-        task = bar.add_task(label, total=1.0)
-        yield lambda fraction: bar.update(task, completed=fraction)
 
 
 def render_usage(report: dict[str, Any], width: int) -> RenderableType:

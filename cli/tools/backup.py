@@ -6,11 +6,12 @@ None of these commands needs a running member, and none changes the backup.
 from __future__ import annotations
 
 import json
+import math
 import os
 import signal
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from tempfile import gettempdir
@@ -21,6 +22,7 @@ from trouped.cli.etcdctl.errors import CommandError, UsageError, failing_on
 from trouped.cli.etcdctl.key_ranges import NO_END, key_range
 from trouped.cli.etcdctl.printers import Printer
 from trouped.cli.output import warn
+from trouped.cli.render.progress import Bar, progress_bar
 from trouped.cli.tools.snapshot import FAILURES, bump_of, new_member, record_peer_tls
 from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.etcdpb.rpc_pb2 import RangeResponse, ResponseHeader
@@ -28,14 +30,14 @@ from trouped.kv.store import KV, REVISION_MAX
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.catalog import Chain, list_chains
 from trouped.storage.archive.errors import ArchiveError, DamagedError
-from trouped.storage.archive.rebuild import Rebuild, Target, choose_chain, scratch_database
+from trouped.storage.archive.rebuild import Meter, Rebuild, Target, choose_chain, scratch_database
 from trouped.storage.archive.snapshots import list_snapshots
 from trouped.storage.archive.timeline import format_time
 from trouped.storage.archive.urls import open_bucket, parse_url
 from trouped.storage.archive.verify import problems_of
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.restore import make_database, restoring
-from trouped.storage.db.database import open_current
+from trouped.storage.db.database import generation, open_current
 from trouped.storage.db.queries import Queries
 from trouped.storage.fs.files import OsFiles
 
@@ -64,15 +66,21 @@ def _on_bucket(command: Callable[[Bucket, Arguments], None]) -> Callable[[Argume
 
 
 class _ProgressLines:
-    """Prints steps to standard error. Lines about the replay come at a limited rate."""
+    """Prints steps to stderr. Lines about the replay are rate-limited, or left to a bar."""
 
-    def __init__(self) -> None:
+    def __init__(self, bar: Bar) -> None:
+        self._pause_seconds = math.inf if bar.is_drawn else PROGRESS_SECONDS
         self._due = 0.0
 
     def __call__(self, text: str) -> None:
         if not text.startswith("replayed") or time.monotonic() >= self._due:
-            self._due = time.monotonic() + PROGRESS_SECONDS
+            self._due = time.monotonic() + self._pause_seconds
             warn(text)
+
+
+def _meter(bar: Bar) -> Meter | None:
+    """Return no meter for a hidden bar, which saves a request for each snapshot's size."""
+    return bar.update if bar.is_drawn else None
 
 
 # --- list and verify ------------------------------------------------------------------------------
@@ -121,7 +129,10 @@ def verify(bucket: Bucket, _: Arguments) -> None:
     chains = list_chains(bucket)
     failed = 0
     for chain in chains:
-        problems = problems_of(bucket, chain, Path(gettempdir()), _ProgressLines())
+        scratch, overall = Path(gettempdir()), Bar()
+        with progress_bar(overall) as bar:
+            lines = _ProgressLines(bar)
+            problems = problems_of(bucket, chain, scratch, lines, _meter(bar), overall.update)
         verdict = ": DAMAGED" if problems else ": OK" if chain.snapshots else ""
         print(_described(chain) + verdict, *(f"  {problem}" for problem in problems), sep="\n")
         failed += bool(problems)
@@ -180,25 +191,27 @@ def _target(arguments: Arguments) -> Target:
     return Target(time_ms=since_epoch // timedelta(milliseconds=1))
 
 
-def _plan(bucket: Bucket, arguments: Arguments) -> tuple[Rebuild, list[Chain]]:
+def _plan(bucket: Bucket, arguments: Arguments, bar: Bar) -> tuple[Rebuild, list[Chain]]:
     """Return the replay that the flags ask for, and the chains before the one that it uses."""
     target = _target(arguments)
     chains = list_chains(bucket)
     chain = choose_chain(chains, target)
-    return Rebuild(bucket, chain, target, _ProgressLines()), chains[: chains.index(chain)]
+    rebuild = Rebuild(bucket, chain, target, _ProgressLines(bar), _meter(bar))
+    return rebuild, chains[: chains.index(chain)]
 
 
 def _restore(bucket: Bucket, arguments: Arguments) -> None:
     bump = bump_of(arguments)
     if "output" in arguments.given:
         path = Path(arguments.flags["output"])
-        rebuild = _restore_file(bucket, arguments, path, bump)
+        with progress_bar() as bar:
+            rebuild = _restore_file(bucket, arguments, path, bump, bar)
     else:
         founding, path, wal_dir = new_member(arguments)
-        with restoring(path, founding, wal_dir) as member:
-            rebuild, earlier = _plan(bucket, arguments)
+        with progress_bar() as bar, restoring(path, founding, wal_dir) as member:
+            rebuild, earlier = _plan(bucket, arguments, bar)
             with rebuild.base(member, earlier) as file:
-                make_database(file, member, founding, bump, rebuild.replay)
+                make_database(file, member, founding, bump, rebuild.replay, rebuild.loaded)
             record_peer_tls(founding, member)
         if len(founding.members) > 1:
             warn(
@@ -212,7 +225,7 @@ def _restore(bucket: Bucket, arguments: Arguments) -> None:
     )
 
 
-def _restore_file(bucket: Bucket, arguments: Arguments, path: Path, bump: int) -> Rebuild:
+def _restore_file(bucket: Bucket, arguments: Arguments, path: Path, bump: int, bar: Bar) -> Rebuild:
     if arguments.given & {"data-dir", "wal-dir"}:
         raise UsageError("--output writes a snapshot file, so it excludes --data-dir and --wal-dir")
     if arguments.flags["output"] == "-" or arguments.flags["output"].endswith("/"):
@@ -221,13 +234,16 @@ def _restore_file(bucket: Bucket, arguments: Arguments, path: Path, bump: int) -
         raise CommandError(f'output "{path}" exists')
     if not path.parent.is_dir():
         raise CommandError(f'the directory of output "{path}" does not exist')
-    rebuild, earlier = _plan(bucket, arguments)
+    rebuild, earlier = _plan(bucket, arguments, bar)
     with (
         scratch_database(rebuild, path.parent, earlier, bump) as directory,
         (directory / "snapshot").open("x+b") as file,
     ):
         os.fchmod(file.fileno(), 0o600)
+        expected = (directory / generation(directory)).stat().st_size  # roughly
+        bar.poll("writing", lambda: _size(file.name), expected)
         dump(directory, file)
+        bar.update("syncing")
         file.flush()
         os.fsync(file.fileno())
         os.rename(file.name, path)
@@ -235,11 +251,20 @@ def _restore_file(bucket: Bucket, arguments: Arguments, path: Path, bump: int) -
     return rebuild
 
 
+def _size(name: str) -> int:
+    try:
+        return os.stat(name).st_size
+    except OSError:  # the work has ended before its bar
+        return 0
+
+
 def _export(bucket: Bucket, arguments: Arguments) -> None:
     printer = Printer(arguments)
     key, end = key_range([arguments.flags["prefix"]], prefix=True, from_key=False)
-    rebuild, earlier = _plan(bucket, arguments)
-    with scratch_database(rebuild, Path(gettempdir()), earlier) as directory:
+    with ExitStack() as stack:
+        with progress_bar() as bar:
+            rebuild, earlier = _plan(bucket, arguments, bar)
+            directory = stack.enter_context(scratch_database(rebuild, Path(gettempdir()), earlier))
         warn(f"keys at revision {rebuild.revision} of {format_time(rebuild.time_ms)}")
         header = ResponseHeader(revision=rebuild.revision)
         _, connection = open_current(directory)

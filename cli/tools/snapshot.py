@@ -11,12 +11,14 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from trouped.base.start_error import StartError
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.errors import UsageError, failing_on
+from trouped.cli.render.progress import progress_bar
 from trouped.kv.identity import cluster_id
 from trouped.kv.version import CLUSTER_VERSION
 from trouped.net.urls import format_initial_cluster, parse_initial_cluster, parse_urls
@@ -58,7 +60,9 @@ def save(arguments: Arguments) -> None:
     (name,) = arguments.positional
     config = client_config(arguments)
     seconds = config.command_seconds if "command-timeout" in arguments.given else None
-    server = snapshot_save.save(config, Path(name), seconds)
+    with progress_bar() as bar:
+        bar.update("waiting for the member")
+        server = snapshot_save.save(config, Path(name), seconds, partial(bar.update, "saving"))
     print(f"Snapshot saved at {name}")
     if server:
         print(f"Server version {server}")
@@ -88,8 +92,8 @@ def restore_file(arguments: Arguments) -> None:
         try:
             check(file)
             _log("restoring snapshot", paths)
-            with restoring(data_dir, founding, wal_dir) as member:
-                make_database(file, member, founding, bump)
+            with progress_bar() as bar, restoring(data_dir, founding, wal_dir) as member:
+                make_database(file, member, founding, bump, progress=partial(bar.update, "loading"))
                 record_peer_tls(founding, member)
                 hashing.result()
         except BoltError:

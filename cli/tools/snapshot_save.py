@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Final
 
@@ -26,11 +27,13 @@ ANSWER_SECONDS: Final = 600.0
 SHA_BYTES: Final = 32
 
 
-def save(config: ClientConfig, path: Path, seconds: float | None) -> str:
+def save(
+    config: ClientConfig, path: Path, seconds: float | None, progress: Callable[[int, int], None]
+) -> str:
     """Write a backup to `path`; return the server's version. Raises CommandError, OSError.
 
     `seconds` limits the whole transfer. If it is None, the transfer times out only when no data
-    arrives for ANSWER_SECONDS.
+    arrives for ANSWER_SECONDS. `progress(done, total)` gets the byte counts after each chunk.
     """
     if len(config.endpoints) != 1:
         several = " ".join(endpoint.text for endpoint in config.endpoints)
@@ -40,7 +43,7 @@ def save(config: ClientConfig, path: Path, seconds: float | None) -> str:
     part = path.with_name(path.name + ".part")
     try:
         with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-            copy = _Copy(file)
+            copy = _Copy(file, progress)
             asyncio.run(_fetch(config, copy, seconds))
             copy.check()
             file.flush()
@@ -54,20 +57,23 @@ def save(config: ClientConfig, path: Path, seconds: float | None) -> str:
 class _Copy:
     """Writes a snapshot's chunks to a file and verifies the SHA-256 checksum at its end."""
 
-    def __init__(self, file: IO[bytes]) -> None:
+    def __init__(self, file: IO[bytes], progress: Callable[[int, int], None]) -> None:
         self.version = ""
         self._file = file
         self._digest = hashlib.sha256()
         self._last = b""
         self._left = 1
+        self._done = 0
+        self._progress = progress
 
     def add(self, chunk: SnapshotResponse) -> None:
         """Write one chunk. Raises OSError."""
         self._left, self.version = chunk.remaining_bytes, chunk.version or self.version
-        self._file.write(chunk.blob)
+        self._done += self._file.write(chunk.blob)
         data = self._last + chunk.blob
         self._digest.update(data[:-SHA_BYTES])
         self._last = data[-SHA_BYTES:]
+        self._progress(self._done, self._done + self._left)
 
     def check(self) -> None:
         """Raise CommandError if the snapshot is incomplete or its checksum is wrong."""

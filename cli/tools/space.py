@@ -19,7 +19,8 @@ from trouped.cli.etcdctl.errors import CommandError, UsageError, failing_on
 from trouped.cli.local_member import local_member
 from trouped.cli.output import warn
 from trouped.cli.render.console import show
-from trouped.cli.render.space import progress_bar, render_hot, render_usage
+from trouped.cli.render.progress import progress_bar
+from trouped.cli.render.space import render_hot, render_usage
 from trouped.observe import hot_counts
 from trouped.observe.hot import hot as hot_of_member
 from trouped.storage.usage.prefixes import Query, Report
@@ -53,7 +54,12 @@ def usage(arguments: Arguments) -> None:
         query.check()
     except ValueError as error:
         raise UsageError(str(error)) from None
-    with progress_bar("measuring") as progress:
+    with progress_bar() as bar:
+
+        def progress(fraction: float) -> None:
+            bar.update("measuring", round(1000 * fraction), 1000, unit="")
+
+        progress(0)
         measure = _remote_usage if arguments.is_remote else _usage_of_files
         report = measure(arguments, query, progress)
     _print(arguments, report, render_usage)

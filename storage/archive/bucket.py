@@ -23,6 +23,10 @@ class Bucket(Protocol):
         """Yield an object's content in chunks. Raises DamagedError if it does not exist."""
         ...
 
+    def size(self, name: str) -> int:
+        """Return an object's length in bytes."""
+        ...
+
     def names(self, folder: str, after: str = "") -> Iterator[str]:
         """Yield, in order, the full names in a folder that are greater than `after`.
 

@@ -101,6 +101,11 @@ class DirectoryBucket:
             while chunk := calls.call(lambda: file.read(CHUNK_BYTES)):
                 yield chunk
 
+    def size(self, name: str) -> int:
+        """Implement `Bucket.size`."""
+        with self._errors("read", name), TimedCalls(CALL_SECONDS) as calls:
+            return calls.call((self._root / name).stat).st_size
+
     def names(self, folder: str, after: str = "") -> Iterator[str]:
         """Implement `Bucket.names`."""
         with self._errors("list", folder), TimedCalls(CALL_SECONDS) as calls:

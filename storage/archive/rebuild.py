@@ -7,7 +7,7 @@ holds a few segments at a time, whatever the length of the chain.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -32,6 +32,9 @@ NEVER: Final = 1 << 63
 _PRUNED_ROWS: Final = 10_000
 _UNRECORDED_STEP: Final = "warning: the clock went back after revision {}; check the restored data"
 _SCRATCH_CLUSTER: Final = NewCluster("default", {"default": ["http://localhost:2380"]}, "scratch")
+
+Meter = Callable[[str, int, int, str], None]
+"""Takes a step's name, the amount that is done, the total or 0 if it is unknown, and their unit."""
 
 
 @frozen
@@ -88,7 +91,12 @@ class Rebuild:
     """One replay of a chain. `revision` and `time_ms` describe the state reached so far."""
 
     def __init__(
-        self, bucket: Bucket, chain: Chain, target: Target, report: Callable[[str], None]
+        self,
+        bucket: Bucket,
+        chain: Chain,
+        target: Target,
+        report: Callable[[str], None],
+        meter: Meter | None = None,
     ) -> None:
         """`report(text)` is called with each step and warning, and after each segment."""
         self._bucket = bucket
@@ -96,6 +104,7 @@ class Rebuild:
         self._target = target
         self._moment = target.moment(chain)
         self._report = report
+        self._meter = meter
         self.revision = self.time_ms = self.sequence = 0
         self._unusable = 0
         self.snapshot_damage = ""
@@ -108,7 +117,7 @@ class Rebuild:
             with ExitStack() as stack:
                 self._report(f"downloading {snapshot.name}")
                 try:
-                    file = stack.enter_context(downloaded(self._bucket, snapshot, scratch))
+                    file = stack.enter_context(self._downloaded(snapshot, scratch))
                 except ArchiveError as error:
                     self.snapshot_damage = str(error)
                     self._report(f"warning: {error}")
@@ -122,6 +131,24 @@ class Rebuild:
         if ends:
             raise DamagedError(f"{damage}; the last restorable revision before it is {ends[-1]}")
         raise DamagedError(f"{damage}; no earlier revision is restorable")
+
+    def _downloaded(self, snapshot: Snapshot, scratch: Path) -> AbstractContextManager[BoltFile]:
+        total = 0
+        if self._meter:
+            with suppress(ArchiveError):  # the download decides whether the snapshot is usable
+                total = self._bucket.size(snapshot.name)
+        return downloaded(
+            self._bucket, snapshot, scratch, lambda done: self._measure("downloading", done, total)
+        )
+
+    def loaded(self, done: int, total: int) -> None:
+        """Take the progress of `make_database`, except its last call, which follows the replay."""
+        if done < total:
+            self._measure("loading", done, total)
+
+    def _measure(self, step: str, done: int, total: int, unit: str = "bytes") -> None:
+        if self._meter:
+            self._meter(step, done, total, unit)
 
     def replay(self, store: SqliteStore, progress: Progress) -> None:
         """Advance a store that holds `base` to the target, in its open transaction.
@@ -216,6 +243,19 @@ class Rebuild:
                         previous_ms = batch.time_ms
                 yield batch
             self._report(f"replayed to revision {self.revision} of {goal}")
+            self._measure("replaying", *self._replayed())
+
+    def _replayed(self) -> tuple[int, int, str]:
+        """Return the replay's progress in terms of its target, whose segment is not known yet."""
+        chain, snapshot, target = self._chain, self._snapshot, self._target
+        if target.revision < NEVER:
+            first = snapshot.position.revision
+            return self.revision - first, target.revision - first, "revisions"
+        if target.time_ms < chain.end[1]:
+            first = chain.timeline.date(snapshot.sequence, snapshot.time_ms)
+            return max(0, self.time_ms - first), max(0, target.time_ms - first), ""
+        first = snapshot.sequence
+        return self.sequence - first, chain.last_sequence - first, "segments"
 
 
 def _prune(store: SqliteStore, progress: Progress) -> None:
@@ -235,6 +275,12 @@ def scratch_database(
     with TemporaryDirectory(dir=scratch, prefix="trouped-restore-") as folder:
         with rebuild.base(scratch, earlier) as file:
             restore(
-                file, Path(folder), _SCRATCH_CLUSTER, wal_dir=None, bump=bump, replay=rebuild.replay
+                file,
+                Path(folder),
+                _SCRATCH_CLUSTER,
+                wal_dir=None,
+                bump=bump,
+                replay=rebuild.replay,
+                progress=rebuild.loaded,
             )
         yield Path(folder, "member", "db")

@@ -153,6 +153,11 @@ class S3Bucket:
                 else:
                     return
 
+    def size(self, name: str) -> int:
+        """Implement `Bucket.size`."""
+        with self._errors("read", name):
+            return int(self._request("head_object", **self._key(name))["ContentLength"])
+
     def names(self, folder: str, after: str = "") -> Iterator[str]:
         """Implement `Bucket.names`.
 

@@ -7,7 +7,7 @@ name holds everything else that a restore needs to know.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -74,13 +74,21 @@ def compress(file: IO[bytes]) -> Iterator[bytes]:
 
 
 @contextmanager
-def downloaded(bucket: Bucket, snapshot: Snapshot, scratch: Path) -> Iterator[BoltFile]:
-    """Download a snapshot to a nameless file in `scratch`, and verify it. Raises DamagedError."""
+def downloaded(
+    bucket: Bucket, snapshot: Snapshot, scratch: Path, after_chunk: Callable[[int], None]
+) -> Iterator[BoltFile]:
+    """Download a snapshot to a nameless file in `scratch`, and verify it. Raises DamagedError.
+
+    `after_chunk(done)` gets the number of bytes that have been downloaded.
+    """
+    done = 0
     with TemporaryFile(dir=scratch) as file:
         try:
             with zstandard.ZstdDecompressor().stream_writer(file, closefd=False) as writer:
                 for chunk in bucket.read(snapshot.name):
                     writer.write(chunk)
+                    done += len(chunk)
+                    after_chunk(done)
             file.flush()
             bolt = _open_checked(Path(f"/proc/self/fd/{file.fileno()}"))
         except (zstandard.ZstdError, BoltError):

@@ -9,19 +9,29 @@ from trouped.base.records import replaced
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.catalog import Chain
 from trouped.storage.archive.errors import DamagedError
-from trouped.storage.archive.rebuild import Rebuild, Target, scratch_database
+from trouped.storage.archive.rebuild import Meter, Rebuild, Target, scratch_database
 from trouped.storage.archive.snapshots import has_expired
 
 
 def problems_of(
-    bucket: Bucket, chain: Chain, scratch: Path, report: Callable[[str], None]
+    bucket: Bucket,
+    chain: Chain,
+    scratch: Path,
+    report: Callable[[str], None],
+    meter: Meter | None = None,
+    overall: Meter | None = None,
 ) -> list[str]:
-    """Return a description of each damaged part of a chain, oldest first. Raises ArchiveError."""
+    """Return a description of each damaged part of a chain, oldest first. Raises ArchiveError.
+
+    `meter` gets the progress within one snapshot's part, and `overall` that of the chain.
+    """
     problems: list[str] = []
     last = chain.last_sequence
-    for snapshot in reversed(chain.snapshots):
+    for done, snapshot in enumerate(reversed(chain.snapshots)):
+        if overall:
+            overall(f"chain {chain.number}", done, len(chain.snapshots), "snapshots")
         part = replaced(chain, snapshots=[snapshot], last_sequence=last)
-        rebuild = Rebuild(bucket, part, Target(), report)
+        rebuild = Rebuild(bucket, part, Target(), report, meter)
         try:
             with scratch_database(rebuild, scratch):
                 pass

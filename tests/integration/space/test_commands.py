@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import json
 import os
-import pty
 import subprocess
 import threading
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
@@ -21,6 +20,7 @@ from tests.support.certificates import Authority
 from tests.support.member.backup import TROUPECTL
 from tests.support.space import ODD, ODD_TEXT, expected_figures, figures, troupectl, troupectl_json
 from tests.support.supervisor.toys import eventually
+from tests.support.terminal import on_terminal
 from trouped.base.key_names import key_hex
 from trouped.cli.troupectl import run
 from trouped.pytest_trouped.client import Client
@@ -131,17 +131,9 @@ def test_usage_is_the_same_locally_remotely_and_in_a_backup(
 
 
 def test_terminal_gets_a_progress_bar_and_no_escape_code_of_a_key(site: Site) -> None:
-    screen, terminal = pty.openpty()
-    environ = os.environ | {"TERM": "xterm", "NO_COLOR": "1", "COLUMNS": "160"}
-    command = [TROUPECTL, "usage", *site.remote]
-    with subprocess.Popen(command, stdout=terminal, stderr=terminal, env=environ) as process:
-        os.close(terminal)
-        output = b""
-        with open(screen, "rb", buffering=0) as reader, suppress(OSError):  # EIO at the end
-            while part := reader.read(4096):
-                output += part
+    code, _, output = on_terminal(TROUPECTL, "usage", *site.remote, with_stdout=True)
 
-    assert process.returncode == 0
+    assert code == 0
     assert b"measuring" in output
     assert ODD_TEXT.encode() in output
     assert b"\x1b[31m" not in output

@@ -5,10 +5,15 @@ import json
 import pytest
 
 from tests.support.backup.source import state_of
+from tests.support.member.backup import TROUPECTL
+from tests.support.terminal import on_terminal
 from trouped.base.redaction import redact_arguments
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op
+from trouped.storage.archive.catalog import list_chains
+from trouped.storage.archive.urls import open_bucket
+from trouped.storage.archive.verify import problems_of
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.status import status_of
 
@@ -46,6 +51,40 @@ def test_list_and_verify(backup):
     assert json.loads(backup("list", "-w", "json")[1])[0]["last_revision"] == 5
     code, output, _ = backup("verify")
     assert (code, output[-5:]) == (0, ": OK\n")
+
+
+@pytest.mark.e2e
+@pytest.mark.parametrize(
+    ("arguments", "drawn", "printed"),
+    [
+        ("verify", b"of 1 snapshots", b"chain 1: revisions 1 to 5"),
+        ("restore --data-dir={}/new", b"4 of 4 segments", b"Restored revision 5"),
+        ("restore --output={}/new", b"syncing", b"Restored revision 5"),
+        ("export --to-revision=3", b"2 of 2 revisions", b"a/1\n"),
+    ],
+)
+def test_terminal_gets_a_bar(backup, tmp_path, arguments, drawn, printed):
+    words = arguments.format(tmp_path).split()
+    code, output, screen = on_terminal(TROUPECTL, "backup", *words, tmp_path / "archive")
+    assert (code, output[: len(printed)]) == (0, printed)
+    assert drawn in screen
+    assert b"loading the snapshot of revision 1\r\n" in screen
+
+
+@pytest.mark.e2e
+def test_missing_segment_is_reported_on_a_terminal(backup, tmp_path):
+    sorted((tmp_path / "archive" / "segments").iterdir())[2].unlink()
+    assert on_terminal(TROUPECTL, "backup", "verify", tmp_path / "archive")[:2] == (
+        1,
+        backup("verify")[1].encode(),
+    )
+
+
+def test_download_is_measured_against_the_size_of_the_object(backup, tmp_path):
+    bucket, steps = open_bucket(f"file://{tmp_path}/archive"), []
+    problems_of(bucket, list_chains(bucket)[0], tmp_path, print, lambda *step: steps.append(step))
+    (size,) = [path.stat().st_size for path in (tmp_path / "archive" / "snapshots").iterdir()]
+    assert steps[0] == ("downloading", size, size, "bytes")
 
 
 def test_export_prints_deleted_keys(backup):

@@ -53,6 +53,7 @@ def test_bucket_with_object_lock_stores_each_name_once(server, bucket, content):
     with pytest.raises(NameTakenError):
         bucket.create("f/a", [content])
     assert b"".join(bucket.read("f/a")) == content
+    assert bucket.size("f/a") == len(content)
     bucket.delete(["f/absent", "f/a"])
     with pytest.raises(DamagedError, match="f/a is missing"):
         list(bucket.read("f/a"))
