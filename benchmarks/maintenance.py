@@ -35,11 +35,17 @@ from trouped.etcdpb import rpc_pb2
 from trouped.pytest_trouped.member import distro_binary
 
 VALUE_BYTES: Final = 10_000
-PUTS_PER_SECOND: Final = 100
-PUT_KEYS: Final = 100
-"""The trickle of puts overwrites this many keys."""
 QUIET_SECONDS: Final = 4.0
 WORK_SECONDS: Final = 3600.0  # longer than all the steps take
+TRICKLE: Final = Options(
+    op="put",
+    in_flight=1000,
+    rate=100,
+    seconds=WORK_SECONDS,
+    warmup=0.5,
+    keys=100,
+    value_bytes=VALUE_BYTES,
+)
 MISSED_PUTS: Final = 20_000
 DELETED_AT_ONCE: Final = 500
 POLL_SECONDS: Final = 0.05
@@ -116,12 +122,12 @@ def add_learner(leader: Member, folder: Path) -> tuple[Member, int]:
     return learner, rpc_pb2.MemberAddResponse.FromString(answer).member.ID
 
 
-def catch_up(learner: Member, revision: int) -> None:
-    """Start a learner, and wait until its store has reached `revision`."""
-    learner.spawn()
-    while (found := status_of(learner.endpoint)) is None or found.header.revision < revision:
-        if learner.process is None or learner.process.poll() is not None:
-            raise MemberError(f"the new member has exited:\n{learner.log.read_text()}")
+def catch_up(member: Member, revision: int) -> None:
+    """Start a member, and wait until its store has reached `revision`."""
+    member.spawn()
+    while (found := status_of(member.endpoint)) is None or found.header.revision < revision:
+        if member.process is None or member.process.poll() is not None:
+            raise MemberError(f"{member.name} has exited:\n{member.log.read_text()}")
         time.sleep(POLL_SECONDS)
 
 
@@ -178,16 +184,7 @@ def maintain_under_puts(
     member: Member, keys: int, backup: Path, quiet: float, steps: Collection[str]
 ) -> dict[str, float]:
     """Return the duration of each step, and the p99 of the puts that were due during it."""
-    options = Options(
-        op="put",
-        in_flight=1000,
-        rate=PUTS_PER_SECOND,
-        seconds=WORK_SECONDS,
-        warmup=0.5,
-        keys=PUT_KEYS,
-        value_bytes=VALUE_BYTES,
-        samples=member.folder / "samples",
-    )
+    options = replace(TRICKLE, samples=member.folder / "samples")
     with running(member.endpoint, options) as puts:
         time.sleep(max(0.0, puts.started - time.monotonic()))
         spans = maintain(member, keys, backup, quiet, steps)

@@ -1,7 +1,7 @@
 # Side by side with etcd; see docs/reference/benchmarks.md. ETCD_3_7=PATH names the etcd to compare with.
 .PHONY: bench bench-quick bench-kubernetes bench-idle bench-rounds bench-size bench-scale \
 	bench-compaction bench-watch bench-maintenance bench-leases bench-users bench-audit \
-	bench-backup bench-v2 bench-neighbours bench-docs
+	bench-backup bench-v2 bench-neighbours bench-rolling-restart bench-docs
 
 bench:             ## the loads of real clients, on three members and on one: nine minutes
 	$(PYTHON) -m benchmarks.throughput
@@ -32,6 +32,9 @@ bench-compaction:  ## the slowest put before and while half a million revisions 
 
 bench-maintenance: ## start, backup, restore, catch-up, compaction and defragmentation of 1 GB
 	$(PYTHON) -m benchmarks.maintenance
+
+bench-rolling-restart: ## three members with 1 GB restart in turn, and each misses 200 MB
+	$(PYTHON) -m benchmarks.rolling_restart
 
 bench-watch:       ## watchers: latency, events a second, ten thousand idle, catching up: 15 minutes
 	$(PYTHON) -m benchmarks.features.watch
