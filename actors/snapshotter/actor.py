@@ -1,6 +1,6 @@
 """The snapshotter actor: SQLite WAL checkpoints, snapshot transfers, purging and the scrub.
 
-Owns      the database's checkpoints; snapshot files while they are created, sent and received.
+Owns      the database's checkpoints; snapshots while they are sent and received.
 Receives  Committed (the size of the SQLite WAL) from the applier; SendSnapshot from the raft node;
           PeerReceived (messages of other members' snapshotters) from the transport.
 Sends     Durable, SnapshotStatus and SnapshotReceived to the raft node; Checkpointed to the
@@ -31,6 +31,7 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.layout import (
     PEER_SLOTS,
+    ApplierMetric,
     Histogram,
     SnapshotterMetric,
 )
@@ -41,6 +42,7 @@ from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
 from trouped.actors.snapshotter.peer_messages import (
     Chunk,
     Message,
@@ -64,6 +66,7 @@ from trouped.storage.maintenance.snapshot_purge import purge, replaced
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.peers.lanes import Lane
+from trouped.transport.shm.table import Cell
 
 COPY_BYTES: Final = scaled(96 << 20)
 """A checkpoint starts when the SQLite WAL has grown by this many bytes since the last one.
@@ -143,6 +146,8 @@ class Snapshotter(Actor):
             return
         assert self._sender is not None
         self.log.info("sending database snapshot", **{"remote-peer-id": f"{message.to:x}"})
+        self._checkpoint()  # pages in the SQLite WAL lack their checksums, which are slow to add
+        self._memory.use()
         self._sender.start(snap, time.monotonic())
         self.actor_inbox.wake_at(time.monotonic())
 
@@ -238,13 +243,15 @@ class Snapshotter(Actor):
             return True
         if not exists(self._directory):
             return False
-        left = sort_leftovers(self._directory, self._files)
         self._sender = SnapshotSender(
             self._directory,
             self._files,
             self._emit,
             self._sending_finished,
-            leftover=left.outgoing,
+            is_reset_overdue=long_reads_rest(self.shm),
+            room_bytes=lambda: self.shm.get(
+                "applier", Cell.METRICS + ApplierMetric.DISK_ROOM_BYTES
+            ),
         )
         self._receiver = SnapshotReceiver(
             self._directory,
@@ -253,7 +260,7 @@ class Snapshotter(Actor):
             self._deliver,
             own_id=lambda: self._raft.member_id,
             applied_index=lambda: self._applier.applied_index,
-            leftover=left.incoming,
+            leftover=sort_leftovers(self._directory, self._files),
             on_progress=self.note_progress,
         )
         return True
@@ -330,7 +337,7 @@ class Snapshotter(Actor):
         checkpointer = self._current_checkpointer()
         if checkpointer is None:
             return False
-        if self._sender is not None and self._sender.is_copying:
+        if self._sender is not None and self._sender.is_reading:
             return True  # locks do not reveal that this process is reading a replaced file
         applied = checkpointer.applied_index()  # must be read before CURRENT; see snapshot_purge
         removed = purge(self._directory, applied, self._files, checkpointer.generation)

@@ -16,6 +16,9 @@ Rules:
 3. At most WINDOW_CHUNKS chunks are unacknowledged. This window is the only backpressure.
 4. The file is trusted only if its SHA-256 and its contents match the Offer
    (storage.maintenance.snapshot.verify).
+5. A receiver that has part of any snapshot starts at 0, and the sender omits the blocks that are
+   the same (delta.py). Releases up to 0.4 lack the fields that have defaults. With them, only the
+   same snapshot resumes, at the end of the partial file.
 
 The message tags are separate from those used inside a member (actors/wire.py), because peers may
 run another trouped release. Tags are never reused, and new fields are only appended.
@@ -27,6 +30,7 @@ from typing import Any, Final, cast
 from zlib import crc32
 
 import msgpack
+from google_crc32c import value as crc32c
 
 from trouped.actors.peering.codec import PeerMessageError, decode_peer
 from trouped.base.records import message
@@ -57,6 +61,8 @@ class Offer:
     size: int
     checksum: bytes
     payload: bytes
+    can_omit: bool = False
+    has_page_checksums: bool = False
 
 
 @message
@@ -68,16 +74,21 @@ class Accept:
 
     id: int
     offset: int
+    sums: bytes = b""
+    """The checksums of the blocks that the receiver has from `offset` on."""
+    knows_crc32c: bool = False
 
 
 @message
 class Chunk:
-    """Sender to receiver: the file's bytes starting at `offset`, with their CRC-32."""
+    """Sender to receiver: the file's bytes starting at `offset`, with their CRC-32 or CRC-32C."""
 
     id: int
     offset: int
     crc: int
     data: bytes
+    omitted: bytes = b""
+    """For each block, whether `data` leaves it out. The CRC covers those blocks too."""
 
 
 @message
@@ -86,6 +97,8 @@ class Ack:
 
     id: int
     offset: int
+    sums: bytes = b""
+    """As in Accept."""
 
 
 @message
@@ -104,10 +117,10 @@ class Done:
 Message = Offer | Accept | Chunk | Ack | Done
 _codec: Final = Codec({1: Offer, 2: Accept, 3: Chunk, 4: Ack, 5: Done})
 _FIELD_TYPES: Final[dict[type, tuple[type, ...]]] = {
-    Offer: (int, int, bytes, bytes),
-    Accept: (int, int),
-    Chunk: (int, int, int, bytes),
-    Ack: (int, int),
+    Offer: (int, int, bytes, bytes, bool, bool),
+    Accept: (int, int, bytes, bool),
+    Chunk: (int, int, int, bytes, bytes),
+    Ack: (int, int, bytes),
     Done: (int, bool, str),
 }
 
@@ -153,4 +166,4 @@ def is_valid_chunk(chunk: Chunk, size: int) -> bool:
     """Return whether a chunk has the right CRC and fits into a file of `size` bytes."""
     length = len(chunk.data)
     fits = 0 < length <= CHUNK_BYTES_MAX and 0 <= chunk.offset <= size - length
-    return fits and crc32(chunk.data) == chunk.crc
+    return fits and any(crc(chunk.data) == chunk.crc for crc in (crc32c, crc32))

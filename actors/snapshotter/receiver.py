@@ -20,12 +20,15 @@ Invariants:
 from __future__ import annotations
 
 import errno
+import hashlib
 import os
 from collections.abc import Callable, Generator
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.peering.codec import encode_peer
+from trouped.actors.snapshotter.delta import Basis
 from trouped.actors.snapshotter.peer_messages import (
     Accept,
     Ack,
@@ -55,7 +58,8 @@ from trouped.storage.maintenance.snapshot import (
 )
 from trouped.storage.maintenance.snapshot_purge import waiting
 
-SYNC_BYTES: Final = 64 << 20
+SYNC_BYTES: Final = 1 << 20
+"""Syncing this often keeps the disk's queue short for any Raft log on the same disk."""
 IDLE_SECONDS_MAX: Final = 60.0
 WAITING_MAX: Final = 2
 """The maximum number of complete files waiting to be installed. Further offers are refused."""
@@ -73,10 +77,13 @@ class _Incoming:
     id: int
     announced: Announced
     message: MsgSnap
-    payload: bytes
+    offer: Offer
     path: Path
     descriptor: int
     offset: int
+    basis: Basis
+    digest: hashlib._Hash | None
+    """The SHA-256 of the bytes before `offset`, unless the file must be read again anyway."""
     began: float
     last_heard: float
     synced: int = 0
@@ -116,7 +123,7 @@ class SnapshotReceiver:
         - `emit(to, message)` sends a message to a peer, or drops it.
         - `deliver(payload)` passes a MsgSnap to the raft node, and returns False if it could not.
         - `own_id()` and `applied_index()` describe this member. The applied index may lag.
-        - `leftover` is a partially received file. An offer of the same snapshot resumes it.
+        - `leftover` is a partially received file. The next offer resumes it if possible.
         - `on_progress()` is called during long operations, to show that the actor is not stuck.
         """
         self._directory = directory
@@ -189,7 +196,7 @@ class SnapshotReceiver:
         current = self._incoming
         if current is not None and (current.sender, current.id) == (sender, offer.id):
             current.last_heard = now
-            self._emit(sender, Accept(offer.id, current.offset))
+            self._answer(current, rewinds=True)
         elif self._has_snapshot(announced):
             # Nothing to transfer. Notify Raft anyway, because the leader waits for its response.
             self._undelivered = sender, offer.id, offer.payload
@@ -246,40 +253,69 @@ class SnapshotReceiver:
     def _begin(
         self, sender: int, offer: Offer, announced: Announced, message: MsgSnap, now: float
     ) -> None:
-        leftover, self._leftover = self._leftover, None
-        if leftover is not None and leftover != announced:
-            unlink_gradually(self._directory / leftover.partial_name, self._files)
-            leftover = None
-        path = self._directory / announced.partial_name
         try:
-            if (
-                not leftover
-                and self._files.free_bytes(self._directory) < announced.size + SPARE_BYTES
-            ):
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            descriptor = self._files.open(path) if leftover else self._files.create(path)
+            descriptor = self._open_partial(announced, can_omit=offer.can_omit)
         except OSError as error:
-            self._leftover = leftover
             self.counts.failed += 1
             self.counts.sender = sender
             self._emit(sender, Done(offer.id, False, str(error)))
             return
-        offset = min(self._files.size(descriptor), announced.size)
+        present = self._files.size(descriptor)
+        offset = 0 if offer.can_omit else present
         self._incoming = _Incoming(
             sender=sender,
             id=offer.id,
             announced=announced,
             message=message,
-            payload=offer.payload,
-            path=path,
+            offer=offer,
+            path=self._directory / announced.partial_name,
             descriptor=descriptor,
             offset=offset,
+            basis=Basis(partial(self._files.pread, descriptor), present - offset),
+            digest=hashlib.sha256() if offer.has_page_checksums and not offset else None,
             began=now,
             last_heard=now,
         )
-        self._emit(sender, Accept(offer.id, offset))
-        if offset == announced.size:
-            self._complete(self._incoming)
+        self._answer(self._incoming, rewinds=True)
+
+    def _open_partial(self, announced: Announced, *, can_omit: bool) -> int:
+        """Open a snapshot's partial file, which is the leftover if that helps. Raises OSError."""
+        files, path = self._files, self._directory / announced.partial_name
+        if self._leftover is not None and self._leftover != announced:
+            old, self._leftover = self._directory / self._leftover.partial_name, None
+            if can_omit:
+                files.rename(old, path)
+                self._leftover = announced
+            else:
+                unlink_gradually(old, files)
+        missing = announced.size - (path.stat().st_size if self._leftover else 0)
+        if missing > 0 and files.free_bytes(self._directory) < missing + SPARE_BYTES:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        descriptor = files.open(path) if self._leftover else files.create(path)
+        if missing < 0:
+            try:
+                files.truncate(descriptor, announced.size)
+            except OSError:
+                files.close(descriptor)
+                raise
+        self._leftover = None
+        return descriptor
+
+    def _answer(self, incoming: _Incoming, *, rewinds: bool) -> None:
+        """Tell the sender where to go on, and start the verification once all bytes are there."""
+        offset = incoming.offset
+        is_whole = offset == incoming.announced.size
+        try:
+            sums = b"" if is_whole else incoming.basis.sums(offset)
+        except OSError as error:
+            self._fail(incoming, str(error))
+            return
+        if rewinds:
+            self._emit(incoming.sender, Accept(incoming.id, offset, sums, knows_crc32c=True))
+        else:
+            self._emit(incoming.sender, Ack(incoming.id, offset, sums))
+        if is_whole and incoming.verifying is None:
+            self._complete(incoming)
 
     # --- chunks -----------------------------------------------------------------------------------
 
@@ -291,32 +327,38 @@ class SnapshotReceiver:
         incoming.last_heard = now
         if chunk.offset < incoming.offset:
             self.reject(sender, f"duplicate chunk at {chunk.offset}, expected {incoming.offset}")
-        elif chunk.offset > incoming.offset or not is_valid_chunk(chunk, incoming.announced.size):
-            self.reject(sender, f"chunk at {chunk.offset} is out of order or damaged")
-            self._emit(sender, Accept(chunk.id, incoming.offset))
+            self._answer(incoming, rewinds=False)
             return
-        elif not self._write(incoming, chunk.data):
-            return
-        self._emit(sender, Ack(chunk.id, incoming.offset))
-        if incoming.offset == incoming.announced.size and incoming.verifying is None:
-            self._complete(incoming)
-
-    def _write(self, incoming: _Incoming, data: bytes) -> bool:
-        """Append to the partial file. On a disk error, fail the transfer and return False."""
         try:
-            self._files.pwrite(incoming.descriptor, [data], incoming.offset)
-            incoming.offset += len(data)
-            # Write and sync the file as it arrives, to avoid an I/O burst at the end.
-            begin_writing(incoming.descriptor, incoming.offset - len(data), incoming.offset)
-            if incoming.offset - incoming.synced >= SYNC_BYTES:
-                self._files.fdatasync(incoming.descriptor)
-                incoming.synced = incoming.offset
+            is_stored = self._store(incoming, chunk)
         except OSError as error:
             # The disk is full or failing. The partial file cannot be trusted, and nothing depends
             # on it, so discard it.
             self._fail(incoming, str(error))
+            return
+        if not is_stored:
+            self.reject(sender, f"chunk at {chunk.offset} is out of order or damaged")
+        self._answer(incoming, rewinds=not is_stored)
+
+    def _store(self, incoming: _Incoming, chunk: Chunk) -> bool:
+        """Write a chunk to the partial file if it is the next one and intact. Raises OSError."""
+        if chunk.offset != incoming.offset or incoming.verifying is not None:
             return False
-        self.counts.received_bytes += len(data)
+        whole = incoming.basis.complete(chunk)
+        if not is_valid_chunk(whole, incoming.announced.size):
+            incoming.basis.reread(chunk.offset)
+            return False
+        if chunk.data:
+            self._files.pwrite(incoming.descriptor, [whole.data], chunk.offset)
+        incoming.offset += len(whole.data)
+        # Write and sync the file as it arrives, to avoid an I/O burst at the end.
+        begin_writing(incoming.descriptor, chunk.offset, incoming.offset)
+        if incoming.digest is not None:
+            incoming.digest.update(whole.data)
+        if incoming.offset - incoming.synced >= SYNC_BYTES:
+            self._files.fdatasync(incoming.descriptor)
+            incoming.synced = incoming.offset
+        self.counts.received_bytes += len(whole.data)
         return True
 
     # --- completion -------------------------------------------------------------------------------
@@ -326,7 +368,12 @@ class SnapshotReceiver:
         incoming.descriptor = -1
         conf_state = incoming.message.snapshot.metadata.conf_state
         incoming.verifying = verify(
-            incoming.path, incoming.announced, conf_state, self._files, self._on_progress
+            incoming.path,
+            incoming.announced,
+            conf_state,
+            self._files,
+            self._on_progress,
+            checksum=incoming.digest.digest() if incoming.digest else None,
         )
 
     def _verify(self, incoming: _Incoming, now: float) -> None:
@@ -348,7 +395,7 @@ class SnapshotReceiver:
         self.counts.received += 1
         self.counts.receiving_seconds = now - incoming.began
         self.counts.sender = incoming.sender
-        self._undelivered = incoming.sender, incoming.id, incoming.payload
+        self._undelivered = incoming.sender, incoming.id, incoming.offer.payload
         self._notify_raft()
 
     def _notify_raft(self) -> None:

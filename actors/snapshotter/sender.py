@@ -1,8 +1,12 @@
 """Sends snapshots from the leader to followers that have fallen behind its Raft log.
 
-A snapshot is a file with a copy of the database. The raft node requests one for a follower with a
-SendSnapshot message. One file serves all followers for which it is recent enough. peer_messages.py
-describes the transfer protocol.
+The raft node requests a snapshot for a follower with a SendSnapshot message. It is read from the
+live database (storage/maintenance/snapshot_source.py), and serves all followers for which it is
+recent enough. peer_messages.py describes the transfer protocol.
+
+A snapshot pins the SQLite WAL. If a reset of the WAL is overdue or a transfer stalls, the unsent
+part is spilled to a file. Without room for that, the WAL may take most of the volume's room. Then
+the transfer fails, and Raft's next request resumes it with a newer snapshot (delta.py).
 
 SnapshotSender owns no socket, and sends its messages through a callback. Its caller passes in the
 time (CLOCK_MONOTONIC, in seconds) that drives its timers. Each call of `tick` works for about a
@@ -11,7 +15,7 @@ millisecond, and returns the time at which the next call is due.
 Invariants:
 
 - At most TRANSFERS_MAX peers are served at a time, each by one transfer.
-- At most FILES_MAX snapshot files exist.
+- At most SOURCES_MAX snapshots are open, and none longer than a peer needs it.
 - The result of every SendSnapshot is reported by exactly one call of the `finished` callback,
   unless a new SendSnapshot for the same peer replaces the request first.
 """
@@ -25,7 +29,10 @@ from pathlib import Path
 from typing import Final
 from zlib import crc32
 
+from google_crc32c import value as crc32c
+
 from trouped.actors.peering.codec import encode_peer
+from trouped.actors.snapshotter.delta import omit_known
 from trouped.actors.snapshotter.peer_messages import (
     CHUNK_BYTES,
     CHUNK_BYTES_MAX,
@@ -43,13 +50,11 @@ from trouped.actors.snapshotter.peer_messages import (
 from trouped.base.records import slotted
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
-from trouped.storage.db.database import DiskFullError
 from trouped.storage.fs.files import Files
-from trouped.storage.fs.gradual_removal import unlink_gradually
-from trouped.storage.maintenance.snapshot import SnapshotFile, make, recheck
+from trouped.storage.maintenance.snapshot_source import SnapshotSource
 
 TRANSFERS_MAX: Final = 16
-FILES_MAX: Final = 2
+SOURCES_MAX: Final = 2
 RATE_BYTES_MAX: Final = 512 << 20
 """The limit on the total rate of all snapshot transfers, in bytes per second.
 
@@ -63,7 +68,14 @@ FAST_SECONDS: Final = 0.5
 On a slow link, a large chunk would not be acknowledged before the retry timer fires.
 """
 BURST_SECONDS: Final = 0.01
-LINGER_SECONDS: Final = 30.0
+SPILL_SECONDS: Final = 5.0
+"""A transfer that makes no progress for this long stops pinning the SQLite WAL, given room."""
+ROOM_PARTS: Final = 3
+"""A spill may take one part in this many of the volume's room, and one part is left for writes."""
+VERIFY_RATE_BYTES: Final = 50 << 20
+"""A receiver is silent while it verifies a snapshot, at no less than these bytes per second."""
+REFUSED_RATE_BYTES: Final = 200 << 20
+"""Each attempt reads the whole database. After a refusal, a pause keeps that below this rate."""
 STALLED_SECONDS_MAX: Final = 600.0
 """A transfer fails if the receiver responds but makes no progress for this long."""
 
@@ -71,17 +83,20 @@ Finished = Callable[[int, int, bool, str], None]
 
 
 @slotted(eq=False)
-class _File:
-    """An open snapshot file. `unused_since` is the last time that a transfer needed it."""
+class _Source:
+    """An open snapshot, with the time and the volume's room at which it was opened."""
 
-    facts: SnapshotFile
-    descriptor: int
-    unused_since: float
+    snapshot: SnapshotSource
+    began: float
+    room_bytes: int
+    checking: Generator[None, None, None] | None
+    blocks_reset: bool = False
+    is_spilling: bool = False
 
 
 @slotted(kw_only=True, eq=False)
 class _Transfer:
-    """The transfer of one file to one peer. Invariant: `acked <= sent <= reached <= size`.
+    """The transfer of a snapshot to one peer. Invariant: `acked <= sent <= reached <= size`.
 
     The peer has all bytes before `acked`. `reached` is the highest value that `sent` has had;
     `sent` moves back for a retransmission.
@@ -89,7 +104,7 @@ class _Transfer:
 
     id: int
     to: int
-    file: _File
+    snapshot: SnapshotSource
     payload: bytes
     began: float
     last_heard: float
@@ -100,6 +115,9 @@ class _Transfer:
     reached: int = 0
     accepted: bool = False
     rewound: bool = False
+    sums: bytes = b""
+    """The checksums of the blocks that the peer has from `acked` on."""
+    knows_crc32c: bool = False
     chunk_bytes: int = CHUNK_BYTES
     timed_at: float = 0.0
     timed_bytes: int = 0
@@ -121,7 +139,7 @@ class SenderCounts:
 
 
 class SnapshotSender:
-    """Creates snapshot files and streams them to followers, with retries and a rate limit."""
+    """Streams snapshots to followers, with retries and a rate limit."""
 
     def __init__(
         self,
@@ -130,40 +148,41 @@ class SnapshotSender:
         emit: Callable[[int, Message], bool],
         finished: Finished,
         *,
-        leftover: Path | None = None,
+        is_reset_overdue: Callable[[], bool],
+        room_bytes: Callable[[], int],
         rate: int = RATE_BYTES_MAX,
     ) -> None:
-        """Create a sender that keeps snapshot files in `directory`.
+        """Create a sender for the database in `directory`.
 
         - `emit(to, message)` sends a message to a peer, or drops it.
         - `finished(to, index, ok, reason)` reports the result of a SendSnapshot.
-        - `leftover` is a file created by an earlier process. It is reused if it is intact.
+        - `is_reset_overdue()` says whether the applier is waiting to reset the SQLite WAL.
+        - `room_bytes()` is the space that may be taken before the member refuses writes.
         """
         self._directory = directory
-        self._storage = files
+        self._files = files
         self._emit = emit
         self._finished = finished
-        self._leftover = leftover
+        self._is_reset_overdue = is_reset_overdue
+        self._room_bytes = room_bytes
         self._rate = rate
         self._ids = random.SystemRandom()
-        self._files: list[_File] = []
+        self._sources: list[_Source] = []
         self._waiting: dict[int, MsgSnap] = {}
         self._transfers: dict[int, _Transfer] = {}
-        self._making: Generator[None, None, SnapshotFile | None] | None = None
-        self._making_began = 0.0
-        self._next_chunk = 0.0
+        self._next_chunk = self._next_source = 0.0
         self.counts = SenderCounts()
 
     def __len__(self) -> int:
         return len(self._waiting) + len(self._transfers)
 
     @property
-    def is_copying(self) -> bool:
-        """Whether a snapshot file is being made, which keeps a database file open."""
-        return self._making is not None
+    def is_reading(self) -> bool:
+        """Whether a snapshot keeps a database file open."""
+        return any(source.snapshot.is_pinned for source in self._sources)
 
     def receivers(self) -> list[int]:
-        """Return the IDs of the peers that are being sent a file or are waiting for one."""
+        """Return the IDs of the peers that are being sent a snapshot or are waiting for one."""
         return [*self._waiting, *self._transfers]
 
     def start(self, message: MsgSnap, now: float) -> None:
@@ -172,17 +191,15 @@ class SnapshotSender:
         self._waiting.pop(to, None)
         # A restarted raft node or a new term may repeat the request. The old transfer is dropped,
         # but the peer keeps the bytes that it has received.
-        if to in self._transfers:
-            self._forget(self._transfers[to], now)
+        self._transfers.pop(to, None)
         if len(self) >= TRANSFERS_MAX:
             self._finished(to, message.snapshot.metadata.index, False, "too many transfers")
             return
-        fitting = [file for file in self._files if _fits(file.facts, message)]
-        if fitting:
-            newest = max(fitting, key=lambda file: file.facts.index)
-            self._begin(message, newest, now)
-        else:
-            self._waiting[to] = message
+        for source in reversed(self._sources):
+            if source.checking is None and _fits(source.snapshot, message):
+                self._begin(message, source.snapshot, now)
+                return
+        self._waiting[to] = message
 
     def received(self, sender: int, body: object, now: float) -> None:
         """Handle a receiver's response. One that matches no transfer is counted and ignored."""
@@ -191,110 +208,111 @@ class SnapshotSender:
             self.counts.ignored += 1
             return
         if isinstance(body, Done):
+            if not body.ok:
+                self._next_source = now + transfer.snapshot.size / REFUSED_RATE_BYTES
             self._end(transfer, body.ok, body.reason, now)
         elif isinstance(body, Accept):
-            self._accepted(transfer, body.offset, now)
+            self._accepted(transfer, body, now)
         else:
-            self._acked(transfer, body.offset, now)
+            self._acked(transfer, body, now)
 
     def tick(self, now: float) -> float | None:
-        """Create snapshot files, send their chunks, and retry stalled transfers.
+        """Open snapshots, send their chunks, and retry stalled transfers.
 
         Returns the time at which to call this method again, or None if there is nothing to do.
         """
-        self._step_making(now)
+        self._prepare(now)
         for transfer in list(self._transfers.values()):
             self._run_timers(transfer, now)
         self._send_chunks(now)
-        self._drop_unused(now)
+        for source in list(self._sources):
+            self._limit_wal(source, now)
+            if source.checking is None and not self._transfers_of(source):
+                self._sources.remove(source)
+                source.snapshot.close()
         return self._next_time(now)
 
     def close(self) -> None:
-        """Stop all work. Finished files stay on disk for the next process to reuse."""
-        if self._making is not None:
-            self._making.close()
-        for file in self._files:
-            self._storage.close(file.descriptor)
-        self._files.clear()
+        """Stop all work."""
+        while self._sources:
+            self._sources.pop().snapshot.close()
 
-    # --- files ------------------------------------------------------------------------------------
+    # --- snapshots --------------------------------------------------------------------------------
 
-    def _step_making(self, now: float) -> None:
-        if self._making is None:
-            if not self._waiting or not self._can_add_file(now):
+    def _prepare(self, now: float) -> None:
+        """Take a step towards a checked snapshot for the peers that are waiting."""
+        if not self._sources or self._sources[-1].checking is None:
+            if not self._waiting or len(self._sources) >= SOURCES_MAX or now < self._next_source:
                 return
-            self._making_began = now
-            if self._leftover is not None:
-                self._making = recheck(self._leftover, self._storage)
-            else:
-                self._making = make(self._directory, self._storage)
+            snapshot = SnapshotSource(self._directory, self._files)
+            self._sources.append(_Source(snapshot, now, self._room_bytes(), snapshot.check()))
+        source = self._sources[-1]
+        assert source.checking is not None
         try:
-            next(self._making)
-        except StopIteration as stop:
-            self._made(stop.value, now)
-        except DiskFullError:
-            self._making = None
-            self._refuse_waiting("no space for the snapshot file")
-
-    def _made(self, facts: SnapshotFile | None, now: float) -> None:
-        self._making = None
-        rechecked, self._leftover = self._leftover, None
-        if facts is None:  # the leftover file is damaged
-            assert rechecked is not None
-            self._storage.unlink(rechecked)
-            return
-        if rechecked is None:
+            next(source.checking)
+        except StopIteration:
+            source.checking = None
             self.counts.made += 1
-            self.counts.making_seconds.append(now - self._making_began)
-        file = _File(facts, self._storage.open(facts.path), now)
-        self._files.append(file)
+            self.counts.making_seconds.append(now - source.began)
+            self._serve_waiting(source.snapshot, now)
+
+    def _serve_waiting(self, snapshot: SnapshotSource, now: float) -> None:
         waiting, self._waiting = self._waiting, {}
         for to, message in waiting.items():
-            if _fits(facts, message):
-                self._begin(message, file, now)
-            elif rechecked is not None:
-                self._waiting[to] = message
+            if _fits(snapshot, message):
+                self._begin(message, snapshot, now)
             else:
                 reason = "the receiver is not in the snapshot's configuration"
-                if facts.holds_member(to):
+                if snapshot.holds_member(to):
                     reason = "the database is behind the log"
-                self._finished(to, facts.index, False, reason)
-
-    def _can_add_file(self, now: float) -> bool:
-        """Delete idle files, then return whether another file may be created."""
-        self._drop_unused(now, linger=0.0)
-        return len(self._files) < FILES_MAX
+                self._finished(to, snapshot.index, False, reason)
 
     def _refuse_waiting(self, reason: str) -> None:
         waiting, self._waiting = self._waiting, {}
         for to, message in waiting.items():
             self._finished(to, message.snapshot.metadata.index, False, reason)
 
-    def _drop_unused(self, now: float, linger: float = LINGER_SECONDS) -> None:
-        used = {id(transfer.file) for transfer in self._transfers.values()}
-        for file in list(self._files):
-            if id(file) in used:
-                file.unused_since = now
-            elif now - file.unused_since >= linger:
-                self._files.remove(file)
-                self._storage.close(file.descriptor)
-                if linger:
-                    unlink_gradually(file.facts.path, self._storage)
-                else:  # the space is needed right away
-                    self._storage.unlink(file.facts.path)
+    def _transfers_of(self, source: _Source) -> list[_Transfer]:
+        return [one for one in self._transfers.values() if one.snapshot is source.snapshot]
+
+    def _limit_wal(self, source: _Source, now: float) -> None:
+        """Spill a snapshot that has pinned the SQLite WAL for too long, or else give it up."""
+        snapshot, transfers = source.snapshot, self._transfers_of(source)
+        if not snapshot.is_pinned:
+            source.is_spilling = False
+            return
+        room = self._room_bytes()
+        source.blocks_reset |= self._is_reset_overdue()
+        start = min((transfer.acked for transfer in transfers), default=0)
+        is_stalled = any(now - transfer.advanced >= SPILL_SECONDS for transfer in transfers)
+        if transfers and (source.blocks_reset or is_stalled):
+            source.is_spilling |= snapshot.size - start <= room // ROOM_PARTS
+        try:
+            if transfers and source.is_spilling:
+                snapshot.spill(start)
+        except OSError as error:
+            self._give_up(source, str(error), now)
+        if snapshot.is_pinned and source.blocks_reset and room <= source.room_bytes // ROOM_PARTS:
+            self._give_up(source, "no space for the SQLite WAL; the transfer will resume", now)
+
+    def _give_up(self, source: _Source, reason: str, now: float) -> None:
+        if source.checking is not None:
+            source.checking = None
+            self._refuse_waiting(reason)
+        for transfer in self._transfers_of(source):
+            self._end(transfer, False, reason, now)
 
     # --- transfers --------------------------------------------------------------------------------
 
-    def _begin(self, message: MsgSnap, file: _File, now: float) -> None:
-        facts = file.facts
-        metadata = SnapshotMetadata(facts.index, facts.term, facts.conf_state)
+    def _begin(self, message: MsgSnap, snapshot: SnapshotSource, now: float) -> None:
+        metadata = SnapshotMetadata(snapshot.index, snapshot.term, snapshot.conf_state)
         own = MsgSnap(
             message.to, message.from_, message.term, Snapshot(message.snapshot.data, metadata)
         )
         transfer = _Transfer(
             id=self._ids.getrandbits(63),
             to=message.to,
-            file=file,
+            snapshot=snapshot,
             payload=encode_peer(own),
             began=now,
             last_heard=now,
@@ -305,13 +323,18 @@ class SnapshotSender:
         self._transfers[message.to] = transfer
         self._run_timers(transfer, now)
 
-    def _accepted(self, transfer: _Transfer, offset: int, now: float) -> None:
+    def _accepted(self, transfer: _Transfer, accept: Accept, now: float) -> None:
+        offset = accept.offset
         transfer.last_heard = now
-        if not 0 <= offset <= transfer.file.facts.size:
+        if not 0 <= offset <= transfer.snapshot.size:
             self.counts.ignored += 1
             return
+        if not transfer.snapshot.can_read(offset):
+            self._end(transfer, False, "the receiver has restarted; the transfer will resume", now)
+            return
+        transfer.sums, transfer.knows_crc32c = accept.sums, accept.knows_crc32c
         if not transfer.accepted or offset != transfer.acked:
-            # The offset may be below `acked` if the receiver restarted and lost unsynced data.
+            # The offset may be below `acked` if the receiver has restarted.
             transfer.accepted = True
             transfer.acked = transfer.sent = offset
             transfer.reached = max(transfer.reached, offset)
@@ -323,13 +346,15 @@ class SnapshotSender:
             transfer.sent = offset
         self._send_chunks(now)
 
-    def _acked(self, transfer: _Transfer, offset: int, now: float) -> None:
+    def _acked(self, transfer: _Transfer, ack: Ack, now: float) -> None:
+        offset = ack.offset
         transfer.last_heard = now
         if not transfer.accepted or not transfer.acked <= offset <= transfer.reached:
             self.counts.ignored += 1
         elif offset > transfer.acked:
-            _adapt_chunks(transfer, offset - transfer.acked, now)
-            transfer.acked = offset
+            if not transfer.sums:  # omitted blocks say nothing about the speed of the link
+                _adapt_chunks(transfer, offset - transfer.acked, now)
+            transfer.acked, transfer.sums = offset, ack.sums
             transfer.sent = max(transfer.sent, offset)
             self._advanced(transfer, now)
             self._send_chunks(now)
@@ -342,19 +367,26 @@ class SnapshotSender:
 
     def _run_timers(self, transfer: _Transfer, now: float) -> None:
         """Resend the Offer if the transfer has stalled, and fail it after a timeout."""
-        if now - transfer.last_heard >= SILENCE_SECONDS_MAX:
+        verified_bytes = transfer.sent if transfer.sent == transfer.snapshot.size else 0
+        if now - transfer.last_heard >= SILENCE_SECONDS_MAX + verified_bytes / VERIFY_RATE_BYTES:
             self._end(transfer, False, "no answer", now)
         elif now - transfer.advanced >= STALLED_SECONDS_MAX:
             self._end(transfer, False, "no progress", now)
         elif now >= transfer.repeat_at:
-            facts = transfer.file.facts
+            snapshot = transfer.snapshot
             transfer.repeat_at = now + transfer.pause
             transfer.pause = min(2 * transfer.pause, RETRY_SECONDS_MAX)
             transfer.rewound = False
             transfer.chunk_bytes = CHUNK_BYTES
-            self._emit(
-                transfer.to, Offer(transfer.id, facts.size, facts.checksum, transfer.payload)
+            offer = Offer(
+                transfer.id,
+                snapshot.size,
+                snapshot.checksum,
+                transfer.payload,
+                can_omit=True,
+                has_page_checksums=snapshot.has_page_checksums,
             )
+            self._emit(transfer.to, offer)
 
     def _send_chunks(self, now: float) -> None:
         """Send chunks to the peers round-robin, within the rate limit and their send windows."""
@@ -371,40 +403,40 @@ class SnapshotSender:
                     ready.remove(transfer)
 
     def _send_chunk(self, transfer: _Transfer) -> bool:
-        file, offset = transfer.file, transfer.sent
-        length = min(transfer.chunk_bytes, file.facts.size - offset)
-        data = self._storage.pread(file.descriptor, length, offset)
-        assert len(data) == length, f"{file.facts.path} has been truncated"
-        self._next_chunk += length / self._rate
-        if not self._emit(transfer.to, Chunk(transfer.id, offset, crc32(data), data)):
+        snapshot, offset = transfer.snapshot, transfer.sent
+        length = min(transfer.chunk_bytes, snapshot.size - offset)
+        data = snapshot.read(length, offset)
+        assert len(data) == length, "the spilled snapshot has been truncated"
+        crc = crc32c(data) if transfer.knows_crc32c else crc32(data)  # six times as fast
+        data, omitted = omit_known(data, transfer.sums, offset - transfer.acked)
+        self._next_chunk += len(data) / self._rate
+        if not self._emit(transfer.to, Chunk(transfer.id, offset, crc, data, omitted)):
             return False  # dropped locally; the retry timer recovers
         transfer.sent += length
         transfer.reached = max(transfer.reached, transfer.sent)
-        self.counts.sent_bytes += length
+        self.counts.sent_bytes += len(data)
         return True
 
     def _end(self, transfer: _Transfer, ok: bool, reason: str, now: float) -> None:
-        self._forget(transfer, now)
+        del self._transfers[transfer.to]
         if ok:
             self.counts.sending_seconds.append((transfer.to, now - transfer.began))
-        self._finished(transfer.to, transfer.file.facts.index, ok, reason)
-
-    def _forget(self, transfer: _Transfer, now: float) -> None:
-        del self._transfers[transfer.to]
-        transfer.file.unused_since = now
+        self._finished(transfer.to, transfer.snapshot.index, ok, reason)
 
     def _next_time(self, now: float) -> float | None:
         times = [transfer.repeat_at for transfer in self._transfers.values()]
-        if self._making is not None or (self._waiting and len(self._files) < FILES_MAX):
+        if any(source.checking or source.is_spilling for source in self._sources):
             times.append(now)
+        if self._waiting and len(self._sources) < SOURCES_MAX:
+            times.append(max(now, self._next_source))
         if any(map(_may_send, self._transfers.values())):
             times.append(self._next_chunk)
-        times += [file.unused_since + LINGER_SECONDS for file in self._files]
         return min(times, default=None)
 
 
-def _fits(facts: SnapshotFile, message: MsgSnap) -> bool:
-    return facts.index >= message.snapshot.metadata.index and facts.holds_member(message.to)
+def _fits(snapshot: SnapshotSource, message: MsgSnap) -> bool:
+    is_recent = snapshot.index >= message.snapshot.metadata.index
+    return is_recent and snapshot.holds_member(message.to) and snapshot.can_read(0)
 
 
 def _adapt_chunks(transfer: _Transfer, acked_bytes: int, now: float) -> None:
@@ -417,4 +449,4 @@ def _adapt_chunks(transfer: _Transfer, acked_bytes: int, now: float) -> None:
 
 def _may_send(transfer: _Transfer) -> bool:
     window_end = transfer.acked + WINDOW_CHUNKS * transfer.chunk_bytes
-    return transfer.accepted and transfer.sent < min(transfer.file.facts.size, window_end)
+    return transfer.accepted and transfer.sent < min(transfer.snapshot.size, window_end)

@@ -7,9 +7,8 @@ Rules:
    CURRENT at it, and so does a rewrite (maintenance/rewrite.py). A database file is never renamed.
    Neither the database file nor its -wal file is unlinked while a process may have it open.
 2. One connection writes and one checkpoints; all others are read-only. This module sets the
-   standard pragmas for each kind of connection. read/scan.py, read/events.py,
-   maintenance/snapshot.py, bolt/dump.py and bolt/restore.py override the cache size or journaling
-   on connections of their own.
+   standard pragmas for each kind of connection. read/scan.py, read/events.py, bolt/dump.py and
+   bolt/restore.py override the cache size or journaling on connections of their own.
 3. The database is opened only by the SQLite bundled with apsw, which must be 3.51.3 or later.
    Earlier versions have the WAL-reset bug, which can corrupt the database when one process
    checkpoints while another resets the SQLite WAL. trouped is exposed to this bug, because it
@@ -252,19 +251,6 @@ def open_exclusive(path: Path) -> apsw.Connection:
     return connection
 
 
-@creates_files
-def open_copy(path: Path, source: apsw.Connection) -> apsw.Connection:
-    """Create the destination of a copy of `source`. It has no journal and is not synced."""
-    check_sqlite(apsw.sqlite_lib_version())
-    connection = _connect(path, writable=True, make=True)
-    connection.pragma("journal_mode", "OFF")
-    connection.pragma("synchronous", "OFF")
-    _write_header(connection, source.pragma("page_size"), checksums=bool(source.reserve_bytes()))
-    connection.pragma("cache_size", -2048)
-    connection.pragma("mmap_size", 0)
-    return connection
-
-
 def open_rewrite(path: Path, source: Path, page_bytes: int) -> apsw.Connection:
     """Create a database file without tables, with `source` attached read-only under that name.
 
@@ -335,11 +321,10 @@ def _set_up_checks(connection: apsw.Connection, path: Path) -> None:
         connection.pragma("checksum_verification", "OFF")
 
 
-def _write_header(connection: apsw.Connection, page_bytes: int, *, checksums: bool = True) -> None:
+def _write_header(connection: apsw.Connection, page_bytes: int) -> None:
     """Write a new file's first page. The VFS gives no checksum to a page written before it."""
     connection.pragma("page_size", page_bytes)
-    if checksums:
-        connection.reserve_bytes(reserve=CHECKSUM_BYTES)
+    connection.reserve_bytes(reserve=CHECKSUM_BYTES)
     connection.pragma("auto_vacuum", "INCREMENTAL")
 
 

@@ -16,7 +16,8 @@ _PAGE_SIZE: Final = slice(16, 18)
 _RESERVED_AT: Final = 20
 _LOCK_BYTE: Final = 1 << 30  # SQLite never uses the page at this offset
 _MAP_ENTRY_BYTES: Final = 5
-_FREE_OR_OVERFLOW: Final = (b"\2", b"\3", b"\4")
+_FREE: Final = b"\2"
+_OVERFLOW: Final = (b"\3", b"\4")
 
 
 class Pages:
@@ -44,11 +45,14 @@ class Pages:
     def damaged(self, data: bytes, offset: int) -> list[int]:
         """Return the offsets of the damaged pages among `data`, which was read at `offset`."""
         found = wrong_checksums(data, self.page_bytes) if self.has_checksums else []
-        zeros = bytes(self.page_bytes)
-        for start in range(0, len(data), self.page_bytes):
-            if data.startswith(zeros, start) and not self._may_be_zeros(offset + start):
+        for start in self._zero_pages(data):
+            if self._kind(offset + start) not in (_FREE, *_OVERFLOW):
                 found.append(start)
         return [offset + start for start in found]
+
+    def has_zero_tail(self, data: bytes, offset: int) -> bool:
+        """Return whether a row ends in a page of zeros among `data`, which rows.py must judge."""
+        return any(self._kind(offset + start) in _OVERFLOW for start in self._zero_pages(data))
 
     def update_checksums(self, data: bytes, offset: int, files: Files, descriptor: int) -> None:
         """Correct in the file the checksums of `data`, which was read at `offset`."""
@@ -56,14 +60,18 @@ class Pages:
             end = start + self.page_bytes - CHECKSUM_BYTES
             files.pwrite(descriptor, [checksum(data[start:end])], offset + end)
 
-    def _may_be_zeros(self, offset: int) -> bool:
+    def _zero_pages(self, data: bytes) -> list[int]:
+        zeros = bytes(self.page_bytes)
+        return [at for at in range(0, len(data), self.page_bytes) if data.startswith(zeros, at)]
+
+    def _kind(self, offset: int) -> bytes:
         """Look a page up in the pointer map, whose pages each describe those that follow them."""
         if offset == _LOCK_BYTE:
-            return True
+            return _FREE
         size = self.page_bytes
         group_bytes = ((size - self._reserved) // _MAP_ENTRY_BYTES + 1) * size
         map_at = (offset - size) // group_bytes * group_bytes + size
         if map_at == _LOCK_BYTE:
             map_at += size
         entry = (offset - map_at) // size - 1
-        return entry >= 0 and self._read(1, map_at + entry * _MAP_ENTRY_BYTES) in _FREE_OR_OVERFLOW
+        return self._read(1, map_at + entry * _MAP_ENTRY_BYTES) if entry >= 0 else b""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -94,5 +93,3 @@ def test_every_file_that_sqlite_cannot_create_counts_as_a_full_disk(volume):
     received.pragma("journal_mode", "DELETE")  # as in a snapshot
     received.close()
     with_ever_more_inodes(volume, lambda: database.open_installed(directory, 0, 0))
-    with closing(database.open_writer(directory)) as source:
-        with_ever_more_inodes(volume, lambda: database.open_copy(directory / "copy", source))

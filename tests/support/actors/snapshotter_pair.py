@@ -77,6 +77,8 @@ class Member:
         self.applied = 0
         self.rate = 1 << 40
         self.rejected = 0
+        self.is_reset_overdue = False
+        self.room_bytes = 1 << 40
         self.start()
 
     def start(self) -> None:
@@ -86,7 +88,8 @@ class Member:
             self.files,
             self._emit,
             lambda *end: self.ended.append(end),
-            leftover=left.outgoing,
+            is_reset_overdue=lambda: self.is_reset_overdue,
+            room_bytes=lambda: self.room_bytes,
             rate=self.rate,
         )
         self.receiver = SnapshotReceiver(
@@ -96,7 +99,7 @@ class Member:
             self._deliver,
             own_id=lambda: self.id,
             applied_index=lambda: self.applied,
-            leftover=left.incoming,
+            leftover=left,
         )
 
     def restart(self) -> None:

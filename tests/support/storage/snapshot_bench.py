@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Generator
+from contextlib import closing
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
@@ -12,8 +14,9 @@ from trouped.kv.machine import Machine
 from trouped.raft.state import ConfState
 from trouped.storage.db.database import open_or_create
 from trouped.storage.db.store import SqliteStore
-from trouped.storage.fs.files import Files, OsFiles
-from trouped.storage.maintenance.snapshot import Announced, SnapshotFile, make
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.maintenance.snapshot import Announced
+from trouped.storage.maintenance.snapshot_source import SnapshotSource
 from trouped.storage.read.reader import Reader
 
 T = TypeVar("T")
@@ -66,8 +69,29 @@ def finish(job: Generator[None, None, T]) -> T:
             return result
 
 
-def made(database: Database, files: Files | None = None) -> SnapshotFile:
-    return finish(make(database.directory, files or OsFiles()))
+@dataclass
+class SnapshotFile:
+    path: Path
+    index: int
+    term: int
+    conf_state: ConfState
+    size: int
+    checksum: bytes
+
+
+def saved(source: SnapshotSource, directory: Path) -> SnapshotFile:
+    """Write the bytes that a follower would receive to a file, and close the snapshot."""
+    path = directory / f"snapshot.out.{source.index}"
+    with closing(source):
+        finish(source.check())
+        path.write_bytes(source.read(source.size, 0))
+    return SnapshotFile(
+        path, source.index, source.term, source.conf_state, source.size, source.checksum
+    )
+
+
+def made(database: Database) -> SnapshotFile:
+    return saved(SnapshotSource(database.directory, OsFiles()), database.directory)
 
 
 def announced(facts: SnapshotFile) -> Announced:

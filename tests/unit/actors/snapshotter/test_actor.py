@@ -288,13 +288,16 @@ def test_checkpoints_do_not_wait_for_a_transfer(
     sides: dict[int, Side], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshotter_module, "SECONDS_MAX", 0.0)
+    monkeypatch.setattr(snapshotter_module, "RETRY_SECONDS", 0.0)
     leader = sides[LEADER]
     leader.database.put(1500, size=2000)
     leader.actor.send_snapshot(SendSnapshot(FOLLOWER, encode_peer(snap_request())))
-    leader.tick()  # starts copying the database
+    leader.tick()  # starts checking the database
     assert leader.metric(SnapshotterMetric.SENDING) == 1
 
-    leader.actor.committed(Committed(1501, 100_000))
+    before = leader.metric(SnapshotterMetric.CHECKPOINTS)
+    leader.database.put(1)
+    leader.actor.committed(Committed(1502, 100_000))
     leader.tick()
 
-    assert leader.metric(SnapshotterMetric.CHECKPOINTS) == 1
+    assert leader.metric(SnapshotterMetric.CHECKPOINTS) == before + 1

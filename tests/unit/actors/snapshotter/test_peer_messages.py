@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from zlib import crc32
 
+import msgpack
 import pytest
 
 from tests.support.actors.snapshotter_pair import (
@@ -36,8 +38,8 @@ from trouped.actors.snapshotter.peer_messages import (
     encode,
 )
 from trouped.actors.snapshotter.sender import (
-    FILES_MAX,
-    LINGER_SECONDS,
+    SOURCES_MAX,
+    SPILL_SECONDS,
     TRANSFERS_MAX,
 )
 from trouped.raft.state import ConfState
@@ -125,37 +127,110 @@ def test_the_follower_resumes_after_its_restart(start_link: Start) -> None:
     assert holds_snapshot(link.follower)
 
 
-def test_the_leader_reuses_its_file_after_a_restart(start_link: Start) -> None:
-    link = start_link()
-    link.leader.sender.start(snap_request(), link.now)
-    link.run(lambda: link.follower.receiver.counts.received_bytes > 1 << 20)
-    link.database.put(100)
-
+def begin(link: Link) -> None:
+    """Start a transfer over a slow link, and run it until 3 of its 5 MiB have arrived."""
+    link.leader.rate = 10 << 20
     link.leader.restart()
     link.leader.sender.start(snap_request(), link.now)
+    link.run(lambda: link.follower.receiver.counts.received_bytes >= 3 << 20)
+    link.database.put(10)
+    assert not snapshot_files(link.leader.directory)
+    assert not link.database.store.restart_wal()
+
+
+def check_resumes(link: Link) -> None:
+    link.leader.ended.clear()
+    link.leader.sender.counts.sent_bytes = 0
+    link.leader.sender.start(snap_request(), link.now)
+    link.run(lambda: arrived(link))
+
+    assert link.leader.ended == [(FOLLOWER, link.database.index, True, "")]
+    assert link.leader.sender.counts.sent_bytes < offers(link)[-1].size - (2 << 20)
+    assert holds_snapshot(link.follower)
+
+
+def test_a_restarted_leader_resumes_with_a_newer_snapshot(start_link: Start) -> None:
+    link = start_link()
+    begin(link)
+
+    link.leader.restart()
+
+    check_resumes(link)
+
+
+def test_a_partial_file_that_is_damaged_and_too_long_is_resumed(start_link: Start) -> None:
+    link = start_link()
+    begin(link)
+    link.leader.restart()
+    (partial,) = snapshot_files(link.follower.directory)
+    with (link.follower.directory / partial).open("r+b") as file:
+        file.write(b"torn by a power loss")
+        file.truncate(9 << 20)
+
+    link.follower.restart()
+
+    check_resumes(link)
+
+
+def test_an_overdue_wal_reset_spills_the_unsent_part(start_link: Start) -> None:
+    link = start_link()
+    begin(link)
+
+    link.leader.is_reset_overdue = True
+    link.run(link.database.store.restart_wal)
+
+    assert not arrived(link)
+    (spill,) = snapshot_files(link.leader.directory)
+    assert not any((link.leader.directory / spill).read_bytes()[: 2 << 20])
+    link.run(lambda: arrived(link))
+    assert link.leader.ended == [(FOLLOWER, 2001, True, "")]
+    assert not snapshot_files(link.leader.directory)
+
+
+def test_a_stall_frees_the_wal_and_the_restarted_follower_resumes(start_link: Start) -> None:
+    link = start_link()
+    begin(link)
+
+    del link.members[FOLLOWER]
+    link.run(lambda: not link.leader.sender.is_reading, seconds=SPILL_SECONDS + 1)
+    assert link.database.store.restart_wal()
+    link.follower.restart()
+    link.members[FOLLOWER] = link.follower
+    link.run(lambda: arrived(link))
+
+    check_resumes(link)
+
+
+def test_a_transfer_gives_way_before_the_wal_fills_the_volume(start_link: Start) -> None:
+    link = start_link()
+    link.leader.room_bytes = 900_000
+    begin(link)
+    link.leader.is_reset_overdue = True
+    link.step()
+    assert not arrived(link)
+
+    link.leader.room_bytes = 300_000
+    link.step()
+
+    assert "no space" in link.leader.ended[0][3]
+    assert link.database.store.restart_wal()
+    check_resumes(link)
+
+
+def test_a_transfer_resumes_with_the_messages_of_older_releases(start_link: Start) -> None:
+    def without_new_fields(_: int, payload: bytes) -> list[bytes]:
+        tag, *fields = msgpack.unpackb(payload)
+        return [msgpack.packb([tag, *fields[: {1: 4, 2: 2, 3: 4, 4: 2, 5: 3}[tag]]])]
+
+    link = start_link(spoil=without_new_fields)
+    begin(link)
+
+    link.follower.restart()
     link.run(lambda: arrived(link))
 
     assert link.leader.ended == [(FOLLOWER, 2001, True, "")]
-    first, *_, last = offers(link)
-    assert (first.checksum, first.id == last.id) == (last.checksum, False)
-    assert sum(len(chunk.data) for chunk in chunks(link)) <= last.size + 2 * WINDOW_BYTES
-
-
-def test_a_damaged_leftover_file_is_recreated(start_link: Start) -> None:
-    link = start_link()
-    link.leader.sender.start(snap_request(), link.now)
-    link.run(lambda: link.follower.receiver.counts.received_bytes > 1 << 20)
-    link.leader.sender.close()
-    (left,) = [n for n in FILES.list(link.leader.directory) if n.startswith("snapshot.out")]
-    (link.leader.directory / left).write_bytes(b"torn")
-    link.database.put(100)
-
-    link.leader.start()
-    link.leader.sender.start(snap_request(), link.now)
-    link.run(lambda: arrived(link))
-
-    assert link.leader.ended == [(FOLLOWER, 2101, True, "")]
-    assert holds_snapshot(link.follower)
+    assert [chunk.offset for chunk in chunks(link)].count(0) == 1
+    assert all(chunk.crc == crc32(chunk.data) for chunk in chunks(link))
 
 
 def test_a_new_file_is_made_when_the_old_one_is_too_old(start_link: Start) -> None:
@@ -294,29 +369,25 @@ def test_the_rate_limit_is_respected(start_link: Start) -> None:
     assert size / (1 << 20) - 0.5 <= link.now - began <= size / (1 << 20) + 1.0
 
 
-def test_a_file_is_created_in_steps(start_link: Start) -> None:
+def test_a_snapshot_is_checked_in_steps(start_link: Start) -> None:
     link = start_link()
     link.leader.sender.start(snap_request(), link.now)
 
     assert link.leader.sender.tick(link.now) == link.now
-    assert link.leader.sender.is_copying
+    assert link.leader.sender.is_reading
 
 
-def test_an_unused_file_is_deleted_after_a_while(start_link: Start) -> None:
+def test_a_finished_transfer_frees_the_wal(start_link: Start) -> None:
     link = start_link(puts=10)
     link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: arrived(link))
-    names = FILES.list(link.leader.directory)
-    assert any(name.startswith("snapshot.out") for name in names)
 
-    link.now += LINGER_SECONDS
-    link.step()
-
+    assert link.database.store.restart_wal()
     assert not snapshot_files(link.leader.directory)
     assert link.leader.sender.tick(link.now) is None
 
 
-def test_at_most_two_files_exist(start_link: Start, tmp_path: Path) -> None:
+def test_at_most_two_snapshots_are_open(start_link: Start, tmp_path: Path) -> None:
     link = start_link(puts=10, spoil=lambda to, p: [p] if to == LEADER else [])
     for to in (2, 3):
         link.leader.sender.start(snap_request(to=to, index=link.database.index), link.now)
@@ -327,8 +398,7 @@ def test_at_most_two_files_exist(start_link: Start, tmp_path: Path) -> None:
     for _ in range(50):
         link.step()
 
-    assert link.leader.sender.counts.made == FILES_MAX
-    assert len(snapshot_files(link.leader.directory)) == FILES_MAX
+    assert link.leader.sender.counts.made == SOURCES_MAX
 
 
 def test_a_second_request_for_a_member_replaces_the_first(start_link: Start) -> None:

@@ -27,7 +27,8 @@ from trouped.storage.integrity.opening import prepare_database
 from trouped.storage.integrity.scrub import REST_SECONDS, Scrub
 from trouped.storage.maintenance.checkpoint import Checkpointer
 from trouped.storage.maintenance.rewrite import Rewrite
-from trouped.storage.maintenance.snapshot import Announced, make, read_metadata, verify
+from trouped.storage.maintenance.snapshot import Announced, read_metadata, verify
+from trouped.storage.maintenance.snapshot_source import SnapshotSource
 from trouped.storage.maintenance.vacuum import vacuum_all
 from trouped.storage.wal.log import Wal
 
@@ -73,7 +74,8 @@ def scrub(directory: Path) -> None:
 
 
 def snapshot(directory: Path) -> None:
-    list(make(directory, FILES))
+    with closing(SnapshotSource(directory, FILES)) as source:
+        list(source.check())
 
 
 def backup(directory: Path) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import apsw
@@ -13,15 +12,16 @@ from tests.support.storage.snapshot_bench import (
     CONF,
     TERM,
     Database,
+    SnapshotFile,
     announced,
     finish,
     made,
+    saved,
     value,
 )
 from tests.support.storage.snapshot_files import snapshot_files
 from trouped.raft.state import ConfState
 from trouped.storage.db.database import (
-    PAGE_BYTES,
     DatabaseError,
     open_installed,
     parse_file_name,
@@ -31,16 +31,13 @@ from trouped.storage.db.database import (
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.maintenance.checkpoint import Checkpointer
 from trouped.storage.maintenance.snapshot import (
-    MAKING,
     Announced,
     SnapshotError,
-    SnapshotFile,
-    make,
     publish,
-    recheck,
     sort_leftovers,
     verify,
 )
+from trouped.storage.maintenance.snapshot_source import SnapshotSource
 from trouped.storage.read.reader import Reader
 
 pytestmark = pytest.mark.thorough
@@ -82,19 +79,14 @@ def test_a_file_made_under_writes_holds_the_state_after_one_entry(tmp_path: Path
     database = Database(tmp_path / "db")
     database.put(3000, size=2000)
     hashes = {database.index: database.machine.hash}
-    job, steps = make(database.directory, FILES), 0
-    facts: SnapshotFile | None = None
+    source = SnapshotSource(database.directory, FILES)
 
-    while facts is None:
-        try:
-            next(job)
-        except StopIteration as stop:
-            facts = stop.value
+    for _ in source.check():
         database.put(5, size=1000)
         hashes[database.index] = database.machine.hash
-        steps += 1
+    facts = saved(source, tmp_path)
 
-    assert steps > 5
+    assert len(hashes) > 5
     assert facts.index in hashes
     assert facts.index < database.index
     assert (facts.term, facts.conf_state) == (TERM, CONF)
@@ -109,53 +101,21 @@ def test_a_file_made_under_writes_holds_the_state_after_one_entry(tmp_path: Path
     database.close()
 
 
-def test_writers_commit_and_checkpoints_go_on_while_a_file_is_made(tmp_path: Path) -> None:
+def test_writers_commit_and_checkpoints_go_on_while_a_snapshot_is_open(tmp_path: Path) -> None:
     database = Database(tmp_path / "db")
     database.put(2000, size=2000)
-    job = make(database.directory, FILES)
-    next(job)
+    source = SnapshotSource(database.directory, FILES)
     checkpointer = Checkpointer(tmp_path / "db")
 
     database.put(10)
     during = checkpointer.run()
-    finish(job)
+    source.close()
     after = checkpointer.run()
 
     assert during.durable_index is None
     assert 0 < during.bytes_left < 200_000  # all but what came after the copy began
     assert after.durable_index == database.index
     checkpointer.close()
-    database.close()
-
-
-def test_a_copy_goes_to_the_disk_while_it_is_made(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    begun: list[int] = []
-    monkeypatch.setattr(
-        trouped.storage.maintenance.snapshot,
-        "begin_writing",
-        lambda descriptor: begun.append(os.fstat(descriptor).st_size),
-    )
-    monkeypatch.setattr(trouped.storage.maintenance.snapshot, "STEP_BYTES", 8 * PAGE_BYTES)
-    database = Database(tmp_path / "db")
-    database.put(500)
-
-    size = made(database).size
-
-    assert len(begun) >= size // (8 * PAGE_BYTES)
-
-
-def test_a_copy_that_is_given_up_leaves_nothing(tmp_path: Path) -> None:
-    database = Database(tmp_path / "db")
-    database.put(2000, size=2000)
-    job = make(database.directory, FILES)
-    next(job)
-    assert (tmp_path / "db" / MAKING).exists()
-
-    job.close()
-
-    assert not snapshot_files(tmp_path / "db")
     database.close()
 
 
@@ -329,10 +289,6 @@ def test_restart_keeps_only_the_newest_leftovers(tmp_path: Path) -> None:
     database = Database(tmp_path / "db")
     old = made(database)
     database.put(10)
-    new = made(database)
-    database.put(10)
-    job = make(database.directory, FILES)
-    next(job)  # a process that dies here leaves a partial file
     half = Announced(9, TERM, 100, b"c" * 32)
     older = Announced(8, TERM, 100, b"c" * 32)
     for what in (half, older):
@@ -340,23 +296,10 @@ def test_restart_keeps_only_the_newest_leftovers(tmp_path: Path) -> None:
 
     left = sort_leftovers(tmp_path / "db", FILES)
 
-    assert (left.outgoing, left.incoming) == (new.path, half)
+    assert left == half
     kept = snapshot_files(tmp_path / "db")
-    assert kept == sorted([new.path.name, half.partial_name])
+    assert kept == [half.partial_name]
     assert not old.path.exists()
-    job.close()
-    database.close()
-
-
-def test_an_earlier_process_file_is_used_only_if_it_is_whole(tmp_path: Path) -> None:
-    database = Database(tmp_path / "db")
-    facts = made(database)
-
-    assert finish(recheck(facts.path, FILES)) == facts
-    with facts.path.open("r+b") as file:
-        file.seek(5000)
-        file.write(b"torn by a power loss")
-    assert finish(recheck(facts.path, FILES)) is None
     database.close()
 
 
