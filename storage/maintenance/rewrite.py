@@ -93,8 +93,9 @@ def begin_rewrite(
     if load_migration(store).is_loading:
         return None
     size, in_use = store.sizes()
-    # A mere change of the page size must not take so much space that writes are refused.
-    copies = 1 if defragments else 2
+    # A mere change of the page size must not take so much space that writes are refused. Writes
+    # can double both files before the rewrite ends, and go on until the old one has been purged.
+    copies = 1 if defragments else 4
     if files.free_bytes(directory) < copies * in_use + in_use // 8 + 2 * SPARE_BYTES:
         return None
     page_bytes = choose_page_bytes(sample_history(store), in_use, store.page_bytes)

@@ -123,6 +123,16 @@ def test_a_rewrite_needs_a_reason_and_room(driver: Filled, monkeypatch: pytest.M
     assert databases(driver.directory) == ["db.0-0"]
 
 
+def test_a_change_of_page_size_leaves_room_for_both_files_to_double(
+    driver: Filled, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("trouped.storage.maintenance.rewrite.choose_page_bytes", lambda *_: 8192)
+    monkeypatch.setattr(type(driver.store), "sizes", lambda _: (64 << 20, 64 << 20))
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda *_: 240 << 20)  # of a 384 MiB volume
+
+    assert begin_rewrite(driver.directory, driver.store, FILES, defragments=False) is None
+
+
 def test_no_rewrite_begins_while_a_migration_may_discard_its_copy(driver: Filled) -> None:
     driver.store.save_migration(encode_state(MigrationState(Phase.COPYING)))
     assert begin_rewrite(driver.directory, driver.store, FILES, defragments=True) is None
