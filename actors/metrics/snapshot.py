@@ -59,6 +59,16 @@ _GAUGES: Final = (
         "Snapshots that are being received.",
         SnapshotterMetric.RECEIVING,
     ),
+    (
+        "trouped_snapshot_incoming_size_bytes",
+        "The size of the snapshot that is being received, or 0.",
+        SnapshotterMetric.INCOMING_SIZE,
+    ),
+    (
+        "trouped_snapshot_incoming_done_bytes",
+        "How much has arrived of the snapshot that is being received.",
+        SnapshotterMetric.INCOMING_OFFSET,
+    ),
 )
 _COUNTERS: Final = (
     ("trouped_snapshot_files_made", "Snapshot files made.", SnapshotterMetric.FILES_MADE),

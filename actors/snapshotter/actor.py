@@ -307,6 +307,9 @@ class Snapshotter(Actor):
             self.metric(SnapshotterMetric.RECEIVERS + slot, peer)
         self.metric(SnapshotterMetric.SENDER, receiver.sender)
         self.metric(SnapshotterMetric.RECEIVING, len(receiver))
+        offset, size = receiver.position
+        self.metric(SnapshotterMetric.INCOMING_OFFSET, offset)
+        self.metric(SnapshotterMetric.INCOMING_SIZE, size)
         if received.received:
             self.log.info(
                 "received and saved database snapshot",

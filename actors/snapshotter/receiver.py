@@ -148,6 +148,12 @@ class SnapshotReceiver:
         """The ID of the peer that is sending a snapshot, or 0 if there is no transfer."""
         return self._incoming.sender if self._incoming is not None else 0
 
+    @property
+    def position(self) -> tuple[int, int]:
+        """The bytes that have arrived and the snapshot's size, or zeros if there is no transfer."""
+        incoming = self._incoming
+        return (incoming.offset, incoming.announced.size) if incoming is not None else (0, 0)
+
     def received(self, sender: int, body: object, now: float) -> None:
         """Handle an Offer or a Chunk from a peer."""
         if isinstance(body, Chunk):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.observe.cluster import KEY, VALUE, fetch, get, overview_when
+from tests.support.observe.cluster import KEY, VALUE, fetch, get, is_whole, overview_when
 from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.cluster import Cluster
 
@@ -39,3 +39,13 @@ def test_old_member_is_listed_and_gets_no_debug_query(
     assert (status, answer) == (503, {"error": f"m3: {OLDER}"})
     assert "actor crashed" not in old.log
     assert not re.search(r'"version":[1-9]', old.log)  # the count of frames on unknown lanes
+
+
+def test_members_with_and_without_catch_up_figures_show_each_other(
+    tmp_path: Path, released: Callable[[str], str]
+) -> None:
+    cluster = Cluster(tmp_path, flags=["--gateways=1"])
+    cluster.members[1].binary, cluster.members[2].binary = released("0.3"), released("0.4")
+    with cluster:
+        for member in cluster.members:
+            overview_when(member, is_whole, f"{member.name} shows all members")
