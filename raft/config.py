@@ -69,6 +69,12 @@ class Config:
     """Ticks between heartbeats of a leader."""
     rng: Callable[[int], int]
     """Returns a random integer in [0, n). This is the core's only source of randomness."""
+    reads_back: bool = False
+    """Whether the driver may have compacted entries on disk.
+
+    A follower that needs them is then listed in `Raft.behind`, and the driver calls
+    `RawNode.catch_up` or `RawNode.send_snapshot`.
+    """
     lazy_replication: bool = False
     """Whether the driver decides when a leader contacts a follower that is keeping up.
 

@@ -63,6 +63,7 @@ class Raft:
     """
 
     __slots__ = (
+        "behind",
         "check_quorum",
         "deferred",
         "disable_conf_change_validation",
@@ -85,6 +86,7 @@ class Raft:
         "randomized_election_timeout",
         "read_only",
         "read_states",
+        "reads_back",
         "responses",
         "rng",
         "state",
@@ -112,6 +114,9 @@ class Raft:
         self.lazy_replication = config.lazy_replication
         self.deferred: set[int] = set()
         """With lazy replication, the followers that are owed a MsgApp."""
+        self.reads_back = config.reads_back
+        self.behind: set[int] = set()
+        """With `reads_back`, the followers that the driver is catching up."""
         self.election_timeout = config.election_tick
         self.heartbeat_timeout = config.heartbeat_tick
         self.log = RaftLog(stored.snapshot, stored.entries, config.trace)
@@ -219,6 +224,7 @@ class Raft:
         tracker = self.tracker
         tracker.reset_votes()
         self.deferred.clear()
+        self.behind.clear()
         last = self.log.last_index
         tracker.progress = {
             id_: Progress(

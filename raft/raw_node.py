@@ -33,7 +33,12 @@ from trouped.raft.messages import (
 )
 from trouped.raft.node import Raft
 from trouped.raft.ready import Ready
-from trouped.raft.replication import send_backlog, send_heartbeat
+from trouped.raft.replication import (
+    maybe_send_snapshot,
+    send_backlog,
+    send_catch_up,
+    send_heartbeat,
+)
 from trouped.raft.roles import LEADER, CampaignType
 from trouped.raft.state import ConfState, Entry, HardState
 from trouped.raft.status import Status, status
@@ -140,6 +145,15 @@ class RawNode:
     def replicate(self, to: int) -> None:
         """With lazy replication, send a follower the entries and the commit index that it lacks."""
         send_backlog(self.raft, to)
+
+    def catch_up(self, to: int, prev_term: int, entries: tuple[Entry, ...]) -> None:
+        """Send a follower in `behind` its next entries, which follow an entry of `prev_term`."""
+        send_catch_up(self.raft, to, prev_term, entries)
+
+    def send_snapshot(self, to: int) -> None:
+        """Send a follower in `behind` a snapshot, because its next entries cannot be read back."""
+        self.raft.behind.remove(to)
+        maybe_send_snapshot(self.raft, to, self.raft.tracker.progress[to])
 
     def confirm_reads(self, to: int) -> None:
         """With lazy replication, ask a follower to confirm the leader's pending reads."""

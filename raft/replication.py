@@ -9,6 +9,7 @@ from trouped.raft.errors import InvariantError
 from trouped.raft.messages import MsgApp, MsgHeartbeat, MsgSnap, MsgTimeoutNow
 from trouped.raft.progress import REPLICATE, SNAPSHOT, Progress
 from trouped.raft.size import payload_size
+from trouped.raft.state import Entry
 
 if TYPE_CHECKING:
     from trouped.raft.node import Raft
@@ -48,12 +49,15 @@ def maybe_send_append(r: Raft, to: int, *, send_if_empty: bool) -> bool:
     Returns whether a message was sent.
     """
     progress, log = r.tracker.progress[to], r.log
-    if progress.msg_app_flow_paused or progress.state is SNAPSHOT:
+    if progress.msg_app_flow_paused or progress.state is SNAPSHOT or to in r.behind:
         return False
     prev_index = progress.next - 1
     prev_term = log.term(prev_index)
     if prev_term is None:
-        return _maybe_send_snapshot(r, to, progress)
+        if r.reads_back and progress.recent_active:
+            r.behind.add(to)
+            return False
+        return maybe_send_snapshot(r, to, progress)
     # A full window still allows an empty MsgApp, which carries the commit index.
     if prev_index < log.last_index and not progress.inflights.is_full:
         entries = log.entries(progress.next, log.last_index, r.max_msg_size)
@@ -68,7 +72,24 @@ def maybe_send_append(r: Raft, to: int, *, send_if_empty: bool) -> bool:
     return True
 
 
-def _maybe_send_snapshot(r: Raft, to: int, progress: Progress) -> bool:
+def send_catch_up(r: Raft, to: int, prev_term: int, entries: tuple[Entry, ...]) -> None:
+    """Send a follower in `behind` its next entries, or an empty MsgApp if its window is full."""
+    progress, log = r.tracker.progress[to], r.log
+    prev_index = progress.next - 1
+    if entries and entries[0].index != progress.next:
+        raise InvariantError(f"entry {entries[0].index} is not the next for {to:x} [{progress}]")
+    if progress.inflights.is_full:
+        entries, progress.msg_app_flow_paused = (), True
+    elif entries:
+        progress.sent_entries(len(entries), payload_size(entries))
+    if prev_index + len(entries) == log.last_index:
+        r.behind.remove(to)
+    progress.sent_commit = log.committed
+    r.msgs.append(MsgApp(to, r.id, r.term, prev_term, prev_index, entries, log.committed))
+
+
+def maybe_send_snapshot(r: Raft, to: int, progress: Progress) -> bool:
+    """Send a follower a snapshot if it has responded recently. Return whether it has."""
     if not progress.recent_active:
         r.trace(DEBUG, f"ignore sending snapshot to {to:x} since it is not recently active")
         return False

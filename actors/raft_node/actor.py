@@ -44,12 +44,14 @@ from trouped.actors.messages import (
 from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.peering.admission import Admission
 from trouped.actors.peering.codec import decode_peer
+from trouped.actors.raft_node import retention
 from trouped.actors.raft_node.applied import AppliedProgress
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.batching.client_activity import CONTEXT, ClientActivity
 from trouped.actors.raft_node.batching.proposals import Proposals
 from trouped.actors.raft_node.batching.reads import PendingReads
 from trouped.actors.raft_node.batching.replication import Replicator
+from trouped.actors.raft_node.catch_up import CatchUp
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.core import make_core
 from trouped.actors.raft_node.elections import Elections, Leave
@@ -115,6 +117,7 @@ class RaftNode(Actor):
             election_ticks=round(self._election_timeout / self._tick_length),
             pre_vote=config.pre_vote,
             rng=self._random.randrange,
+            reads_back=retention.is_enabled(config),
         )
         self._raft = self._node.raft
         # A new Raft log has one entry per initial member, and none if the member is joining. With
@@ -150,7 +153,8 @@ class RaftNode(Actor):
 
     def _build_write_path(self, recovered: Recovered) -> None:
         node, raft, wake_at = self._node, self._raft, self.actor_inbox.wake_at
-        self._disk = DurableLog(self, recovered.wal, raft.log, recovered.stored.conf_state)
+        self._disk = DurableLog(self, recovered.wal, raft, recovered.stored.conf_state)
+        self._catch_up = CatchUp(node, recovered.wal, wake_at, self.log)
         self._apply_queue = ApplyQueue(
             raft,
             self._clients,
@@ -344,12 +348,16 @@ class RaftNode(Actor):
             (now - disk.synced_at_ns / 1e9) / self._tick_length,
             is_applier_behind=is_behind,
         )
-        self._receiver.refuses_entries = is_behind and log.size_bytes > BACKLOG_BYTES_MAX
+        is_full = log.size_bytes > BACKLOG_BYTES_MAX
+        self._receiver.refuses_entries = is_full and is_behind
+        self._receiver.refuses_catch_up = is_full and log.applied < log.committed
         self._elections.raft_ticked(self._transport.active_peers)
         self._leadership.tick(now)
         if not self._node.is_leader and self._clients.signal_due(now):
             self._node.read_index(CONTEXT)
         disk.publish_metrics()
+        disk.retention.trim(1)
+        self._catch_up.tick()
         disk.prepare()
         if now - disk.synced_at_ns / 1e9 > self._tick_length:
             disk.seal()
@@ -396,6 +404,10 @@ class RaftNode(Actor):
             now = time.monotonic()  # the output has elected this member, or ended a round
         if self._apply_queue.sent_index < raft.log.committed:
             self._apply_queue.send_due(raft.log.committed, now)
+        if raft.behind:  # last, so that no client waits for it
+            self._catch_up.send_due(time.monotonic())
+            if self._ready.process(now):
+                self.actor_inbox.wake_at(now)
 
     def _lead_alone(self) -> None:
         """Campaign if this member is the only voter, and enable the single-member fast path."""

@@ -20,6 +20,7 @@ def make_core(
     election_ticks: int,
     pre_vote: bool,
     rng: Callable[[int], int],
+    reads_back: bool = False,
 ) -> RawNode:
     """Return a Raft core that starts from the `stored` state.
 
@@ -31,6 +32,7 @@ def make_core(
             election_tick=max(2, election_ticks),
             heartbeat_tick=1,
             lazy_replication=True,  # batching/replication.py decides when to send
+            reads_back=reads_back,  # catch_up.py
             max_size_per_msg=MSG_BYTES_MAX,
             max_inflight_msgs=INFLIGHT_MAX,
             max_inflight_bytes=INFLIGHT_BYTES_MAX,

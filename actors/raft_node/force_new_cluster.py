@@ -108,7 +108,7 @@ def stopped_member(log: Path, database: Path) -> Iterator[StoppedMember]:
         with closing(Reader(database)) as reader, reader.view() as view:
             members = tuple(view.members())
             applied = AppliedMembership(view.applied_index, view.conf_state, members, view.past())
-    wal, replay = Wal.open(log, default_files(), segment_bytes=scaled(SEGMENT_BYTES))
+    wal, replay = Wal.open(log, default_files(), segment_bytes=scaled(SEGMENT_BYTES), retain=True)
     with closing(wal):
         yield StoppedMember(wal, replay, applied)
 

@@ -16,7 +16,7 @@ def identity(log: Path) -> tuple[int, int]:
 
     Raises any error from opening the Raft log.
     """
-    wal, replay = Wal.open(log, default_files(), segment_bytes=scaled(SEGMENT_BYTES))
+    wal, replay = Wal.open(log, default_files(), segment_bytes=scaled(SEGMENT_BYTES), retain=True)
     wal.close()
     member, cluster = msgpack.unpackb(replay.metadata)
     return member, cluster

@@ -4,6 +4,7 @@
 2. A snapshot's record is synced before any message that refers to the snapshot is sent.
 3. The Raft log is compacted only up to a durable checkpoint of the database. Entries are kept for a
    follower that is being sent a snapshot, or has just installed one (snapshot_sends.py).
+4. Compacted entries stay on disk while a peer can catch up from them (retention.py).
 """
 
 from __future__ import annotations
@@ -16,12 +17,13 @@ from contextlib import suppress
 from typing import Final
 
 from trouped.actors.metrics.layout import Histogram, RaftMetric
+from trouped.actors.raft_node.retention import URGENT_SEGMENTS, Retention
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.disk_reserve import LogSpace
 from trouped.actors.runtime.instrumentation import NOTED_NS, SYNC_TAG
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.raft.log import RaftLog
+from trouped.raft.node import Raft
 from trouped.raft.size import payload_size
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot
 from trouped.storage.wal.errors import WalSpaceError
@@ -40,13 +42,14 @@ SPACE_RETRY_SECONDS: Final = 0.05
 class DurableLog:
     """Writes, syncs and compacts the Raft log. A helper thread preallocates its segments."""
 
-    def __init__(self, actor: Actor, wal: Wal, log: RaftLog, conf_state: ConfState) -> None:
+    def __init__(self, actor: Actor, wal: Wal, raft: Raft, conf_state: ConfState) -> None:
         """`conf_state` is the configuration at the log's applied index."""
         self._actor = actor
         self._config = actor.context.config
         self.wal = wal
         wal.outgrows = True
-        self._log = log
+        self._log = log = raft.log
+        self.retention = Retention(actor, raft, wal)
         self._configurations = [(log.applied, conf_state)]
         self._snapshot_index = log.snapshot.metadata.index  # the last one that is recorded on disk
         self._covered_requests = 0
@@ -71,6 +74,8 @@ class DurableLog:
     def write(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
         """Write entries and the hard state as one record. Blocks while the disk is full."""
         failpoints.hit("raftBeforeSave")
+        if self.wal.retained.size_bytes:
+            self.retention.make_room()
         try:
             self.wal.append(entries, hard_state)
         except WalSpaceError as error:
@@ -121,6 +126,12 @@ class DurableLog:
 
     def _retry(self, write: Callable[[], None], error: WalSpaceError) -> None:
         """Repeat a write until the disk has space. Release the segments that no restart needs."""
+        with suppress(WalSpaceError):
+            while self.wal.retained:  # a disk quota does not show in the free space
+                self.wal.retained.drop(URGENT_SEGMENTS)
+                with suppress(WalSpaceError):
+                    write()
+                    return
         while True:
             self._out_of_space(str(error))
             with suppress(WalSpaceError):  # releasing renames a segment, which may need free space
@@ -197,8 +208,7 @@ class DurableLog:
             tail_bytes = min(TAIL_BYTES, (free_bytes + log.size_bytes) // 4)
             keep_from = max(keep_from, self._before_tail(index, tail_bytes))
         log.compact(int(min(keep_from, kept_from(log.size_bytes))))
-        with suppress(WalSpaceError):  # releasing renames a segment, which may need free space
-            self.wal.release(log.first_index - 1, self._config.max_wals)
+        self.retention.release(log.first_index - 1)
         failpoints.hit("raftAfterWALRelease")
         self._shared.wal_resume_at = self.wal.resume_at
         self._actor.metric(RaftMetric.SNAPSHOT_INDEX, index)

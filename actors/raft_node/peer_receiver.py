@@ -46,6 +46,8 @@ class PeerReceiver:
         self._reject_log = reject_log
         self.refuses_entries = False
         """Set while this member has no memory for more entries."""
+        self.refuses_catch_up = False
+        """Set while old entries, for which no client waits, arrive faster than they are applied."""
         self.direct = partial(actor.observer.peer_received, self._receive)
         """Handles and records (sender, lane, payloads, size) from a direct connection."""
 
@@ -68,7 +70,10 @@ class PeerReceiver:
             elif type(message) is MsgReadIndex:
                 self._replicator.has_readers(message.from_, time.monotonic())
                 self._reads.add_forwarded(message)
-            elif not (self.refuses_entries and type(message) is MsgApp):
+            elif not (
+                type(message) is MsgApp
+                and (self.refuses_entries or (self.refuses_catch_up and _is_catch_up(message)))
+            ):
                 try:
                     self._node.step(message)
                 except StepPeerNotFoundError:  # it was removed, or its addition is not applied yet
@@ -80,3 +85,7 @@ class PeerReceiver:
                     self._replicator.acknowledged(sender, time.monotonic())
                 elif type(message) is MsgHeartbeatResp:
                     self._replicator.confirmed(sender, time.monotonic())
+
+
+def _is_catch_up(message: MsgApp) -> bool:
+    return message.index + len(message.entries) < message.commit

@@ -28,6 +28,7 @@ from trouped.actors.peering.joining import delete_join_info, log_directory, read
 from trouped.actors.peering.origin_file import read_origin
 from trouped.actors.peering.plaintext_fallback import is_marked, mark
 from trouped.actors.raft_node.first_origin import begin_origin, recover_origin
+from trouped.actors.raft_node.retention import SPARE_BYTES, is_enabled
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
@@ -97,7 +98,10 @@ def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered
         time.sleep(SPACE_SECONDS)
 
     size = scaled(SEGMENT_BYTES)
-    opening = partial(Wal.open, directory, files, segment_bytes=size, resume_at=resume_at)
+    retain = is_enabled(context.config) and files.free_bytes(directory) >= SPARE_BYTES
+    opening = partial(
+        Wal.open, directory, files, segment_bytes=size, resume_at=resume_at, retain=retain
+    )
     wal, replay = retry_while_disk_full(opening, wait)
     member_id, cluster_id = msgpack.unpackb(replay.metadata)
     reading = partial(_applied, database, member_id)

@@ -37,6 +37,7 @@ from trouped.storage.wal.record import (
     record_bytes,
 )
 from trouped.storage.wal.replay import Opening, Replay, Tail, leave_marker
+from trouped.storage.wal.retained import RetainedSegments
 from trouped.storage.wal.segment import (
     SEGMENT_NAME,
     NextSegment,
@@ -74,7 +75,7 @@ class Wal:
         following: NextSegment,
     ) -> None:
         """Private: use create() or open()."""
-        self._files = files
+        self.files = files
         self._segment_bytes = segment_bytes
         self._fits_until = segment_bytes - OVERHEAD_BYTES_MAX
         """A record surely fits if its offset plus the length of its body does not exceed this."""
@@ -101,6 +102,9 @@ class Wal:
         self._start = 0  # the offset of the first record after the segment's header, if known
         self._next = following
         self._directory = segments[-1].path.parent
+        self.retained = RetainedSegments(
+            self._directory, files, segment_bytes, following, segments[0].number
+        )
         self._descriptor = segments[-1].descriptor
         self._read_ahead = ReadAhead(self._begin_reading)
         self._error: WalDiskError | None = None
@@ -171,6 +175,7 @@ class Wal:
         segment_bytes: int = SEGMENT_BYTES,
         from_index: int = 0,
         resume_at: int = 0,
+        retain: bool = False,
     ) -> tuple[Wal, Replay]:
         """Open and replay a Raft log. Everything in the returned Replay is durable.
 
@@ -180,11 +185,15 @@ class Wal:
         `resume_at` is a position in the Raft log before which replay may skip all records. Pass the
         value that `Wal.resume_at` had before the restart. Replay verifies the position and ignores
         it if it is wrong, so any value is safe. Raises WalMissingError, WalCorruptError,
-        WalDiskError, WalSpaceError.
+        WalDiskError, WalSpaceError. Retained segments are dropped, unless `retain` is set.
         """
         opening = Opening(directory, files, segment_bytes)
         segments, state, tail, following, replay = opening.run(from_index, resume_at)
-        return cls(files, segment_bytes, replay.metadata, segments, state, tail, following), replay
+        wal = cls(files, segment_bytes, replay.metadata, segments, state, tail, following)
+        wal.retained.recover()
+        if not retain:
+            wal.retained.drop(len(wal.retained))
+        return wal, replay
 
     @property
     def first_index(self) -> int:
@@ -211,9 +220,21 @@ class Wal:
         """The names of the segments, oldest first."""
         return [segment.path.name for segment in self._segments]
 
+    @property
+    def numbers(self) -> range:
+        """The numbers of all segments on disk, including the retained ones."""
+        return range(self.retained.first, self._segments[-1].number + 1)
+
+    def path_of(self, number: int) -> Path:
+        """Return the path of a segment, which may be retained. Raises CompactedError."""
+        if number < self.retained.first:
+            raise CompactedError
+        position = number - self._segments[0].number
+        return self._segments[position].path if position >= 0 else self.retained.path(number)
+
     def free_bytes(self) -> int:
         """Return the free space of the Raft log's file system."""
-        return self._files.free_bytes(self._directory)
+        return self.files.free_bytes(self._directory)
 
     def append(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
         """Write consecutive entries and a hard state as one record, replacing overlapped entries.
@@ -260,9 +281,9 @@ class Wal:
     def _sync_file(self, descriptor: int, sequence: int) -> None:
         """Sync the file of a segment, and mark all records below `sequence` as durable."""
         try:
-            self._files.fdatasync(descriptor)
+            self.files.fdatasync(descriptor)
         except OSError as error:
-            leave_marker(self._directory, self._files)
+            leave_marker(self._directory, self.files)
             self._error = WalSyncError(f"wal: fdatasync: {error}")
             raise self._error from error
         self._synced = sequence
@@ -358,12 +379,12 @@ class Wal:
         """
         return self._offset > self._segment_bytes // UNUSED_SHARE
 
-    def release(self, index: int, keep: int) -> list[str]:
+    def release(self, index: int, keep: int, *, retain: bool = False) -> list[str]:
         """Remove old segments, keeping at least `keep`; return their names. Raises WalDiskError.
 
         A segment is removed only if all its entries are at or below both `index` and the newest
         durable snapshot. A `keep` of 0 removes nothing, as with etcd's --max-wals. One removed file
-        is kept for recycling.
+        is kept for recycling. With `retain`, the segments move to `retained` instead.
         """
         if self._error is not None:
             raise self._error
@@ -374,14 +395,18 @@ class Wal:
                 break  # the header of the segment that would remain is not durable yet
             try:
                 if not self._named:
-                    self._files.sync_directory(self._directory)
+                    self.files.sync_directory(self._directory)
                     self._named = True
-                oldest = self._segments.pop(0)
+                oldest = self._segments[0]
+                self.retained.add(oldest.path, self.files.size(oldest.descriptor))
+                del self._segments[0]
                 self._state.index.forget(self._segments[0].number)
                 removed.append(oldest.path.name)
-                self._remove(oldest)
+                self.files.close(oldest.descriptor)
             except OSError as error:
                 raise disk_error(error, "removing a segment") from error
+            if not retain:
+                self.retained.drop(len(self.retained))
         return removed
 
     def close(self) -> None:
@@ -392,12 +417,12 @@ class Wal:
         finally:
             self._next.close()
             for segment in self._segments:
-                self._files.close(segment.descriptor)
+                self.files.close(segment.descriptor)
 
     def _batch(self, index: int) -> tuple[Batch, int]:
         place = self._state.index.find(index)
         segment = self._segments[place.segment - self._segments[0].number]
-        body = read_body(self._files, segment.descriptor, segment.path, place.offset)
+        body = read_body(self.files, segment.descriptor, segment.path, place.offset)
         batch = decode_batch(place.first, body)
         assert len(batch.datas) >= place.stop - place.first, f"{segment.path}: not that batch"
         return batch, place.stop
@@ -415,7 +440,7 @@ class Wal:
         self._read_ahead.advance(offset)
         started = monotonic_ns()
         try:
-            written = self._files.pwrite(self._descriptor, parts, offset)
+            written = self.files.pwrite(self._descriptor, parts, offset)
         except OSError as error:
             raise self._write_error(error, "write") from error
         self.write_ns = monotonic_ns() - started
@@ -434,7 +459,7 @@ class Wal:
             self._roll()
 
     def _begin_reading(self, start: int, end: int) -> None:
-        self._files.begin_reading(self._descriptor, start, end)
+        self.files.begin_reading(self._descriptor, start, end)
 
     def _roll(self) -> None:
         """Start a new segment. If its file is not preallocated yet, do that first, with one sync.
@@ -456,11 +481,11 @@ class Wal:
         )
         final = self._directory / segment_name(number, next_index)
         try:
-            written = self._files.pwrite(descriptor, parts, 0)
+            written = self.files.pwrite(descriptor, parts, 0)
             # The rename is not synced. If it is lost, open() finds a .next file with a valid header
             # and adopts it as the next segment.
             self._named = False
-            self._files.rename(path, final)
+            self.files.rename(path, final)
         except OSError as error:
             failure = self._write_error(error, "rolling")
             if isinstance(failure, WalSpaceError):
@@ -475,14 +500,6 @@ class Wal:
         self._descriptor, self._seed, self._previous = descriptor, seed, crc
         self._offset = self._start = written
         self._sequence += 1
-
-    def _remove(self, segment: Segment) -> None:
-        free = self._directory / f"{segment.number:016x}.free"
-        size = self._files.size(segment.descriptor)
-        self._files.close(segment.descriptor)
-        self._files.rename(segment.path, free)
-        if size != self._segment_bytes or not self._next.offer_free(free):
-            self._files.unlink(free)
 
     def _write_error(self, error: OSError, doing: str) -> WalDiskError | WalSpaceError:
         """Convert the OSError of a failed write into the error to raise.

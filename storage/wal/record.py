@@ -170,6 +170,12 @@ def decode_batch(first: int, body: memoryview) -> Batch:
     return Batch(first, terms, types, datas)
 
 
+def decode_batch_and_commit(first: int, body: memoryview) -> tuple[Batch, int]:
+    """Decode the entries of a batch record, and its commit index, or 0 if it has none."""
+    state, terms, types, datas = msgpack.unpackb(body)
+    return Batch(first, terms, types, datas), HardState(*state).commit if state else 0
+
+
 def decode_hard_state(body: memoryview) -> HardState:
     """Decode the hard state of a batch record that has the STATE flag."""
     state, _, _, _ = msgpack.unpackb(body)
@@ -312,13 +318,15 @@ class SegmentReader:
         _, _, _, self.previous, _, _, _, self.sequence, first, _, _ = HEADER.unpack(head)
         return int(first)
 
-    def records(self, until: int | None = None) -> list[Record]:
+    def records(self, until: int | None = None, step_bytes: int = 0) -> list[Record]:
         """Return the valid records from the current offset up to, but excluding, number `until`.
 
         Reading stops at the first bad record, and the caller decides whether that is a torn write
         or corruption. Raises WalCorruptError if a valid record does not name its predecessor's CRC.
+        With `step_bytes`, only the records within that many bytes are returned, but at least one.
         """
         found: list[Record] = []
+        self._read_ahead = step_bytes or self._read_ahead
         size, own_seed = self._files.size(self._descriptor), self._seed
         chunk, base, offset = memoryview(b""), 0, self.offset
         number, before, durable = self.sequence, self.previous, self.durable
@@ -326,6 +334,8 @@ class SegmentReader:
             position = offset - base
             start = position + HEADER_BYTES
             if start > len(chunk):
+                if step_bytes and found:
+                    break
                 chunk, base = self._chunk(0, offset), offset
                 position, start = 0, HEADER_BYTES
                 if len(chunk) < HEADER_BYTES:
@@ -337,7 +347,7 @@ class SegmentReader:
                 break
             end = start + length
             if end > len(chunk):
-                if offset + HEADER_BYTES + length > size:
+                if offset + HEADER_BYTES + length > size or (step_bytes and found):
                     break
                 chunk, base = self._chunk(end - position, offset), offset
                 position, start = 0, HEADER_BYTES

@@ -48,8 +48,8 @@ from trouped.storage.wal.record import (
     read_header,
     read_remains,
 )
+from trouped.storage.wal.retained import RetainedSegments
 from trouped.storage.wal.segment import (
-    FREE_NAME,
     MARKER_NAME,
     NEXT_NAME,
     SEGMENT_NAME,
@@ -105,7 +105,6 @@ class Opening:
         self._segment_bytes = segment_bytes
         self._found: list[_Found] = []
         self._spare: tuple[Path, int] | None = None
-        self._free: list[Path] = []
         self._orphans: list[_Found] = []
         self._sync_failed = False
         self._behind: list[Record] = []
@@ -192,8 +191,7 @@ class Opening:
     def _find(self) -> None:
         """Open the newest consecutively numbered segments, and classify the other files.
 
-        The other files are obsolete segments, files preallocated or kept for reuse, and the marker
-        of a failed sync.
+        The other files are obsolete segments, preallocated files, and the marker of a failed sync.
         """
         files, directory = self._files, self._directory
         try:
@@ -204,7 +202,6 @@ class Opening:
         ready = {int(m[1], 16): directory / m[0] for m in map(NEXT_NAME.fullmatch, names) if m}
         if not paths:
             raise WalMissingError(directory)
-        self._free = [directory / name for name in names if FREE_NAME.fullmatch(name)]
         self._sync_failed = MARKER_NAME in names
         # A crash may have undone one segment's rename but kept that of the next.
         for number in sorted({*paths, *ready}):
@@ -408,6 +405,8 @@ class Opening:
         doubted = self._behind + doubted
         first = doubted[0]
         making = self._next(number)
+        # No released segment precedes segment 0, so all are dropped, which makes room for this one.
+        RetainedSegments(self._directory, self._files, self._segment_bytes, making, 0).recover()
         path, descriptor = making.take()
         seed, sequence = int.from_bytes(os.urandom(4)), first.sequence
         next_index = state.index.last + 1
@@ -451,17 +450,7 @@ class Opening:
         if self._spare is not None:
             making.adopt(*self._spare)
             self._spare = None
-        for path in self._free:
-            if not self._recyclable(path) or not making.offer_free(path):
-                self._files.unlink(path)
-        self._free = []
         return making
-
-    def _recyclable(self, path: Path) -> bool:
-        descriptor = self._files.open(path)
-        size = self._files.size(descriptor)
-        self._files.close(descriptor)
-        return size == self._segment_bytes
 
     def _close(self) -> None:
         for found in self._orphans + self._found:

@@ -4,7 +4,7 @@ Files in the Raft log's directory:
 
     <number>-<first index>.wal   a segment, named as in etcd (16 hexadecimal digits each)
     <number>.next                the file for the next segment: zeros, or a released segment
-    <number>.free                a released segment waiting to be recycled
+    <number>.free                a released segment, retained or waiting to be recycled
     sync-failed                  a sync has failed since the machine started
 
 A new segment is filled by writing zeros, so that later fdatasyncs have no block allocation to

@@ -59,6 +59,8 @@ class SetAside:
             write_durably(self._marker, self._unused_name().encode(), self._files)
         target = self._member_dir / self._marker.read_text()
         self._move([path for path in self._member_dir.iterdir() if self._is_data(path)], target)
+        for released in self._wal_dir.glob("*.free"):  # possibly gigabytes, which no start needs
+            self._files.unlink(released)
         raft_log = [path for path in self._wal_dir.glob("*") if path.is_file()]
         try:
             self._move(raft_log, target / "wal")

@@ -74,12 +74,16 @@ class Cluster:
     recovery_seconds_max = 40.0
     direct_links: bool | None = None
     """Whether raft nodes use direct connections. None means that they do in odd seeds."""
+    reads_back: bool | None = None
+    """Whether followers catch up from the Raft log on disk. None means in a quarter of the seeds."""
 
     def __init__(self, seed: int, *, tracing: bool = False, world: World | None = None) -> None:
         """`world` is given to a cluster that runs beside another one."""
         self.world = world or World(seed, tracing=tracing)
         self.has_direct_links = bool(seed % 2) if self.direct_links is None else self.direct_links
         chance = self.world.chance
+        reads_back = seed % 8 >= 6 if self.reads_back is None else self.reads_back
+        self.retained_bytes = chance.choice((4 << 10, 1 << 30, 1 << 30)) if reads_back else 0
         self.invariants = Invariants(self.world)
         self.config: dict[str, Any] = {
             "heartbeat_interval_ms": 100,

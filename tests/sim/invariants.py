@@ -15,7 +15,7 @@ from tests.sim.world import InvariantBrokenError, World
 from trouped.kv.store import SUB_BITS, HistoryRow
 from trouped.raft.config import StoredState
 from trouped.raft.log import RaftLog
-from trouped.raft.messages import Message, MsgAppResp, MsgVoteResp
+from trouped.raft.messages import Message, MsgApp, MsgAppResp, MsgVoteResp
 from trouped.raft.roles import LEADER
 from trouped.raft.state import Entry
 
@@ -149,6 +149,20 @@ class Invariants:
             require(index <= log.written_index, f"{member} acknowledged {index} unwritten")
             if (term := log.term(index)) is not None:
                 self._acks.setdefault(member.id, {})[index] = term
+        elif isinstance(message, MsgApp) and message.to in actor.core.raft.behind:
+            self._read_back(member, message, actor.core.raft.log)
+
+    def _read_back(self, member: Member, message: MsgApp, log: RaftLog) -> None:
+        """Entries from the disk must be the committed ones, and not those that they replaced."""
+        if message.index < log.compacted_index:
+            self._world.point("entries read back")
+        previous = message.log_term
+        for entry in message.entries:
+            self._entry(member, entry, previous)
+            previous, fact = entry.term, (entry.term, entry.data)
+            if entry.index <= log.committed:
+                text = f"{member} read back {entry.index}@{entry.term}, which was not committed"
+                require(self._committed.get(entry.index, fact) == fact, text)
 
     def recovered(self, member: Member, stored: StoredState) -> None:
         """A raft node has read its log: nothing it promised may be missing."""

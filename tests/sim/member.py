@@ -126,8 +126,14 @@ class Member:
         """Open the log and see what the database has: raft_node.recovery, in memory."""
         self.files.forget_descriptors()
         wal, replay = Wal.open(
-            LOG, self.files, segment_bytes=self._segment_bytes, resume_at=resume_at
+            LOG,
+            self.files,
+            segment_bytes=self._segment_bytes,
+            resume_at=resume_at,
+            retain=bool(self.cluster.retained_bytes),
         )
+        if len(wal.retained) > 1:
+            self.world.point("retained segments found at start")
         if replay.resumed:
             self.world.point("log resumed behind its beginning")
         if replay.cut_bytes:

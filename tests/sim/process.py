@@ -35,6 +35,7 @@ from trouped.actors.peering import admission, origin_file
 from trouped.actors.raft_node import actor as raft_node
 from trouped.actors.raft_node import (
     applied,
+    catch_up,
     conf_changes,
     core,
     elections,
@@ -43,6 +44,7 @@ from trouped.actors.raft_node import (
     peer_connections,
     peer_receiver,
     recovery,
+    retention,
 )
 from trouped.actors.raft_node import log as raft_log
 from trouped.actors.raft_node.batching import reads
@@ -600,6 +602,15 @@ def installed() -> Iterator[None]:
             "Handshakes",
             lambda identity, *_: SimHandshakes(MACHINE.process, identity),
         ),
+        (retention, "is_enabled", lambda _: bool(MACHINE.process.member.cluster.retained_bytes)),
+        (
+            retention,
+            "database_file_bytes",
+            lambda _: 2 * MACHINE.process.member.cluster.retained_bytes,
+        ),
+        (retention, "lacks_inodes", lambda *_: False),
+        (catch_up, "STEP_BYTES", 400),
+        (catch_up, "BYTES_PER_SECOND", 200_000),
         (wal_log, "os", elsewhere),
         (replay, "os", elsewhere),
         (replay.Opening, "_read_tail", _read_tail),

@@ -57,12 +57,22 @@ class ByTransports(Cluster):
     """A cluster without direct connections, so messages can be duplicated and reordered."""
 
     direct_links = False
+    reads_back = False
 
 
 class Directly(Cluster):
     """A cluster with direct connections, which falls back to the transport while one is down."""
 
     direct_links = True
+    reads_back = False
+
+
+class ReadsBack(Cluster):
+    """A cluster whose members fall behind, and catch up from the Raft log on disk."""
+
+    reads_back = True
+    sizes = (3, 5)
+    faults = ("leave_behind", "isolate_leader", "lose_power", "lose_power_soon", "weather")
 
 
 class LosesItsLog(ByTransports):
@@ -180,6 +190,17 @@ def test_a_leader_is_replaced_only_if_it_alone_stalls(make: type[Cluster], seed:
     report = run_seed(seed, make=make)
 
     assert not report.error, report.error
+
+
+@pytest.mark.parametrize("wanted", [1, pytest.param(8, marks=pytest.mark.long)])
+def test_followers_catch_up_from_the_disk(wanted: int) -> None:
+    for seed in range(100):
+        report = run_seed(seed, make=ReadsBack)
+        assert not report.error, f"seed {seed}: {report.error}"
+        wanted -= bool(report.points["entries read back"])
+        if not wanted:
+            return
+    pytest.fail("too few seeds read entries back")
 
 
 def test_a_stale_tail_is_never_committed() -> None:

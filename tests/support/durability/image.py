@@ -17,13 +17,14 @@ from typing import Any, Final, TypeAlias
 
 from tests.support.actors.config import actor_config
 from tests.support.durability.recorded import belongs
+from tests.support.storage.wal_power import read_all_back
 from trouped.actors.raft_node.recovery import Recovered, recover
 from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine
 from trouped.kv.store import SUB_BITS
 from trouped.raft.conf_change import decode, next_conf_state
 from trouped.raft.log import RaftLog
-from trouped.raft.state import EntryType
+from trouped.raft.state import Entry, EntryType
 from trouped.storage.db.database import open_or_create
 from trouped.storage.db.store import SqliteStore
 from trouped.transport.local.context import ActorContext
@@ -92,6 +93,19 @@ class States:
     """The (revision, hash) seen at each applied index, which must agree across all images."""
 
     seen: dict[int, tuple[int, int]] = field(default_factory=dict)
+    entries: dict[int, Entry] = field(default_factory=dict)
+
+    def add_entries(self, recovered: Recovered) -> None:
+        """Read the compacted entries back, and compare them with those of other images."""
+        wal = recovered.wal
+        first = int(Path(wal.segments[0]).stem.split("-")[1], 16)
+        compacted = read_all_back(wal, first)
+        if first + len(compacted) <= wal.snapshot.index:
+            raise ImageError(f"entry {first + len(compacted)} cannot be read back")
+        for entry in (*compacted, *recovered.stored.entries):
+            # Recovery writes the initial configuration anew if the image has no Raft log.
+            if entry.term > 1 and self.entries.setdefault(entry.index, entry) != entry:
+                raise ImageError(f"entry {entry.index} differs from that of another image")
 
     def add(self, machine: Machine) -> None:
         """Compare a state with what other images had at the same index. Raises ImageError."""
@@ -105,6 +119,7 @@ def verdict(data_dir: Path, truth: Truth, marks: Sequence[Mark], states: States)
     """Recover from an image and check it; return the error text, or "" if it is correct."""
     try:
         with _recovered(data_dir) as recovered:
+            states.add_entries(recovered)
             store = SqliteStore(open_or_create(data_dir / "member" / "db"))
             with closing(store):
                 machine = Machine(store)

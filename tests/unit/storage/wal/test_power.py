@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import shutil
 import zlib
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from tests.support import effort
 from tests.support.seeds import some
 from tests.support.storage.power import Disk
 from tests.support.storage.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
-from tests.support.storage.wal_power import FailingFiles
+from tests.support.storage.wal_power import FailingFiles, read_all_back
 from trouped.raft.state import ConfState, Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.errors import WalError, WalMissingError, WalSyncError
@@ -47,6 +48,10 @@ def seen(hard_state: HardState, snapshot: SnapshotMetadata, entries: list[Entry]
     return hard_state, snapshot, tuple((e.index, e.term, zlib.crc32(e.data)) for e in entries)
 
 
+def checksum(entry: Entry) -> int:
+    return zlib.crc32(b"%d %d " % (entry.index, entry.term) + entry.data)
+
+
 @dataclass
 class Load:
     """A random workload on a Raft log, with the expected content after each step."""
@@ -58,6 +63,7 @@ class Load:
     snapshot: SnapshotMetadata = field(default_factory=SnapshotMetadata)
     entries: list[Entry] = field(default_factory=list)
     states: list[Seen] = field(default_factory=list)
+    retained_max: int = 0
 
     def step(self) -> None:
         chance = self.chance.random()
@@ -68,7 +74,8 @@ class Load:
         elif chance < 0.82:
             self.install_snapshot()
         elif chance < 0.85:
-            self.wal.release(self.snapshot.index, keep=2)
+            self.wal.release(self.snapshot.index, keep=2, retain=True)
+            self.wal.retained.drop(len(self.wal.retained) - self.retained_max)
         else:
             self.wal.prepare_slice(4 << 10)
         if self.chance.random() < 0.6:
@@ -95,6 +102,8 @@ class Load:
         if self.entries:
             kept = self.chance.randrange(len(self.entries))
             covered = self.entries[kept]
+            for entry in self.entries[: kept + 1]:
+                self.files.journal.acknowledge("committed", checksum(entry))
             self.entries = self.entries[kept + 1 :]
             self.take_snapshot(SnapshotMetadata(covered.index, covered.term, ConfState((1, 2))))
 
@@ -122,11 +131,13 @@ class Load:
         self.files.journal.acknowledge("begun", len(self.states) - 1)
 
 
-def run_load(folder: Path, files: RecordingFiles, steps: int, seed: int) -> list[Seen]:
+def run_load(
+    folder: Path, files: RecordingFiles, steps: int, seed: int, retained_max: int = 0
+) -> list[Seen]:
     wal = Wal.create(folder / "wal", b"me", files, segment_bytes=SEGMENT_BYTES)
     wal.outgrows = seed % 2 == 0
     files.journal.acknowledge("created", 0)
-    load = Load(wal, files, random.Random(seed))
+    load = Load(wal, files, random.Random(seed), retained_max=retained_max)
     load.states.append(seen(HardState(), SnapshotMetadata(), []))
     for _ in range(steps):
         load.step()
@@ -185,6 +196,28 @@ def test_every_image_of_a_loaded_log_opens_with_all_that_was_acknowledged(
     assert failures(tmp_path, states, images=300) == []
 
 
+@pytest.mark.parametrize("images", [20, pytest.param(300, marks=pytest.mark.long)])
+def test_only_committed_entries_are_read_back_from_any_image(tmp_path: Path, images: int) -> None:
+    states = run_load(tmp_path, RecordingFiles(open_journal(tmp_path)), 400, 3, retained_max=5)
+    disk, image = Disk(read_journal(tmp_path / JOURNAL_NAME), tmp_path), tmp_path / "image"
+    retained = read = 0
+
+    for seed, cut in enumerate(filter(disk.acknowledged, disk.cuts(images, seed=7))):
+        assert verdict(disk, states, cut, seed, image) == ""
+        shutil.rmtree(image)
+        disk.write_image(cut, seed, image)
+        committed = {value for label, value in disk.acknowledged(cut) if label == "committed"}
+        wal, _ = Wal.open(image / "wal", HastyFiles(), segment_bytes=SEGMENT_BYTES, retain=True)
+        with closing(wal):
+            retained += len(wal.retained)
+            for index in range(1 + seed % 7, wal.last_index, 7):
+                entries = read_all_back(wal, index)
+                assert set(map(checksum, entries)) <= committed, f"cut {cut}, from {index}"
+                read += len(entries)
+
+    assert min(retained, read) > images
+
+
 def test_a_log_that_does_not_sync_is_caught(tmp_path: Path) -> None:
     files = UnsyncedFiles(open_journal(tmp_path))
 
@@ -198,7 +231,7 @@ def test_a_log_that_does_not_sync_is_caught(tmp_path: Path) -> None:
 def test_many_workloads_and_many_images(tmp_path: Path, seed: int) -> None:
     files = RecordingFiles(open_journal(tmp_path))
 
-    states = run_load(tmp_path, files, steps=500, seed=1000 + seed)
+    states = run_load(tmp_path, files, steps=500, seed=1000 + seed, retained_max=seed % 3 * 2)
 
     assert failures(tmp_path, states, images=500) == []
     effort.record(500, "disk images")

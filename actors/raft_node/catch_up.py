@@ -1,0 +1,115 @@
+"""Catches up the followers whose next entries the leader has only on disk.
+
+The Raft core lists such followers in `behind`, and sends them no entries itself. They are sent one
+message at a time from here, between the leader's other work, until they reach the end of the Raft
+log. If the entries are gone or damaged, the follower gets a snapshot. So does a new member.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from trouped.raft.errors import CompactedError
+from trouped.raft.progress import Progress
+from trouped.raft.raw_node import RawNode
+from trouped.raft.size import limit_size, payload_size
+from trouped.raft.state import Entry
+from trouped.storage.wal.log import Wal
+from trouped.storage.wal.read_back import UNREADABLE, read_back
+from trouped.transport.local.log import Logger
+
+STEP_BYTES: Final = 512 << 10
+BYTES_PER_SECOND: Final = 150 << 20
+"""By how much a follower gains on a leader that has writes to serve."""
+BUSY_SECONDS: Final = 0.1
+"""For how long after a write that pace applies."""
+STEPS_MAX: Final = 16
+"""The most steps in one turn. More than one is taken only to outpace large writes."""
+
+
+class _Cursor:
+    """One follower's position in the segments, with the entries that have been read ahead."""
+
+    def __init__(self, wal: Wal) -> None:
+        self._wal = wal
+        self._steps: Iterator[list[Entry]] | None = None
+        self._first = 0
+        self._entries: list[Entry] = []  # they start at `_first`
+
+    def read(self, index: int) -> list[Entry]:
+        """Return some entries from `index` on, possibly none yet. Raises one of UNREADABLE."""
+        if self._steps is None or not 0 <= index - self._first <= len(self._entries):
+            self._steps, self._entries = read_back(self._wal, index, STEP_BYTES), []
+        del self._entries[: index - self._first]
+        self._first = index
+        if len(self._entries) < 2:
+            self._entries += next(self._steps)
+        return self._entries
+
+
+class CatchUp:
+    """Reads entries back for the followers that are behind, and paces their messages."""
+
+    def __init__(
+        self, node: RawNode, wal: Wal, wake_at: Callable[[float], None], log: Logger
+    ) -> None:
+        """`wake_at(time)` asks for another call of `send_due` by then."""
+        self._node = node
+        self._raft = node.raft
+        self._wal = wal
+        self._wake_at = wake_at
+        self._log = log
+        self._cursors: dict[int, _Cursor] = {}
+        self._bytes_written = 0
+        self._busy_until = self._due_at = 0.0
+
+    def tick(self) -> None:
+        """Forget the followers that are no longer behind."""
+        for member in self._cursors.keys() - self._raft.behind:
+            del self._cursors[member]
+
+    def send_due(self, now: float) -> None:
+        """Queue the next message for each follower that is behind, if it is due."""
+        raft = self._raft
+        raft.behind &= raft.tracker.progress.keys()
+        written = self._wal.bytes_written - self._bytes_written if self._cursors else 0
+        self._bytes_written = self._wal.bytes_written
+        if written:
+            self._busy_until = now + BUSY_SECONDS
+        self._due_at = max(self._due_at, now) if now < self._busy_until else now
+        self._due_at -= 2 * written / BYTES_PER_SECOND
+        for _ in range(STEPS_MAX):
+            followers = [(member, raft.tracker.progress[member]) for member in sorted(raft.behind)]
+            waiting = [each for each in followers if not each[1].is_paused()]
+            if not waiting:
+                return
+            if self._due_at > now:
+                break
+            self._due_at += max(self._step(*each) for each in waiting) / BYTES_PER_SECOND
+        self._wake_at(self._due_at if now < self._busy_until else now)
+
+    def _step(self, member: int, progress: Progress) -> int:
+        """Read or send a follower's next entries; return the cost in bytes."""
+        raft, log = self._raft, self._raft.log
+        previous, peer = progress.next - 1, {"remote-peer-id": f"{member:x}"}
+        if (term := log.term(previous)) is not None:
+            entries = log.entries(progress.next, log.last_index, raft.max_msg_size)
+        else:
+            cursor = self._cursors.get(member) or _Cursor(self._wal)
+            try:
+                found = cursor.read(previous)
+            except UNREADABLE as error:
+                if not isinstance(error, CompactedError):
+                    self._log.warning("cannot read back Raft log entries", error=str(error), **peer)
+                self._cursors.pop(member, None)
+                self._node.send_snapshot(member)
+                return 0
+            if member not in self._cursors:
+                self._cursors[member] = cursor
+                self._log.info("sending entries from the Raft log on disk", index=previous, **peer)
+            if len(found) < 2:
+                return STEP_BYTES
+            term, entries = found[0].term, limit_size(tuple(found[1:]), raft.max_msg_size)
+        self._node.catch_up(member, term, entries)
+        return payload_size(entries)
