@@ -75,7 +75,7 @@ class Cluster:
     direct_links: bool | None = None
     """Whether raft nodes use direct connections. None means that they do in odd seeds."""
     reads_back: bool | None = None
-    """Whether followers catch up from the Raft log on disk. None means in a quarter of the seeds."""
+    """Whether followers catch up from the Raft log on disk. None means in one seed of four."""
 
     def __init__(self, seed: int, *, tracing: bool = False, world: World | None = None) -> None:
         """`world` is given to a cluster that runs beside another one."""

@@ -1,8 +1,10 @@
-"""A follower that has fallen behind the compacted Raft log catches up from a snapshot."""
+"""A follower that has fallen behind catches up from the Raft log on disk, or from a snapshot."""
 
 from __future__ import annotations
 
 import math
+import os
+import shutil
 import time
 from dataclasses import dataclass
 from itertools import chain, repeat
@@ -11,7 +13,7 @@ from pathlib import Path
 import pytest
 from google.protobuf.message import Message
 
-from benchmarks.load.generator import Options, running
+from benchmarks.load.generator import Options, load, running
 from benchmarks.load.latency import percentile, read_samples
 from tests.compat.differential.auth.calls import Player, Step
 from tests.support import effort
@@ -21,8 +23,9 @@ from tests.support.cluster_faults.snapshots import (
     installed,
     write_until_compacted,
 )
-from tests.support.cluster_faults.timing import FAST
+from tests.support.cluster_faults.timing import FAST, STEADY
 from tests.support.timing import timing_checks
+from tests.support.volumes import tmpfs
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
@@ -177,6 +180,88 @@ def test_a_follower_catches_up_by_snapshot_while_the_leader_serves(
             assert (terms, snapshots) == (0, 1)
 
 
+def store(member: ClusterMember, megabytes: int) -> None:
+    """Put values of 10 KB, none of which may be refused."""
+    count = 100 * megabytes
+    options = Options(op="put", in_flight=50, count=count, keys=count, value_bytes=10_000)
+    assert not load(member.endpoint, options).errors
+
+
+def retained(member: ClusterMember) -> int:
+    """Return how many segments a member retains, apart from one that it may recycle."""
+    return len([*(member.data_dir / "member" / "wal").glob("*.free")][1:])
+
+
+def miss_writes(cluster: Cluster, absent: ClusterMember) -> None:
+    """Write until the others have retained segments for a member that is down."""
+    leader = cluster.leader()
+    store(leader, 40)
+    write_until_compacted(cluster, absent, lambda: store(leader, 2))
+    cluster.wait_for(
+        lambda: all(map(retained, cluster.others(absent))) or store(leader, 2), "they retain"
+    )
+
+
+@pytest.mark.long
+def test_a_rolling_restart_under_load_sends_no_snapshot(tmp_path: Path) -> None:
+    with Cluster(tmp_path, flags=STEADY) as cluster:
+        leader = cluster.leader()
+        store(leader, 120)
+        for member in leader, *cluster.others(leader):
+            cluster.wait_applied()
+            member.terminate()
+            miss_writes(cluster, member)
+            member.spawn()
+            store(cluster.leader(), 10)
+            cluster.wait_ready()
+
+        cluster.wait_applied()
+        assert len(cluster.hashes()) == 1
+        assert not any(map(installed, cluster.members))
+        assert sum(each.log.count("from the Raft log on disk") for each in cluster.members) >= 3
+        cluster.wait_for(lambda: not any(map(retained, cluster.members)), "the segments are gone")
+
+
+@pytest.mark.long
+def test_retained_segments_survive_a_restart_of_all_members(tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster:
+        store(cluster.leader(), 120)
+        cluster.wait_applied()
+        absent = cluster.others(cluster.leader())[0]
+        absent.kill()
+        miss_writes(cluster, absent)
+        for member in cluster.others(absent):
+            member.kill()
+            member.spawn()
+        cluster.wait_for(lambda: all(map(cluster.status, cluster.others(absent))), "they answer")
+        store(cluster.leader(), 1)
+
+        absent.spawn()
+
+        cluster.wait_ready()
+        cluster.wait_applied()
+        assert len(cluster.hashes()) == 1
+        assert not installed(absent)
+
+
+@pytest.mark.long
+def test_retained_segments_make_way_for_writes(tmp_path: Path) -> None:
+    with tmpfs(tmp_path / "disk", 2400 << 20) as disk, Cluster(disk, flags=STEADY) as cluster:
+        leader = cluster.leader()
+        store(leader, 120)
+        cluster.wait_applied()
+        absent = cluster.others(leader)[0]
+        absent.kill()
+        miss_writes(cluster, absent)
+
+        with (disk / "other").open("wb") as other:
+            os.posix_fallocate(other.fileno(), 0, shutil.disk_usage(disk).free - (200 << 20))
+        store(leader, 20)
+
+        assert not any(map(retained, cluster.others(absent)))
+        assert not any("writes are refused" in member.log for member in cluster.members)
+
+
 @pytest.mark.slow
 def test_follower_killed_during_catch_up_recovers(tmp_path: Path) -> None:
     flags = [*FAST, "--snapshot-count=500"]
@@ -202,20 +287,26 @@ def test_follower_killed_during_catch_up_recovers(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("source", ["snapshot", "disk"])
 def test_after_many_puts_a_follower_catches_up_and_the_leader_stays_quick(
-    tmp_path: Path,
+    tmp_path: Path, source: str
 ) -> None:
     took, puts = {}, effort.scaled(200_000, "missed puts", least=40_000)
     before, during = effort.scaled(10, least=5), effort.scaled(30, least=10)
     for kind in ("trouped", "etcd"):
-        if kind == "etcd" and distro_binary("etcd") is None:
+        if kind == "etcd" and (source == "disk" or distro_binary("etcd") is None):
             continue
         folder = tmp_path / kind
         flags = ["--snapshot-count=10000", "--quota-backend-bytes=8589934592"]
+        if source == "snapshot":
+            flags.append("--max-wals=4")  # no segments are retained
         with Cluster(folder, kind=kind, flags=flags) as cluster:
+            if source == "disk":
+                store(cluster.leader(), 2 * puts * VALUE_BYTES // 10**6)
+                cluster.wait_applied()
             took[kind] = catch_up(cluster, folder, puts=puts, before=before, during=during)
             print(f"{kind}: {took[kind]}")  # noqa: T201
-            assert sum(installed(member) for member in cluster.members) == 1
+            assert sum(installed(member) for member in cluster.members) == (source == "snapshot")
             cluster.wait_applied()
             assert len(cluster.hashes()) == 1
 

@@ -5,7 +5,7 @@ import pytest
 from tests.support.actors.config import actor_config
 from tests.support.actors.raft_node_cluster import CONFIG, Bench, Node
 from trouped.actors.messages import Durable, Propose, SendSnapshot
-from trouped.actors.raft_node import catch_up, log, retention
+from trouped.actors.raft_node import catch_up, log, recovery, retention
 from trouped.storage.fs.files import SCALE_VARIABLE, OsFiles
 
 ENTRY_BYTES = 16 << 10
@@ -61,9 +61,11 @@ def test_segments_are_retained_until_the_follower_has_caught_up(absence):
     assert not absence.leader.disk.wal.retained
 
 
-def test_a_restarted_follower_serves_its_retained_segments_as_leader(absence):
+def test_a_restarted_follower_serves_its_retained_segments_as_leader(absence, monkeypatch):
     bench, old = absence.bench, absence.follower
-    old.kill()
+    database = old.applied_index, old.log.snapshot.metadata.conf_state
+    monkeypatch.setattr(recovery, "_applied", lambda *_: database)
+    bench.nodes.pop(old.id).kill()
     new = bench.nodes[old.id] = Node(old.folder, old.name, 2)
     absence.leader.actor._node.transfer_leader(new.id)
     bench.tick(absence.leader, new)
