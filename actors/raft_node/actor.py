@@ -356,8 +356,8 @@ class RaftNode(Actor):
         if not self._node.is_leader and self._clients.signal_due(now):
             self._node.read_index(CONTEXT)
         disk.publish_metrics()
-        disk.retention.trim(1)
-        self._catch_up.tick()
+        is_sending = self._catch_up.tick()
+        disk.retention.trim(0 if is_sending else 1)  # deleting would load the disk further
         disk.prepare()
         if now - disk.synced_at_ns / 1e9 > self._tick_length:
             disk.seal()

@@ -19,12 +19,12 @@ from trouped.storage.wal.log import Wal
 from trouped.storage.wal.read_back import UNREADABLE, read_back
 from trouped.transport.local.log import Logger
 
-STEP_BYTES: Final = 512 << 10
-BYTES_PER_SECOND: Final = 150 << 20
+STEP_BYTES: Final = 256 << 10
+BYTES_PER_SECOND: Final = 64 << 20
 """By how much a follower gains on a leader that has writes to serve."""
 BUSY_SECONDS: Final = 0.1
 """For how long after a write that pace applies."""
-STEPS_MAX: Final = 16
+STEPS_MAX: Final = 32
 """The most steps in one turn. More than one is taken only to outpace large writes."""
 
 
@@ -61,13 +61,16 @@ class CatchUp:
         self._wake_at = wake_at
         self._log = log
         self._cursors: dict[int, _Cursor] = {}
+        self._has_sent = False
         self._bytes_written = 0
         self._busy_until = self._due_at = 0.0
 
-    def tick(self) -> None:
-        """Forget the followers that are no longer behind."""
+    def tick(self) -> bool:
+        """Forget the followers that are no longer behind. Return whether any is catching up."""
         for member in self._cursors.keys() - self._raft.behind:
             del self._cursors[member]
+        has_sent, self._has_sent = self._has_sent, False
+        return has_sent
 
     def send_due(self, now: float) -> None:
         """Queue the next message for each follower that is behind, if it is due."""
@@ -94,7 +97,7 @@ class CatchUp:
         raft, log = self._raft, self._raft.log
         previous, peer = progress.next - 1, {"remote-peer-id": f"{member:x}"}
         if (term := log.term(previous)) is not None:
-            entries = log.entries(progress.next, log.last_index, raft.max_msg_size)
+            entries = log.entries(progress.next, log.last_index, min(STEP_BYTES, raft.max_msg_size))
         else:
             cursor = self._cursors.get(member) or _Cursor(self._wal)
             try:
@@ -112,4 +115,5 @@ class CatchUp:
                 return STEP_BYTES
             term, entries = found[0].term, limit_size(tuple(found[1:]), raft.max_msg_size)
         self._node.catch_up(member, term, entries)
+        self._has_sent = True
         return payload_size(entries)
