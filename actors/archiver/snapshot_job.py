@@ -114,7 +114,14 @@ class SnapshotJob:
 
     def spawn(self, job: Job) -> subprocess.Popen[bytes]:
         """Start the program. Raises OSError."""
-        arguments = (self._config.backup_url, self._directory, os.getpid(), json.dumps(job))
+        raft_log = self._config.wal_dir or self._directory.with_name("wal")
+        arguments = (
+            self._config.backup_url,
+            self._directory,
+            raft_log,
+            os.getpid(),
+            json.dumps(job),
+        )
         return start_helper(PROGRAM, *arguments, stderr=subprocess.PIPE)
 
     def _collect(self, process: subprocess.Popen[bytes], writer: ArchiveWriter) -> None:

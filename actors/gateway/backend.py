@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
+from pathlib import Path
 
 from trouped.actors.gateway.admin.backups import Backups
 from trouped.actors.gateway.dispatcher import LocalDispatcher
@@ -50,7 +51,8 @@ class GatewayBackend:
         local.proposals.deliver_deferred = DeferredResponses(
             reader, self.scans, resources.memory, resources.shared, actor.later
         ).start
-        self._backups = Backups(resources.directory, actor.loop, actor.log)
+        raft_log = Path(actor.context.config.wal_dir or resources.directory.with_name("wal"))
+        self._backups = Backups(resources.directory, raft_log, actor.loop, actor.log)
         self._hash_took = hash_times(actor.shm, actor.name)
         self._state_hash_took = hash_times(actor.shm, actor.name, GatewayMetric.HASH)
         self._physical: list[tuple[int, Call, Callable[[], None]]] = []

@@ -1,11 +1,12 @@
 """The program that adds a full snapshot to an archive, and then deletes expired objects.
 
-Its arguments are URL DIRECTORY PARENT and a `Job` as JSON. The archiver runs it as a separate
-process at low priority, so that segments are not delayed. It prints the snapshot's name once that
-is stored, and reports an error as one line on standard error.
+Its arguments are URL DIRECTORY RAFT_LOG PARENT and a `Job` as JSON. The archiver runs it as a
+separate process at low priority, so that segments are not delayed. It prints the snapshot's name
+once that is stored, and reports an error as one line on standard error.
 
 The snapshot is first written to a nameless file next to the database, so that a slow destination
-keeps no read transaction open. As in bolt/save.py, a nearly full disk ends the program.
+keeps no read transaction open. If the volume has no room for that file, the snapshot is uploaded as
+it is read. The program ends if the member needs the space that it holds (bolt/headroom.py).
 """
 
 from __future__ import annotations
@@ -14,11 +15,14 @@ import json
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator
-from io import BufferedRandom
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, NamedTuple
+from typing import Final, NamedTuple
 
 from trouped.storage.archive.bucket import CHUNK_BYTES, Bucket
 from trouped.storage.archive.clock import Clock
@@ -27,9 +31,12 @@ from trouped.storage.archive.retention import Retention, expire
 from trouped.storage.archive.segment import Header, Position, read_segment
 from trouped.storage.archive.snapshots import Snapshot, compress, parse_snapshot
 from trouped.storage.archive.urls import open_bucket
-from trouped.storage.bolt.dump import dump
-from trouped.storage.bolt.save import WatchedFile, lower_priority
+from trouped.storage.bolt.dump import exporting
+from trouped.storage.bolt.headroom import EXHAUSTED, POLL_SECONDS, Headroom
+from trouped.storage.bolt.save import lower_priority, spill
 from trouped.storage.fs.gradual_removal import free_gradually
+
+_CLEANUP_SECONDS: Final = 0.05
 
 
 class Job(NamedTuple):
@@ -52,10 +59,11 @@ class SnapshotProgram:
     """One run of the program. Its methods raise ArchiveError and OSError."""
 
     def __init__(
-        self, bucket: Bucket, directory: Path, parent: int, job: Job, clock: Clock
+        self, bucket: Bucket, directory: Path, raft_log: Path, parent: int, job: Job, clock: Clock
     ) -> None:
         self._bucket = bucket
         self._directory = directory
+        self._raft_log = raft_log
         self._parent = parent
         self._job = job
         self._clock = clock
@@ -76,24 +84,30 @@ class SnapshotProgram:
     def add_snapshot(self, offset_ms: int) -> Snapshot:
         """Upload a snapshot of the database."""
         head = self._read_head()
+        headroom = Headroom(self._directory, self._raft_log)
         with (
-            TemporaryFile(dir=self._directory, prefix="snapshot.") as nameless,
-            BufferedRandom(
-                WatchedFile(os.dup(nameless.fileno()), self._parent), CHUNK_BYTES
-            ) as file,
+            _giving_way(headroom),
+            TemporaryFile(dir=self._directory, prefix="snapshot.") as file,
+            ExitStack() as transaction,
         ):
-            position = Position(*dump(self._directory, file))
+            position, size, chunks = transaction.enter_context(exporting(self._directory))
+            chunks = compress(chunks)
+            if headroom.fits(size):
+                spill(chunks, file, headroom, self._parent)
+                transaction.close()
+                file.seek(0)
+                chunks = iter(partial(file.read, CHUNK_BYTES), b"")
             time_ms = self._clock.steady_ms() + offset_ms
-            snapshot = Snapshot(head.sequence, head.chain, position, max(0, time_ms))
+            snapshot = Snapshot(head.sequence, head.chain, Position(*position), max(0, time_ms))
             try:
-                self._read_head()  # the dump may have taken minutes
-                self._bucket.create(snapshot.name, self._chunks(file))
+                self._read_head()  # the export may have taken minutes
+                self._bucket.create(snapshot.name, self._while_parent_lives(chunks))
             finally:
-                free_gradually(nameless.fileno())
+                free_gradually(file.fileno(), until=headroom.is_exhausted)
         return snapshot
 
-    def _chunks(self, file: IO[bytes]) -> Iterator[bytes]:
-        for chunk in compress(file):
+    def _while_parent_lives(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        for chunk in chunks:
             if os.getppid() != self._parent:
                 sys.exit("the archiver has exited")
             yield chunk
@@ -112,14 +126,39 @@ class SnapshotProgram:
         return head
 
 
+@contextmanager
+def _giving_way(headroom: Headroom) -> Iterator[None]:
+    """End the process if the member needs its space, even while the destination does not answer."""
+    done = threading.Event()
+
+    def watch() -> None:
+        while not done.wait(POLL_SECONDS):
+            if headroom.is_exhausted():
+                os.write(2, f"the data directory: {EXHAUSTED}\n".encode())
+                os.kill(os.getpid(), signal.SIGTERM)
+                time.sleep(_CLEANUP_SECONDS)
+                os._exit(1)
+
+    threading.Thread(target=watch, name="headroom", daemon=True).start()
+    try:
+        yield
+    finally:
+        done.set()
+
+
 def main() -> None:
     """Run the program."""
-    url, directory, parent, job = sys.argv[1:]
+    url, directory, raft_log, parent, job = sys.argv[1:]
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that a partial upload is removed
     lower_priority()
     try:
         program = SnapshotProgram(
-            open_bucket(url), Path(directory), int(parent), Job(*json.loads(job)), Clock()
+            open_bucket(url),
+            Path(directory),
+            Path(raft_log),
+            int(parent),
+            Job(*json.loads(job)),
+            Clock(),
         )
         program.run(lambda snapshot: os.write(1, snapshot.name.encode()))
     except ArchiveError as error:

@@ -7,11 +7,11 @@ name holds everything else that a restore needs to know.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import zstandard
 
@@ -66,11 +66,12 @@ def has_expired(bucket: Bucket, snapshot: Snapshot) -> bool:
     return snapshot < min(list_snapshots(bucket), default=snapshot)
 
 
-def compress(file: IO[bytes]) -> Iterator[bytes]:
-    """Yield a file's compressed content in chunks."""
-    file.seek(0)
-    compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
-    yield from compressor.read_to_iter(file, read_size=CHUNK_BYTES, write_size=CHUNK_BYTES)
+def compress(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Compress a stream of chunks."""
+    chunker = zstandard.ZstdCompressor(level=1, write_checksum=True).chunker(chunk_size=CHUNK_BYTES)
+    for chunk in chunks:
+        yield from chunker.compress(chunk)
+    yield from chunker.finish()
 
 
 @contextmanager

@@ -1,7 +1,7 @@
 """Exports trouped's SQLite database to a bbolt backup file that etcd and its tools can read.
 
-The database is read in one transaction, so the backup is a point-in-time copy. Rows are streamed to
-the file as they are read.
+The database is read in one transaction, so the backup is a point-in-time copy. Rows are streamed as
+they are read.
 
 The backup omits the members, the Raft indexes and the cluster version, which a restore replaces.
 
@@ -12,14 +12,16 @@ that history when it starts from the backup.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from heapq import merge
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final, NamedTuple
 
 import msgpack
 
 from trouped.kv.auth.state import FRESH, ROLE_ROW, USER_ROW
+from trouped.kv.store import row_id
 from trouped.storage.bolt.records import (
     ALARM,
     AUTH,
@@ -32,13 +34,13 @@ from trouped.storage.bolt.records import (
     META,
     SCHEDULED_COMPACT,
     STORAGE_VERSION,
-    Entry,
+    change_lengths_sql,
     encode_alarm,
-    encode_change,
+    encode_changes,
     encode_lease,
     revision_key,
 )
-from trouped.storage.bolt.writer import write
+from trouped.storage.bolt.writer import BoltStream, Bucket
 from trouped.storage.db.database import open_current
 from trouped.storage.db.leases import load_leases
 from trouped.storage.db.queries import Queries
@@ -58,55 +60,81 @@ _POSITION: Final = "SELECT revision, applied_index FROM progress"
 _CHANGES: Final = (
     f"SELECT id, key, create_revision, version, lease, {VALUE} FROM history h ORDER BY id"
 )
+_LENGTHS: Final = f"SELECT {change_lengths_sql()} FROM history WHERE id BETWEEN ? AND ? ORDER BY id"
+_ROW_ID_MAX: Final = (1 << 63) - 1
+_LEAVES: Final = 1024
+_LEAF_BYTES_MAX: Final = 256 << 10
+"""Each leaf costs time and memory, so leaves grow up to this size to keep their number at _LEAVES.
+
+etcd splits a large leaf when it first changes it.
+"""
+
+
+class Export(NamedTuple):
+    """A backup that is being read from the database."""
+
+    position: tuple[int, int]
+    """The revision and the applied index."""
+    size: int
+    chunks: Iterator[bytes]
+
+
+@contextmanager
+def exporting(directory: Path) -> Iterator[Export]:
+    """Hold a read transaction on the current database. Damage to it is recorded and raised."""
+    with recording_damage(directory), closing(open_current(directory)[1]) as connection:
+        connection.pragma("cache_size", -_CACHE_KIB)
+        connection.execute("BEGIN")
+        position = connection.execute(_POSITION).get  # the transaction begins here
+        database_bytes = connection.pragma("page_count") * connection.pragma("page_size")
+        leaf_bytes = min(_LEAF_BYTES_MAX, database_bytes // _LEAVES)
+        stream = BoltStream(_buckets(Queries(connection)), leaf_bytes)
+        with closing(stream.chunks()) as chunks:
+            yield Export(position, stream.size, chunks)
 
 
 def dump(directory: Path, file: BinaryIO) -> tuple[int, int]:
-    """Write a backup of the current database, and return its revision and applied index.
-
-    `file` must be empty and also readable. Damage to the database is recorded and raised.
-    """
-    with recording_damage(directory):
-        return _dump(directory, file)
+    """Write a backup of the current database, and return its revision and applied index."""
+    with exporting(directory) as export:
+        file.writelines(export.chunks)
+        return export.position
 
 
-def _dump(directory: Path, file: BinaryIO) -> tuple[int, int]:
-    _, connection = open_current(directory)
-    connection.pragma("cache_size", -_CACHE_KIB)
-    try:
-        connection.execute("BEGIN")
-        reached: tuple[int, int] = connection.execute(_POSITION).get  # the transaction begins here
-        write(file, _buckets(Queries(connection)))
-        connection.execute("COMMIT")
-    finally:
-        connection.close()
-    return reached
-
-
-def _buckets(queries: Queries) -> Iterator[tuple[bytes, Iterable[Entry]]]:
-    """Yield (name, entries) for each bucket, sorted by name."""
+def _buckets(queries: Queries) -> Iterator[Bucket]:
+    """Yield the buckets, sorted by name."""
     statement = "SELECT compact_revision FROM progress"
     compact: int = queries.execute(statement).get
-    yield ALARM, sorted(encode_alarm(*alarm) for alarm in load_alarms(queries))
+    yield Bucket.of(ALARM, sorted(encode_alarm(*alarm) for alarm in load_alarms(queries)))
     yield from _auth(queries)
-    yield KEY, _history(queries)
-    yield LEASE, sorted(map(encode_lease, load_leases(queries)))
+    yield _history(queries)
+    yield Bucket.of(LEASE, sorted(map(encode_lease, load_leases(queries))))
     scheduled = [(SCHEDULED_COMPACT, revision_key(compact))] if compact >= 0 else []
-    yield META, [*scheduled, (STORAGE_VERSION, SCHEMA_VERSION)]
+    yield Bucket.of(META, [*scheduled, (STORAGE_VERSION, SCHEMA_VERSION)])
 
 
-def _auth(queries: Queries) -> Iterator[tuple[bytes, list[Entry]]]:
+def _auth(queries: Queries) -> Iterator[Bucket]:
     packed = meta(queries, STATE, FRESH)
     enabled = [(AUTH_ENABLED, b"\1")] if packed & 1 else []
-    yield AUTH, [*enabled, (AUTH_REVISION, (packed >> 1).to_bytes(8))]
+    yield Bucket.of(AUTH, [*enabled, (AUTH_REVISION, (packed >> 1).to_bytes(8))])
     for bucket, prefix in ((AUTH_ROLES, ROLE_ROW), (AUTH_USERS, USER_ROW)):
-        rows = load_auth_rows(queries, prefix)
-        yield bucket, sorted((name[len(prefix) :].encode(), row) for name, row in rows.items())
+        rows = load_auth_rows(queries, prefix).items()
+        yield Bucket.of(bucket, sorted((name[len(prefix) :].encode(), row) for name, row in rows))
 
 
-def _history(queries: Queries) -> Iterator[Entry]:
-    changes = map(encode_change, queries.execute(_CHANGES))
-    blanks = [(revision_key(revision), b"") for revision in _meta_list(queries, BLANKS)]
-    return merge(changes, blanks) if blanks else changes
+def _history(queries: Queries) -> Bucket:
+    blanks = sorted(_meta_list(queries, BLANKS))
+    changes = encode_changes(queries.execute(_CHANGES))
+    entries = merge(changes, [(revision_key(revision), b"") for revision in blanks])
+    return Bucket(KEY, entries, _history_lengths(queries, blanks))
+
+
+def _history_lengths(queries: Queries, blanks: list[int]) -> Iterator[tuple[int, int]]:
+    start = 0
+    for revision in blanks:
+        yield from queries.execute(_LENGTHS, (start, row_id(revision) - 1))
+        yield len(revision_key(revision)), 0
+        start = row_id(revision)
+    yield from queries.execute(_LENGTHS, (start, _ROW_ID_MAX))
 
 
 def _meta_list(queries: Queries, name: str) -> list[Any]:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
@@ -35,6 +36,7 @@ from trouped.storage.bolt.pages import (
 
 _PAGE_SIZES: Final = [1024 << power for power in range(15)]
 _READ_BYTES: Final = 1 << 20
+_SAMPLED: Final = 64  # entries of one leaf
 _DAMAGED: Final = "snapshot file corrupted"
 
 
@@ -115,7 +117,7 @@ class BoltFile:
             yield rows
 
     def sample(self, bucket: bytes, places: int) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the (key, value) pairs of up to `places` leaves, spread evenly over a bucket."""
+        """Yield the first (key, value) pairs of up to `places` leaves, spread over a bucket."""
         header = self._buckets.get(bucket)
         root = BUCKET.unpack_from(header)[0] if header is not None else 0
         if not root:
@@ -129,7 +131,7 @@ class BoltFile:
                 child, position = divmod(position * len(children), 1)
                 kind, page = self._page(children[int(child)], reached)
             if page != previous:
-                yield from ((key, value) for _, key, value in _elements(page))
+                yield from ((key, value) for _, key, value in islice(_elements(page), _SAMPLED))
             previous = page
 
     def _read_root(self, root: int) -> Iterator[tuple[bytes, bytes]]:

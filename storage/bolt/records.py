@@ -8,7 +8,7 @@ the revision creates a blank, and the blank stays permanently.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from struct import Struct
 from typing import Final, TypeAlias, TypeVar, cast
 
@@ -45,6 +45,7 @@ Entry: TypeAlias = tuple[bytes, bytes]
 _REVISION: Final = Struct(">QcQ")
 _LEASE_ID: Final = Struct(">q")
 _TOMBSTONE: Final = b"t"
+_REUSE_BYTES: Final = 16 << 10  # a protobuf message frees its old values only when it is dropped
 
 
 def revision_key(revision: int, sub: int = 0) -> bytes:
@@ -67,6 +68,44 @@ def encode_change(change: Row) -> Entry:
         value=value,
         lease=lease,
     ).SerializeToString()
+
+
+def encode_changes(changes: Iterable[Row]) -> Iterator[Entry]:
+    """Encode history rows as `encode_change` does, which takes twice as long for small values."""
+    record, held_bytes = KeyValue(), 0
+    for change in changes:
+        if held_bytes > _REUSE_BYTES:
+            record, held_bytes = KeyValue(), 0
+        row, record.key, record.create_revision, version, record.lease, record.value = change
+        record.version = version
+        record.mod_revision = revision = row >> SUB_BITS
+        if version:
+            entry = _REVISION.pack(revision, b"_", row & SUB_MAX), record.SerializeToString()
+        else:
+            entry = encode_change(change)
+        held_bytes += len(entry[1])
+        yield entry
+
+
+def _varint_bytes(number: str) -> str:
+    """Return SQL for the length of an int64 in protobuf's encoding."""
+    cases = " ".join(f"WHEN {number} >> {7 * size} = 0 THEN {size}" for size in range(1, 10))
+    return f"CASE {cases} ELSE 10 END"
+
+
+def _integer_field_bytes(number: str) -> str:
+    return f"iif({number}, 1 + {_varint_bytes(number)}, 0)"
+
+
+def _blob_field_bytes(column: str) -> str:
+    return f"{_integer_field_bytes(f'length({column})')} + length({column})"
+
+
+def change_lengths_sql() -> str:
+    """Return SQL for the two lengths of a history row's `encode_change`. It reads no value."""
+    integers = ("create_revision", f"(id >> {SUB_BITS})", "version", "lease")
+    put = " + ".join([*map(_integer_field_bytes, integers), _blob_field_bytes("value")])
+    return f"{_REVISION.size} + (version = 0), {_blob_field_bytes('key')} + iif(version, {put}, 0)"
 
 
 def decode_revision(revision_bytes: bytes) -> tuple[int, int]:

@@ -1,29 +1,33 @@
-"""The program that writes a backup of a running member: `save DIRECTORY PARENT > FILE`.
+"""The program that streams a backup of a running member: `save DIRECTORY RAFT_LOG PARENT`.
 
 A gateway actor runs this program as a separate process, so that the gateway's other clients are not
-delayed. DIRECTORY is the database directory, and PARENT is the gateway's process id. FILE must be
-open for both reading and writing.
+delayed. The arguments are the directories of the database and the Raft log, and the gateway's
+process id. Standard output is a pipe, which gets the backup's size in 8 bytes, and then the backup.
 
-The program exits if the gateway dies. It also exits when the disk is nearly full, because a full
-disk would block the member's writes. An error is reported as one line on standard error.
+A slow client must not keep the read transaction open. If the pipe drains slowly, the rest of the
+backup goes to the *spill file*, as soon as the volume has room for it. That file is passed in place
+of standard input.
+
+The program exits if the gateway dies. An error is reported as one line on standard error.
 """
 
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
+import select
 import sys
+import time
+from collections.abc import Iterable
 from contextlib import suppress
-from io import BufferedRandom, FileIO
+from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import IO, Final
 
-from trouped.storage.bolt.dump import dump
+from trouped.storage.bolt.dump import Export, exporting
+from trouped.storage.bolt.headroom import Headroom
 from trouped.storage.fs.write_behind import begin_writing
-from trouped.storage.maintenance.snapshot import SPARE_BYTES
-
-if TYPE_CHECKING:
-    from _typeshed import ReadableBuffer
 
 NICE: Final = 8
 """The niceness (lowered CPU priority) of the backup process.
@@ -32,33 +36,48 @@ At this value the backup still gets a fifth of a CPU when all CPUs are busy. It 
 rather than keeping its database read transaction open indefinitely.
 """
 _AUTOGROUP: Final = Path("/proc/self/autogroup")
-_BUFFER_BYTES: Final = 1 << 20
+PATIENCE_SECONDS: Final = 1.0
+"""A client is slow once the pipe has been full for this much longer than it has had room."""
+_WAIT_SECONDS: Final = 0.1
+_PIPE_BYTES: Final = 1 << 20
 
 
-class WatchedFile(FileIO):
-    """The backup's output file, which aborts the backup if the disk fills or the parent dies.
+def stream(export: Export, pipe: int, headroom: Headroom) -> Iterable[bytes]:
+    """Write a backup to a pipe until its reader proves slow; return the chunks to spill."""
+    os.write(pipe, export.size.to_bytes(8))
+    os.set_blocking(pipe, False)
+    left, began, waited = export.size, time.monotonic(), 0.0
+    for chunk in export.chunks:
+        rest = memoryview(chunk)
+        while rest:
+            try:
+                written = os.write(pipe, rest)
+                rest, left = rest[written:], left - written
+            except BlockingIOError:
+                now = time.monotonic()
+                worked = now - began - waited
+                if waited > worked + PATIENCE_SECONDS and headroom.fits(left):
+                    return chain([bytes(rest)], export.chunks)
+                select.select([], [pipe], [], _WAIT_SECONDS)
+                waited += time.monotonic() - now
+    return ()
 
-    Both conditions are checked before each write, which is once per megabyte.
 
-    Each write also starts writeback at once. Otherwise dirty pages would pile up in the page cache
-    until some process syncs everything. That burst would delay the syncs of the Raft log, and with
-    them all puts.
+def spill(chunks: Iterable[bytes], file: IO[bytes], headroom: Headroom, parent: int) -> None:
+    """Write to a temporary file. Raises OSError if space runs short; exits if the parent is gone.
+
+    Each write starts writeback at once. Otherwise dirty pages would pile up in the page cache until
+    some process syncs everything. That burst would delay the syncs of the Raft log, and all puts.
     """
-
-    def __init__(self, descriptor: int, parent: int) -> None:
-        super().__init__(descriptor, "r+")
-        self._parent = parent
-
-    def write(self, data: ReadableBuffer, /) -> int:
-        """Write, or raise OSError. Exit immediately if the parent process is gone."""
-        if os.getppid() != self._parent:
+    for chunk in chunks:
+        if os.getppid() != parent:
             os._exit(1)
-        disk = os.fstatvfs(self.fileno())
-        if disk.f_bavail * disk.f_frsize < SPARE_BYTES + _BUFFER_BYTES:
+        if headroom.is_exhausted():
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        start, written = self.tell(), super().write(data)
-        begin_writing(self.fileno(), start, start + written)
-        return written
+        start = file.tell()
+        file.write(chunk)
+        file.flush()
+        begin_writing(file.fileno(), start, start + len(chunk))
 
 
 def lower_priority() -> None:
@@ -74,11 +93,14 @@ def lower_priority() -> None:
 
 def main() -> None:
     """Write a backup of the current database to standard output."""
-    directory, parent = sys.argv[1:]
+    directory, raft_log, parent = sys.argv[1:]
     lower_priority()
+    with suppress(OSError):  # only speed depends on it
+        fcntl.fcntl(1, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
     try:
-        with BufferedRandom(WatchedFile(1, int(parent)), _BUFFER_BYTES) as file:
-            dump(Path(directory), file)
+        headroom = Headroom(Path(directory), Path(raft_log))
+        with exporting(Path(directory)) as export, open(0, "wb") as file:
+            spill(stream(export, 1, headroom), file, headroom, int(parent))
     except OSError as error:
         sys.exit(f"the data directory: {os.strerror(error.errno or errno.EIO).lower()}")
 

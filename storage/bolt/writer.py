@@ -1,18 +1,19 @@
-"""Writes a bbolt file (etcd's backup format) from sorted keys, in one pass with little memory.
+"""Produces a bbolt file (etcd's backup format) from sorted keys, as a stream.
 
-Leaf pages are written as they fill up. Only each leaf's first key and page number stay in memory,
-to build the branch pages from. The file's first three pages (two meta pages and the root bucket)
-are written last, because they hold the page count and the location of each bucket, which are known
-only at the end.
+The file's first three pages (two meta pages and the root bucket) hold the page count and the
+location of each bucket. A first pass therefore lays out all pages, from the lengths of the entries
+alone. The second pass fills them in order. Only a few numbers and the first key of each leaf stay
+in memory.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator
-from itertools import chain
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from itertools import chain, islice
 from struct import pack
-from typing import BinaryIO, Final
+from typing import Final, NamedTuple
 
 from trouped.storage.bolt.pages import (
     BRANCH,
@@ -27,6 +28,7 @@ from trouped.storage.bolt.pages import (
     META,
     META_PAGE,
     NO_FREELIST,
+    SHA_BYTES,
     VERSION,
     fnv,
 )
@@ -36,79 +38,141 @@ ROOT_PAGE: Final = 2
 TRANSACTION: Final = 2
 PADDING_MAX: Final = 1 / 16
 """A leaf overflows into further pages until its padding is at most this share of its content."""
-_READ_BYTES: Final = 1 << 20
+CHUNK_BYTES: Final = 512 << 10
 
 Entry = tuple[bytes, bytes]
+Page = list[bytes]
+"""The parts of a page and its overflow pages. The last part is the padding."""
 Child = tuple[bytes, int]
 """The first key of a page, and the page's number."""
 
 
-def write(file: BinaryIO, buckets: Iterable[tuple[bytes, Iterable[Entry]]]) -> None:
-    """Write buckets (name, entries) and then their SHA-256 to an empty, readable file.
+class Bucket(NamedTuple):
+    """A bucket's entries in key order, and the (key, value) lengths of the same entries."""
 
-    Bucket names must ascend, and so must the keys within each bucket. The file is not synced or
-    flushed.
-    """
-    pages = _Pages(file)
-    roots = [(name, BUCKET.pack(pages.write_bucket(entries), 0)) for name, entries in buckets]
-    root = _leaf(ROOT_PAGE, roots, IS_BUCKET)
-    assert len(root) == PAGE_BYTES, "too many buckets for one page"
-    file.seek(0)
-    for number in (0, 1):
-        file.write(_meta(number, TRANSACTION - number, pages.next))
-    file.write(root)
-    file.seek(0)
-    digest = hashlib.sha256()
-    while data := file.read(_READ_BYTES):
-        digest.update(data)
-    file.write(digest.digest())
+    name: bytes
+    entries: Iterable[Entry]
+    lengths: Iterable[tuple[int, int]]
+
+    @classmethod
+    def of(cls, name: bytes, entries: Sequence[Entry]) -> Bucket:
+        """Return a bucket whose entries are in memory."""
+        return cls(name, entries, ((len(key), len(value)) for key, value in entries))
 
 
-class _Pages:
-    """Appends pages to a bbolt file. `next` is the number of the first unused page."""
+class _Leaf(NamedTuple):
+    """The layout of a leaf. `size` excludes its padding."""
 
-    def __init__(self, file: BinaryIO) -> None:
-        self._file = file
-        self.next = ROOT_PAGE + 1
-        file.seek(self.next * PAGE_BYTES)
-
-    def write_bucket(self, entries: Iterable[Entry]) -> int:
-        """Write a bucket's tree; return the number of its root page."""
-        children = [
-            (rows[0][0] if rows else b"", self._append(_leaf(self.next, rows)))
-            for rows in _leaves(entries)
-        ]
-        while len(children) > 1:
-            children = [
-                (group[0][0], self._append(_branch(self.next, group)))
-                for group in _branches(children)
-            ]
-        return children[0][1]
-
-    def _append(self, page: bytes) -> int:
-        number = self.next
-        self._file.write(page)
-        self.next += len(page) // PAGE_BYTES
-        return number
+    entries: int
+    size: int
+    first_key_bytes: int
 
 
-def _leaves(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
+class BoltStream:
+    """A bbolt file that has been laid out. `size` includes the SHA-256 at its end."""
+
+    def __init__(self, buckets: Iterable[Bucket], leaf_bytes_min: int = 0) -> None:
+        """Consume the lengths of the buckets, whose names must ascend."""
+        self._trees: list[_Tree] = []
+        self._pages = ROOT_PAGE + 1
+        for bucket in buckets:
+            self._trees.append(_Tree(bucket, self._pages, leaf_bytes_min))
+            self._pages = self._trees[-1].end
+        self.size = self._pages * PAGE_BYTES + SHA_BYTES
+
+    def chunks(self) -> Generator[bytes, None, None]:
+        """Consume the entries, and yield the file. Each chunk is hashed while the next is built."""
+        digest = hashlib.sha256()
+        with ThreadPoolExecutor(1) as pool:
+            hashing = None
+            for chunk in self._page_chunks():
+                previous, hashing = hashing, pool.submit(digest.update, chunk)
+                yield chunk
+                if previous is not None:
+                    previous.result()
+        yield digest.digest()
+
+    def _page_chunks(self) -> Iterator[bytes]:
+        roots = [(tree.bucket.name, BUCKET.pack(tree.root, 0)) for tree in self._trees]
+        root = b"".join(_leaf(ROOT_PAGE, roots, IS_BUCKET))
+        assert len(root) == PAGE_BYTES, "too many buckets for one page"
+        parts = [*_meta(0, TRANSACTION, self._pages), *_meta(1, TRANSACTION - 1, self._pages), root]
+        start = 0
+        for tree in self._trees:
+            for number, page in tree.pages():
+                if (number - start) * PAGE_BYTES >= CHUNK_BYTES:
+                    yield b"".join(parts)
+                    parts, start = [], number
+                parts += page
+        yield b"".join(parts)
+
+
+class _Tree:
+    """The pages of a bucket: its leaves, then its branches. `end` is the first page after them."""
+
+    def __init__(self, bucket: Bucket, start: int, leaf_bytes_min: int) -> None:
+        self.bucket = bucket
+        self._leaves = list(_leaves(bucket.lengths, leaf_bytes_min))
+        self._start = self.end = start
+        children = []
+        for leaf in self._leaves:
+            children.append((bytes(leaf.first_key_bytes), self.end))
+            self.end += _page_count(leaf.size)
+        self.root = start
+        for number, page in _branch_pages(children, self.end):
+            self.root, self.end = number, number + _page_count(sum(map(len, page)))
+
+    def pages(self) -> Iterator[tuple[int, Page]]:
+        """Yield each page with its number."""
+        entries, number = iter(self.bucket.entries), self._start
+        children = []
+        for leaf in self._leaves:
+            rows = list(islice(entries, leaf.entries))
+            page, first_key = _leaf(number, rows), rows[0][0] if rows else b""
+            found = len(rows), sum(map(len, page[:-1])), len(first_key)
+            assert found == leaf, "the entries differ from their lengths"
+            yield number, page
+            children.append((first_key, number))
+            number += _page_count(leaf.size)
+        surplus = next(entries, None)
+        assert surplus is None, "there are more entries than lengths"
+        yield from _branch_pages(children, number)
+
+
+def _page_count(size: int) -> int:
+    return -(-size // PAGE_BYTES)
+
+
+def _leaves(lengths: Iterable[tuple[int, int]], bytes_min: int) -> Iterator[_Leaf]:
     """Split a bucket's entries into leaves; an empty bucket has one empty leaf.
 
     Large entries share a leaf, as in etcd's files. One leaf for each would double the size of a
     backup of 4 KB values.
     """
-    rows: list[Entry] = []
-    size = HEADER.size
-    for entry in entries:
-        more = LEAF.size + len(entry[0]) + len(entry[1])
-        padding = -size % PAGE_BYTES
-        if more > padding and padding <= PADDING_MAX * size:
-            yield rows
-            rows, size = [], HEADER.size
-        rows.append(entry)
+    count, size, first_key_bytes = 0, HEADER.size, 0
+    for key_bytes, value_bytes in lengths:
+        more = LEAF.size + key_bytes + value_bytes
+        if size >= bytes_min:
+            padding = -size % PAGE_BYTES
+            if more > padding and padding <= PADDING_MAX * size:
+                yield _Leaf(count, size, first_key_bytes)
+                count, size = 0, HEADER.size
+        if not count:
+            first_key_bytes = key_bytes
+        count += 1
         size += more
-    yield rows
+    yield _Leaf(count, size, first_key_bytes)
+
+
+def _branch_pages(children: list[Child], number: int) -> Iterator[tuple[int, Page]]:
+    """Yield the branch pages above some leaves, numbered from `number`. The root comes last."""
+    while len(children) > 1:
+        groups, children = _branches(children), []
+        for group in groups:
+            page = _branch(number, group)
+            yield number, page
+            children.append((group[0][0], number))
+            number += _page_count(sum(map(len, page)))
 
 
 def _branches(children: list[Child]) -> list[list[Child]]:
@@ -134,7 +198,7 @@ def _branches(children: list[Child]) -> list[list[Child]]:
     return groups
 
 
-def _leaf(number: int, rows: list[Entry], flags: int = 0) -> bytes:
+def _leaf(number: int, rows: list[Entry], flags: int = 0) -> Page:
     elements: list[int] = []
     distance = LEAF.size * len(rows)
     for key, value in rows:
@@ -144,7 +208,7 @@ def _leaf(number: int, rows: list[Entry], flags: int = 0) -> bytes:
     return _page(number, LEAF_PAGE, len(rows), data)
 
 
-def _branch(number: int, children: list[Child]) -> bytes:
+def _branch(number: int, children: list[Child]) -> Page:
     elements: list[bytes] = []
     distance = BRANCH.size * len(children)
     for key, page in children:
@@ -153,12 +217,12 @@ def _branch(number: int, children: list[Child]) -> bytes:
     return _page(number, BRANCH_PAGE, len(children), elements + [key for key, _ in children])
 
 
-def _meta(number: int, transaction: int, pages: int) -> bytes:
+def _meta(number: int, transaction: int, pages: int) -> Page:
     fields = META.pack(MAGIC, VERSION, PAGE_BYTES, 0, ROOT_PAGE, 0, NO_FREELIST, pages, transaction)
     return _page(number, META_PAGE, 0, [fields, CHECKSUM.pack(fnv(fields))])
 
 
-def _page(number: int, kind: int, count: int, content: list[bytes]) -> bytes:
+def _page(number: int, kind: int, count: int, content: list[bytes]) -> Page:
     size = HEADER.size + sum(map(len, content))
     header = HEADER.pack(number, kind, count, (size - 1) // PAGE_BYTES)
-    return b"".join([header, *content, bytes(-size % PAGE_BYTES)])
+    return [header, *content, bytes(-size % PAGE_BYTES)]

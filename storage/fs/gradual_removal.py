@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -19,10 +20,10 @@ FREED_AT_ONCE: Final = 4 << 20
 PAUSE_SECONDS: Final = 0.02
 
 
-def free_gradually(descriptor: int) -> None:
-    """Truncate an unlinked file step by step, sleeping between the steps."""
+def free_gradually(descriptor: int, until: Callable[[], bool] = lambda: False) -> None:
+    """Truncate an unlinked file step by step, with pauses, but no further once `until()` holds."""
     size = os.fstat(descriptor).st_size
-    while size > FREED_AT_ONCE:
+    while size > FREED_AT_ONCE and not until():
         size -= FREED_AT_ONCE
         os.ftruncate(descriptor, size)
         time.sleep(PAUSE_SECONDS)

@@ -17,6 +17,7 @@ from tests.fuzz import protobufs
 from tests.fuzz.choices import Choices
 from tests.support.kv.auth_management import Managed
 from tests.support.kv.driver import SqliteDriver
+from tests.support.storage.bolt_file import write
 from trouped.actors.shared.lease_clocks import ClockFile
 from trouped.etcdpb import auth_pb2, kv_pb2, lease_pb2
 from trouped.etcdpb import rpc_pb2 as pb
@@ -28,7 +29,7 @@ from trouped.storage.bolt.load import check
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.restore import NewCluster, restore
 from trouped.storage.bolt.status import status_of
-from trouped.storage.bolt.writer import PAGE_BYTES, write
+from trouped.storage.bolt.writer import PAGE_BYTES
 from trouped.storage.db.leases import load_leases
 
 FOUNDING: Final = NewCluster("a", {"a": ["http://a:1"]}, "token")

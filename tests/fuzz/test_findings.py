@@ -16,6 +16,7 @@ from tests.fuzz.backup import FOUNDING
 from tests.fuzz.client_port import ClientPort
 from tests.fuzz.websocket import HANDSHAKE
 from tests.support.kv.driver import SqliteDriver
+from tests.support.storage.bolt_file import write
 from trouped.actors.metrics.lease import LeaseCounts
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.kv_pb2 import KeyValue
@@ -37,7 +38,6 @@ from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.restore import restore
-from trouped.storage.bolt.writer import write
 from trouped.storage.db import v2_tree
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.load import parse

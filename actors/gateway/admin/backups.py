@@ -1,13 +1,11 @@
-"""Serves the Snapshot RPC: a child process writes a backup file, and the gateway streams it.
+"""Serves the Snapshot RPC: a child process produces a backup, and the gateway streams it.
 
-The file is created without a name in the database's directory, so nothing is left behind when a
-process dies. Streaming starts only when the file is complete, so a slow client cannot keep the
-child's database transaction open. The gateway sends one short burst per iteration of its event
-loop, and serves its other clients in between.
+The backup arrives through a pipe. For a slow client, the child writes the rest to a spill file and
+exits (storage/bolt/save.py). That file has no name, so nothing is left behind when a process dies.
+The gateway sends one blob per iteration of its event loop, and serves its other clients in between.
 
-A complete file holds only disk space, so it does not keep other backups from starting. If there are
-too many files, or too little space for another, the backup whose client has been stalled longest
-is ended to make room.
+If there are too many backups, the one whose client has been stalled longest is ended to make room.
+A backup also ends if the member needs its disk space for writes (storage/bolt/headroom.py).
 """
 
 from __future__ import annotations
@@ -18,7 +16,8 @@ import subprocess
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from math import inf
 from pathlib import Path
 from typing import IO, Final
@@ -29,27 +28,25 @@ from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call
+from trouped.storage.bolt.headroom import EXHAUSTED, POLL_SECONDS, Headroom
 from trouped.storage.bolt.pages import SHA_BYTES
+from trouped.storage.db.database import DatabaseError
 from trouped.storage.fs.gradual_removal import free_gradually
-from trouped.storage.maintenance.snapshot import SPARE_BYTES
 from trouped.transport.local.log import Logger
 
 PROGRAM: Final = "trouped.storage.bolt.save"
 WRITERS_MAX: Final = 4
 """The most child processes at once. Each keeps a read transaction open."""
 FILES_MAX: Final = 16
-"""The most backups at once. Each takes as much disk space as the database."""
-FREE_FACTOR: Final = 2
-"""A backup starts only if the disk has this many times as much free space as the others take."""
+"""The most backups at once. Each may take as much disk space as the database."""
 STALLED_SECONDS: Final = 5.0
 """A client that has read nothing for this long loses its backup if another needs the room."""
 ABANDONED_SECONDS: Final = 600.0
 """A client that has read nothing for this long loses its backup in any case."""
-POLL_SECONDS: Final = 0.25
 STALLED: Final = "trouped: the snapshot was cancelled because the client stopped reading it"
 WAITING_MAX: Final = 1000
-BLOB_BYTES: Final = 32 << 10
-BLOBS_PER_BURST: Final = 4
+BLOB_BYTES: Final = 255 << 10
+_SIZE_BYTES: Final = 8
 _REASON_BYTES: Final = 4096
 
 
@@ -65,8 +62,11 @@ class _Order:
 class Backups:
     """The running and queued backups of one gateway."""
 
-    def __init__(self, directory: Path, loop: asyncio.AbstractEventLoop, log: Logger) -> None:
+    def __init__(
+        self, directory: Path, raft_log: Path, loop: asyncio.AbstractEventLoop, log: Logger
+    ) -> None:
         self._directory = directory
+        self._raft_log = raft_log
         self._loop = loop
         self._log = log
         self._running: set[_Backup] = set()
@@ -80,7 +80,7 @@ class Backups:
     def start(self, call: Call, version: str, authorize: Callable[[], None] = lambda: None) -> None:
         """Stream a backup as SnapshotResponses, or queue the call until there is room.
 
-        `authorize()` is called once the file is complete. If it raises EtcdError, nothing is sent.
+        `authorize()` is called once the content is fixed. If it raises EtcdError, nothing is sent.
         """
         if len(self._waiting) >= WAITING_MAX:
             self._waiting = deque(each for each in self._waiting if not each.call.closed)
@@ -92,48 +92,43 @@ class Backups:
 
     def _begin_waiting(self) -> None:
         self._freeing = [backup for backup in self._freeing if not backup.is_freed]
-        while self._waiting and sum(not each.size for each in self._running) < WRITERS_MAX:
-            order = self._waiting.popleft()
-            if not order.call.closed and not self._begin(order):
-                self._waiting.appendleft(order)
-                if not self._freeing:
-                    self._end_longest_stalled(STALLED_SECONDS)
+        while self._waiting:
+            writers = [backup for backup in self._running if backup.is_writing]
+            if self._waiting[0].call.closed:
+                self._waiting.popleft()
+            elif len(writers) >= WRITERS_MAX:
+                self._end_longest_stalled(writers, STALLED_SECONDS)
                 break
+            elif len(self._running) + len(self._freeing) >= FILES_MAX:
+                if not self._freeing:
+                    self._end_longest_stalled(self._running, STALLED_SECONDS)
+                break
+            else:
+                self._begin(self._waiting.popleft())
         if len(self) and not self._is_polling:
             self._is_polling = True
             self._loop.call_later(POLL_SECONDS, self._poll)
 
     def _poll(self) -> None:
         self._is_polling = False
-        self._end_longest_stalled(ABANDONED_SECONDS)
+        self._end_longest_stalled(self._running, ABANDONED_SECONDS)
+        for backup in list(self._running):
+            backup.check_space()
         self._begin_waiting()
 
-    def _begin(self, order: _Order) -> bool:
-        """Start a backup or fail its call. Return False, and do neither, if there is no room."""
+    def _begin(self, order: _Order) -> None:
+        """Start a backup, or fail its call."""
         try:
-            if not self._has_room():
-                return False
-            backup = _Backup(order, self._directory, self._loop, self._ended)
-        except OSError as error:
-            self._ended(None, order.call, f"the data directory: {(error.strerror or '').lower()}")
-            return True
+            backup = _Backup(order, self._directory, self._raft_log, self._loop, self._ended)
+        except (OSError, DatabaseError) as error:
+            self._ended(None, order.call, _describe(error))
+            return
         self._running.add(backup)
         self._log.info("sending database snapshot to client", client=order.call.peer)
-        return True
 
-    def _has_room(self) -> bool:
-        """Return whether another file may be written. Raises OSError."""
-        sizes = [backup.size for backup in (*self._running, *self._freeing)]
-        if len(sizes) >= FILES_MAX:
-            return False
-        expected = max(sizes, default=0)  # of each file that is still being written
-        taken = sum(size or expected for size in sizes)
-        disk = os.statvfs(self._directory)
-        return not taken or disk.f_bavail * disk.f_frsize >= FREE_FACTOR * taken + SPARE_BYTES
-
-    def _end_longest_stalled(self, seconds: float) -> None:
+    def _end_longest_stalled(self, backups: Iterable[_Backup], seconds: float) -> None:
         """End the backup whose client has read nothing for longest, if for at least `seconds`."""
-        backup = min(self._running, key=lambda each: each.stalled_since, default=None)
+        backup = min(backups, key=lambda each: each.stalled_since, default=None)
         if backup is not None and backup.stalled_since + seconds <= time.monotonic():
             self._log.warning(
                 "cancelled a snapshot whose client stopped reading", client=backup.call.peer
@@ -160,17 +155,24 @@ class Backups:
             self._log.warning("failed to make a snapshot for a client", error=reason)
 
 
+def _describe(error: OSError | DatabaseError) -> str:
+    if isinstance(error, OSError):
+        return f"the data directory: {(error.strerror or '').lower()}"
+    return str(error)
+
+
 class _Backup:
-    """One running backup. `size` is the file's size in bytes, once the file is complete."""
+    """One running backup. `size` is its size in bytes, once the child has announced that."""
 
     def __init__(
         self,
         order: _Order,
         directory: Path,
+        raft_log: Path,
         loop: asyncio.AbstractEventLoop,
         ended: Callable[[_Backup | None, Call, str], None],
     ) -> None:
-        """Start the child process that writes the file. Raises OSError."""
+        """Start the child process. Raises OSError and DatabaseError."""
         from tempfile import TemporaryFile  # imported late: most gateways never make a backup
 
         self.began = time.monotonic()
@@ -182,19 +184,38 @@ class _Backup:
         self._loop = loop
         self._ended = ended
         self._sent = 0
+        self._blob = b""  # the part of the next blob that has been read
         self._reason = b""
+        self._headroom = Headroom(directory, raft_log)
         self._file: IO[bytes] = TemporaryFile(dir=directory, prefix="snapshot.")  # noqa: SIM115
         try:
             self._process = start_helper(
-                PROGRAM, directory, os.getpid(), stdout=self._file, stderr=subprocess.PIPE
+                PROGRAM, directory, raft_log, os.getpid(), stdin=self._file, stderr=subprocess.PIPE
             )
         except OSError:
             self._file.close()
             raise
         assert self._process.stderr is not None
-        self._errors = self._process.stderr
+        assert self._process.stdout is not None
+        self._errors, self._pipe = self._process.stderr, self._process.stdout
+        os.set_blocking(self._pipe.fileno(), False)
+        self._resume()
         loop.add_reader(self._errors.fileno(), self._read_stderr)
         self.call.on_close = self.abort
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether the child is still running."""
+        return not self._errors.closed
+
+    def check_space(self) -> None:
+        """End the backup if it holds disk space that the member needs."""
+        try:
+            holds_space = self.is_writing or os.fstat(self._file.fileno()).st_size
+            if holds_space and self._headroom.is_exhausted():
+                self._end(EXHAUSTED)
+        except (OSError, DatabaseError) as error:
+            self._end(_describe(error))
 
     def _read_stderr(self) -> None:
         """Collect the child's stderr. End of file means that the child is exiting."""
@@ -205,44 +226,58 @@ class _Backup:
         self._close_stderr()
         if self._process.wait():  # returns almost at once
             self._end(failure_reason(self._process, self._reason))
-            return
-        self.size = os.fstat(self._file.fileno()).st_size
-        try:
-            self._order.authorize()
-        except EtcdError as error:
-            self.call.fail(error.status)
-            self.abort()
         else:
-            self._send()
+            os.lseek(self._file.fileno(), 0, os.SEEK_SET)
+
+    def _resume(self) -> None:
+        """Send while the pipe is readable. It stays so at its end, when the spill file is sent."""
+        self.call.on_drain, self.stalled_since = None, inf
+        self._loop.add_reader(self._pipe.fileno(), guarded(self.call, self._send))
 
     def _send(self) -> None:
-        """Send the next few chunks of the backup, or wait if the client is not reading."""
-        if self.call.closed:
+        """Send the next blob if it is complete, or pause if the client is not reading."""
+        if not self.size:
+            self._read_size()
             return
-        self.stalled_since = inf
-        last = self.size - SHA_BYTES
-        for _ in range(BLOBS_PER_BURST):
-            if not self.call.writable:
-                self.call.on_drain, self.stalled_since = self._send, time.monotonic()
-                return
-            end = last if self._sent < last else self.size
-            blob = os.pread(self._file.fileno(), min(BLOB_BYTES, end - self._sent), self._sent)
+        if not self.call.writable:
+            self._loop.remove_reader(self._pipe.fileno())
+            self.call.on_drain, self.stalled_since = self._resume, time.monotonic()
+            return
+        left = self.size - SHA_BYTES - self._sent
+        if blob := self._read(min(BLOB_BYTES, left) or SHA_BYTES):
             self._sent += len(blob)
-            left = max(0, last - self._sent)
             response = SnapshotResponse(
-                remaining_bytes=left, blob=blob, version=self._order.version
+                remaining_bytes=max(0, left - len(blob)), blob=blob, version=self._order.version
             )
             self.call.send(response.SerializeToString())
             if self._sent == self.size:
                 self._end("")
-                return
-        self._loop.call_soon(guarded(self.call, self._send))
+
+    def _read_size(self) -> None:
+        self.size = int.from_bytes(self._read(_SIZE_BYTES))
+        if self.size:
+            try:
+                self._order.authorize()
+            except EtcdError as error:
+                self.call.fail(error.status)
+                self.abort()
+
+    def _read(self, size: int) -> bytes:
+        """Return the child's next `size` bytes, or none if they have not all arrived."""
+        missing = size - len(self._blob)
+        with suppress(BlockingIOError):
+            data = os.read(self._pipe.fileno(), missing)
+            if not data and not self.is_writing:
+                data = os.read(self._file.fileno(), missing)
+                assert data, "the backup is shorter than announced"
+            self._blob += data
+        if len(self._blob) < size:
+            return b""
+        blob, self._blob = self._blob, b""
+        return blob
 
     def abort(self) -> None:
         """Abort the backup, because its call has ended."""
-        if self._process.returncode is None:
-            self._process.kill()
-            self._close_stderr()
         self._end("the call has ended")
 
     def _close_stderr(self) -> None:
@@ -250,6 +285,13 @@ class _Backup:
         self._errors.close()
 
     def _end(self, reason: str) -> None:
+        if self._pipe.closed:
+            return
+        if self.is_writing:
+            self._process.kill()
+            self._close_stderr()
+        self._loop.remove_reader(self._pipe.fileno())
+        self._pipe.close()
         self.call.on_close = self.call.on_drain = None
         self._ended(self, self.call, reason)
         threading.Thread(target=self._clean_up, name="backup-close", daemon=True).start()
@@ -259,6 +301,6 @@ class _Backup:
         try:
             with self._file:
                 self._process.wait()
-                free_gradually(self._file.fileno())
+                free_gradually(self._file.fileno(), until=self._headroom.is_exhausted)
         finally:
             self.is_freed = True

@@ -108,7 +108,14 @@ class Source:
         """Add a snapshot. Changes since the last segment are left unarchived."""
         head = head or self.writer().head or self.archive().head
         job = Job(head.sequence, head.time_ms, self.dating.offset_of(head) or 0)
-        program = SnapshotProgram(self.bucket, self.directory, os.getppid(), job, self.clock)
+        program = SnapshotProgram(
+            self.bucket,
+            self.directory,
+            self.directory.with_name("wal"),
+            os.getppid(),
+            job,
+            self.clock,
+        )
         return program.add_snapshot(job.offset_ms)
 
     def mark(self):

@@ -277,7 +277,14 @@ class InlineSnapshotJob(SnapshotJob):
 
     def spawn(self, job):
         member, names, error = self._member, [], ""
-        program = SnapshotProgram(member.link, self._directory, os.getppid(), job, member.clock)
+        program = SnapshotProgram(
+            member.link,
+            self._directory,
+            self._directory.with_name("wal"),
+            os.getppid(),
+            job,
+            member.clock,
+        )
         try:
             program.run(lambda snapshot: names.append(snapshot.name))
         except ArchiveError as failure:

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import BinaryIO
 
 from trouped.storage.bolt.records import encode_change
-from trouped.storage.bolt.writer import write
+from trouped.storage.bolt.writer import BoltStream, Bucket
 
 Buckets = list[tuple[bytes, list[tuple[bytes, bytes]]]]
+
+
+def write(file: BinaryIO, buckets: Buckets) -> None:
+    file.writelines(BoltStream(Bucket.of(*bucket) for bucket in buckets).chunks())
 
 
 def written(path: Path, buckets: Buckets) -> Path:

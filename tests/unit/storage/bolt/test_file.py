@@ -7,13 +7,14 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+import apsw
 import pytest
 
 from tests.support.storage.bolt_file import Buckets, rows, written
 from trouped.pytest_trouped.member import distro_binary
 from trouped.storage.bolt.pages import BRANCH_PAGE, HEADER, LEAF, BoltError
 from trouped.storage.bolt.reader import BoltFile
-from trouped.storage.bolt.records import encode_change
+from trouped.storage.bolt.records import change_lengths_sql, encode_change, encode_changes
 from trouped.storage.bolt.status import status_of
 from trouped.storage.bolt.writer import PAGE_BYTES
 
@@ -62,6 +63,21 @@ def test_a_change_is_byte_for_byte_what_etcd_writes() -> None:
 
     assert put[1].hex() == "0a01611002180320022a017830ac02"
     assert deleted == (bytes.fromhex("00000000000000035f000000000000000174"), b"\n\x01a")
+
+
+def test_sql_predicts_the_lengths_of_encoded_changes() -> None:
+    edges = [(1 << bits) + step for bits in range(0, 63, 7) for step in (-1, 0)]
+    changes = [(2 << 24, b"k", n, n, n, b"") for n in (*edges, -1, -(1 << 63), (1 << 63) - 1)]
+    changes += [(n << 24 | 1, bytes(n), 1, 1, 0, bytes(n)) for n in edges[:8]]
+    database = apsw.Connection(":memory:")
+    database.execute("CREATE TABLE history (id, key, create_revision, version, lease, value)")
+    database.executemany("INSERT INTO history VALUES (?, ?, ?, ?, ?, ?)", changes)
+
+    lengths = database.execute(f"SELECT {change_lengths_sql()} FROM history").fetchall()
+
+    entries = list(encode_changes(changes))
+    assert entries == list(map(encode_change, changes))
+    assert lengths == [(len(key), len(value)) for key, value in entries]
 
 
 def test_the_hash_of_an_empty_store_is_etcds(tmp_path: Path) -> None:

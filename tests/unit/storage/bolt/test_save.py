@@ -11,24 +11,16 @@ from types import SimpleNamespace
 import pytest
 
 from trouped.storage.bolt import save
-from trouped.storage.bolt.save import NICE, WatchedFile
-from trouped.storage.maintenance.snapshot import SPARE_BYTES
+from trouped.storage.bolt.save import NICE, spill
+
+AMPLE = SimpleNamespace(is_exhausted=lambda: False)
 
 
-def opened(path: Path, parent: int) -> WatchedFile:
-    return WatchedFile(os.open(path, os.O_RDWR | os.O_CREAT), parent)
+def test_backup_stops_before_filling_the_disk(tmp_path: Path) -> None:
+    headroom = SimpleNamespace(is_exhausted=iter([False, True]).__next__)
 
-
-def test_backup_stops_before_filling_the_disk(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with opened(tmp_path / "file", os.getppid()) as file:
-        assert file.write(b"first") == 5
-        left = SimpleNamespace(f_bavail=SPARE_BYTES // 4096, f_frsize=4096)
-        monkeypatch.setattr(os, "fstatvfs", lambda descriptor: left)
-
-        with pytest.raises(OSError, match="No space left on device"):
-            file.write(b"second")
+    with (tmp_path / "file").open("wb") as file, pytest.raises(OSError, match="No space left"):
+        spill([b"first", b"second"], file, headroom, os.getppid())
 
     assert (tmp_path / "file").read_bytes() == b"first"
 
@@ -39,21 +31,18 @@ def test_what_is_written_goes_to_the_disk_at_once(
     begun: list[tuple[int, int]] = []
     monkeypatch.setattr(save, "begin_writing", lambda _, *where: begun.append(where))
 
-    with opened(tmp_path / "file", os.getppid()) as file:
-        file.write(b"first")
-        file.write(b"second")
-        file.seek(0)
-        file.write(b"F")
+    with (tmp_path / "file").open("wb") as file:
+        spill([b"first", b"second"], file, AMPLE, os.getppid())
 
-    assert begun == [(0, 5), (5, 11), (0, 1)]
+    assert begun == [(0, 5), (5, 11)]
 
 
 @pytest.mark.e2e
 def test_nothing_is_written_for_a_gateway_that_has_gone(tmp_path: Path) -> None:
     child = os.fork()
     if not child:
-        with opened(tmp_path / "file", os.getppid() + 1) as file:
-            file.write(b"for nobody")
+        with (tmp_path / "file").open("wb") as file:
+            spill([b"for nobody"], file, AMPLE, os.getppid() + 1)
         os._exit(0)
 
     _, status = os.waitpid(child, 0)

@@ -9,7 +9,6 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,19 +17,19 @@ from tests.support.storage.database_driver import filled
 from tests.support.storage.snapshot_files import snapshot_files
 from trouped.actors.gateway.admin.backups import (
     BLOB_BYTES,
-    BLOBS_PER_BURST,
     STALLED,
     WRITERS_MAX,
     Backups,
 )
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, USER_EMPTY, Code, EtcdError, Status
+from trouped.storage.bolt.headroom import EXHAUSTED, Headroom
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import KEY, decode_change
-from trouped.storage.maintenance.snapshot import SPARE_BYTES
 from trouped.transport.local.log import Logger
 
 pytestmark = pytest.mark.e2e
+NO_RAFT_LOG = Path("/nonexistent")
 MODULE = "trouped.actors.gateway.admin.backups"
 
 
@@ -87,7 +86,7 @@ def loop() -> Iterator[asyncio.AbstractEventLoop]:
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
     database = filled(tmp_path)
-    database.put(*(f"k{number:03}" for number in range(300)), value=b"v" * 1000)
+    database.put(*(f"k{number:03}" for number in range(300)), value=b"v" * 10_000)  # exceeds a pipe
     database.store.close()
     return tmp_path / "db"
 
@@ -104,12 +103,18 @@ def children() -> set[str]:
     return set(Path(f"/proc/{os.getpid()}/task/{os.getpid()}/children").read_text().split())
 
 
+@pytest.mark.parametrize("is_slow", [False, True])
 def test_a_client_gets_a_whole_backup(
-    loop: asyncio.AbstractEventLoop, directory: Path, tmp_path: Path
+    is_slow: bool, loop: asyncio.AbstractEventLoop, directory: Path, tmp_path: Path
 ) -> None:
-    backups, call = Backups(directory, loop, Log()), Caller(loop)
+    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log()), Caller(loop)
 
+    before, call.writable = children(), not is_slow
     backups.start(call, "3.7.0")
+    if is_slow:
+        until(loop, lambda: not children() - before)  # the read transaction has ended
+        call.writable = True
+        call.on_drain()
     until(loop, lambda: call.closed)
 
     assert call.outcome == (0, "")
@@ -128,23 +133,23 @@ def test_a_client_gets_a_whole_backup(
     assert len(backups) == 0
 
 
-def test_other_work_runs_between_bursts(loop: asyncio.AbstractEventLoop, directory: Path) -> None:
-    (call,) = stall(Backups(directory, loop, Log()), loop, 1)
+def test_other_work_runs_between_blobs(loop: asyncio.AbstractEventLoop, directory: Path) -> None:
+    (call,) = stall(Backups(directory, NO_RAFT_LOG, loop, Log()), loop, 1)
     seen: list[int] = []
-    loop.call_soon(lambda: seen.append(len(call.sent)))
+    loop.call_soon(loop.call_soon, lambda: seen.append(len(call.sent)))
 
     call.writable = True
     call.on_drain()
     until(loop, lambda: call.closed)
 
-    assert seen == [BLOBS_PER_BURST]
-    assert len(call.sent) > 2 * BLOBS_PER_BURST
+    assert seen in ([0], [1])
+    assert len(call.sent) > 2
 
 
 def test_a_client_that_does_not_read_is_waited_for(
     loop: asyncio.AbstractEventLoop, directory: Path
 ) -> None:
-    backups, call = Backups(directory, loop, Log()), Caller(loop)
+    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log()), Caller(loop)
     call.writable = False
 
     backups.start(call, "")
@@ -160,7 +165,7 @@ def test_a_client_that_does_not_read_is_waited_for(
 def test_a_disconnect_leaves_no_process_or_file_behind(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    backups, before = Backups(directory, loop, Log()), children()
+    backups, before = Backups(directory, NO_RAFT_LOG, loop, Log()), children()
     files = set(os.listdir("/proc/self/fd"))
     early, late = Caller(loop), Caller(loop)
     late.writable = False
@@ -191,7 +196,7 @@ def test_backups_over_the_limit_are_queued_and_then_refused(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"{MODULE}.WAITING_MAX", 1)
-    backups = Backups(directory, loop, Log())
+    backups = Backups(directory, NO_RAFT_LOG, loop, Log())
     calls = [Caller(loop) for _ in range(WRITERS_MAX + 2)]
 
     for call in calls:
@@ -207,7 +212,7 @@ def test_backups_over_the_limit_are_queued_and_then_refused(
 
 
 def stall(backups: Backups, loop: asyncio.AbstractEventLoop, count: int) -> list[Caller]:
-    """Start backups whose clients read nothing, and wait until their files are complete."""
+    """Start backups whose clients read nothing, and wait until they could be sent."""
     calls = [Caller(loop) for _ in range(count)]
     for call in calls:
         call.writable = False
@@ -220,8 +225,8 @@ def test_stalled_backups_do_not_delay_the_next_and_can_resume(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"{MODULE}.WRITERS_MAX", 1)
-    monkeypatch.setattr(f"{MODULE}.STALLED_SECONDS", 0)
-    backups, call = Backups(directory, loop, Log()), Caller(loop)
+    monkeypatch.setattr(f"{MODULE}.STALLED_SECONDS", 60)
+    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log()), Caller(loop)
     (stalled,) = stall(backups, loop, 1)
 
     backups.start(call, "")
@@ -233,18 +238,13 @@ def test_stalled_backups_do_not_delay_the_next_and_can_resume(
     assert call.outcome == stalled.outcome == (0, "")
 
 
-@pytest.mark.parametrize("limit", ["files", "disk"])
 def test_the_longest_stalled_backup_is_cancelled_to_make_room(
-    loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch, limit: str
+    loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"{MODULE}.STALLED_SECONDS", 0)
-    backups, call = Backups(directory, loop, Log()), Caller(loop)
+    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log()), Caller(loop)
     older, newer = stall(backups, loop, 1) + stall(backups, loop, 1)
-    if limit == "files":
-        monkeypatch.setattr(f"{MODULE}.FILES_MAX", 2)
-    else:  # each file has about 400 kB
-        disk = SimpleNamespace(f_bavail=SPARE_BYTES + 1_200_000, f_frsize=1)
-        monkeypatch.setattr(os, "statvfs", lambda path: disk)
+    monkeypatch.setattr(f"{MODULE}.FILES_MAX", 2)
 
     backups.start(call, "")
     until(loop, lambda: call.closed)
@@ -254,10 +254,22 @@ def test_the_longest_stalled_backup_is_cancelled_to_make_room(
     newer.hang_up()
 
 
+def test_a_backup_ends_when_the_member_needs_its_space(
+    loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backups, files = Backups(directory, NO_RAFT_LOG, loop, Log()), set(os.listdir("/proc/self/fd"))
+    (call,) = stall(backups, loop, 1)
+
+    monkeypatch.setattr(Headroom, "is_exhausted", lambda self: True)
+
+    until(loop, lambda: set(os.listdir("/proc/self/fd")) <= files)
+    assert call.outcome[1].endswith(EXHAUSTED)
+
+
 def test_an_abandoned_backup_frees_its_file(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    backups, files = Backups(directory, loop, Log()), set(os.listdir("/proc/self/fd"))
+    backups, files = Backups(directory, NO_RAFT_LOG, loop, Log()), set(os.listdir("/proc/self/fd"))
     (call,) = stall(backups, loop, 1)
 
     monkeypatch.setattr(f"{MODULE}.ABANDONED_SECONDS", 0)
@@ -269,7 +281,7 @@ def test_an_abandoned_backup_frees_its_file(
 def test_nothing_is_sent_to_a_client_that_lost_access_meanwhile(
     loop: asyncio.AbstractEventLoop, directory: Path
 ) -> None:
-    backups, call = Backups(directory, loop, Log()), Caller(loop)
+    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log()), Caller(loop)
 
     def refuse() -> None:
         raise EtcdError(USER_EMPTY)
@@ -282,7 +294,7 @@ def test_nothing_is_sent_to_a_client_that_lost_access_meanwhile(
 
 def test_a_failure_is_reported_in_one_line(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> None:
     log, call = Log(), Caller(loop)
-    backups = Backups(tmp_path, loop, log)  # there is no database
+    backups = Backups(tmp_path, NO_RAFT_LOG, loop, log)  # there is no database
 
     backups.start(call, "")
     until(loop, lambda: call.closed)
