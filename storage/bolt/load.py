@@ -6,7 +6,9 @@ work. The old cluster's members, Raft indexes and versions are not imported.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from itertools import chain
 from typing import Final, TypeAlias
 from zlib import crc32
@@ -54,6 +56,7 @@ RESTORED_REVISION_MAX: Final = REVISION_MAX - (1 << 32)
 """The highest revision that can be restored. It leaves headroom for writes below REVISION_MAX."""
 _SAMPLE_LEAVES: Final = 128
 _BATCH_BYTES: Final = 1 << 20
+_BATCHES_AHEAD: Final = 2
 _ROW_BYTES: Final = 100  # minimum memory overhead of a row, in addition to its data
 
 
@@ -91,15 +94,16 @@ def load(
     progress = Progress(compact_revision=compact_revision(file))
     progress.revision = max(1, progress.compact_revision)
     blanks: list[int] = []
-    last, done = b"", 0
-    for batch in _batches(file):
-        _write(store, _decode(batch, last, blanks))
-        data = b"".join(chain.from_iterable(batch))
-        progress.hash = crc32(data, progress.hash)
-        last = batch[-1][0]
-        progress.revision = max(progress.revision, decode_revision(last)[0])
-        done += len(data) + LEAF.size * len(batch)
-        after_batch(done)
+    done = 0
+    with ThreadPoolExecutor(1) as pool:  # decodes the next batch while SQLite writes this one
+        batches = _decoded_batches(file, progress, blanks)
+        pending = deque(pool.submit(next, batches, None) for _ in range(_BATCHES_AHEAD))
+        while batch := pending.popleft().result():
+            pending.append(pool.submit(next, batches, None))
+            changes, size = batch
+            _write(store, changes)
+            done += size
+            after_batch(done)
     _load_auth(file, store)
     for lease in decode_leases(file):
         store.save_lease(lease)
@@ -139,6 +143,20 @@ def read_auth(file: BoltFile) -> tuple[int, dict[str, bytes]]:
     if revision > COUNTER_MAX:
         raise BoltError("snapshot file corrupted: the auth revision is out of range")
     return 2 * revision + (state.get(AUTH_ENABLED) == b"\1"), rows
+
+
+def _decoded_batches(
+    file: BoltFile, progress: Progress, blanks: list[int]
+) -> Iterator[tuple[list[Row], int]]:
+    """Yield batches of changes with their size in the file, and update `progress` and `blanks`."""
+    last = b""
+    for batch in _batches(file):
+        changes = _decode(batch, last, blanks)
+        data = b"".join(chain.from_iterable(batch))
+        progress.hash = crc32(data, progress.hash)
+        last = batch[-1][0]
+        progress.revision = max(progress.revision, decode_revision(last)[0])
+        yield changes, len(data) + LEAF.size * len(batch)
 
 
 def _batches(file: BoltFile) -> Iterator[list[Entry]]:
