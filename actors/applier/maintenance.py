@@ -43,6 +43,8 @@ from trouped.storage.maintenance.vacuum import vacuum_slice
 REPORT_SECONDS: Final = 0.05
 REPEAT_SECONDS: Final = 1.0
 """The interval at which an unchanged report is repeated, in case the snapshotter has restarted."""
+PRUNE_SECONDS: Final = 0.001
+"""A slice of pruning ends after this long, provided that it has kept up with the writes."""
 UPKEEP_BYTES: Final = 512 << 10
 """Between ticks, the upkeep runs whenever the SQLite WAL has grown by this much.
 
@@ -85,6 +87,7 @@ class Maintenance:
         """Whether the next Flush must call `work`."""
         self._checkpointed_bytes = 0  # of the SQLite WAL, as of the last checkpoint
         self._next_report = self._next_repeat = self._prune_retry_at = 0.0
+        self._changes_at_prune = 0  # the store's total_changes() after the last slice
         self._reported = (0, 0)
         self._frames_without_upkeep = range(0)  # lengths of the SQLite WAL
         self._scheduled_revision = -1  # the compact revision that the compactor was sent
@@ -173,6 +176,7 @@ class Maintenance:
     def schedule_pruning(self) -> None:
         """Send the compactor the compact revision, and how far history has been pruned."""
         revision = self._scheduled_revision = self._machine.compact_revision
+        self._changes_at_prune = self._store.total_changes()
         self._actor.send("compactor", CompactionScheduled(revision, self._store.pruned_to()))
 
     def prune(self) -> None:
@@ -188,6 +192,7 @@ class Maintenance:
         self._record_operations(int(Operation.COMPACT))
         failpoints.hit("compactAfterAcquiredBatchTxLock")
         progress = self._prune_what_fits(request)
+        self._changes_at_prune = self._store.total_changes()
         if progress is None:
             actor.send("compactor", Pruned(self._machine.compact_revision, 0, 0, False))
             return
@@ -206,9 +211,15 @@ class Maintenance:
         store, rows = self._store, request.rows
         if monotonic() < self._prune_retry_at:
             return None
+        written = store.total_changes() - self._changes_at_prune
+        deadline = monotonic() + PRUNE_SECONDS
+
+        def is_enough(examined: int) -> bool:
+            return examined >= written and monotonic() >= deadline
+
         for attempt_rows in (rows, max(1, rows // 16), 1):
             try:
-                return prune_slice(store, attempt_rows, request.revision)
+                return prune_slice(store, attempt_rows, request.revision, is_enough)
             except DISK_ERRORS as error:
                 if not store.lacks_space(error):
                     raise

@@ -58,6 +58,8 @@ if TYPE_CHECKING:
 
 BUSY_TICK_SECONDS: Final = 0.2
 """The tick interval while a job runs."""
+LIVE_ROW_SHARE: Final = 0.25
+"""A row that pruning only reads counts this much towards --compaction-batch-limit."""
 MANAGED_PAUSE_SHARE: Final = 0.2
 """With --manage-space, slices of pruning are shorter, and so is the pause between them."""
 
@@ -90,6 +92,7 @@ class Compactor(Actor):
         self._pruning_progresses = False  # whether pruning is deleting rows
         self._in_flight = False
         self._next_slice = 0.0
+        self._batch_rows = 0.0  # pruned since the last pause
         self._slice_sent_at = 0.0
         self._pauses = compaction_pause(self.shm)
         self._totals = compaction_total(self.shm)
@@ -131,7 +134,7 @@ class Compactor(Actor):
         self._compact_revision = max(0, message.revision)
         self._pruned += message.keys
         self._pruning_progresses = message.rows > 0
-        self._next_slice = now + self._sleep
+        self._next_slice = now + self._pause_after(message)
         self.actor_inbox.wake_at(self._next_slice)
         if message.finished and self._pruning:
             self._pruning = False
@@ -144,6 +147,17 @@ class Compactor(Actor):
                 pruned_keys=self._pruned,
                 took=f"{took:.6f}s",
             )
+
+    def _pause_after(self, message: Pruned) -> float:
+        """Return the pause after a slice: none until the slices add up to a batch.
+
+        The applier ends a slice early so that writes can run in between.
+        """
+        self._batch_rows += min(message.rows, max(message.keys, message.rows * LIVE_ROW_SHARE))
+        if message.rows and not message.finished and self._batch_rows < self._rows_per_slice:
+            return 0.0
+        self._batch_rows = 0.0
+        return self._sleep
 
     @handles(Vacuumed)
     def vacuumed(self, message: Vacuumed) -> None:

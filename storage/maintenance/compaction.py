@@ -18,9 +18,21 @@ of time.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Final
+
 from trouped.base.records import frozen, replaced
 from trouped.kv.store import REVISION_MAX, row_id
+from trouped.storage.db.row_search import row_array
 from trouped.storage.db.store import SqliteStore, meta
+
+STEP_ROWS: Final = 32
+"""The rows that are examined and deleted in bulk. A slice can end after each such step."""
+# The keys are not loaded, because each can be as large as a value.
+_LINKS: Final = "SELECT id, prev, version FROM history WHERE id >= ? AND id < ? ORDER BY id LIMIT ?"
+_DELETE_KEY: Final = (
+    "DELETE FROM key WHERE id = ?1 AND key = (SELECT key FROM history WHERE id = ?1)"
+)
 
 
 @frozen
@@ -36,12 +48,17 @@ class PruneProgress:
     finished: bool
 
 
-def prune_slice(store: SqliteStore, rows: int, revision: int = REVISION_MAX) -> PruneProgress:
+def prune_slice(
+    store: SqliteStore,
+    rows: int,
+    revision: int = REVISION_MAX,
+    is_enough: Callable[[int], bool] = lambda rows: False,
+) -> PruneProgress:
     """Prune part of the compacted history, examining at most `rows` history rows.
 
     History above `revision` is left for later, even if it is compacted. The work runs in its own
-    transaction and takes about 4 microseconds per row. Raises DiskFullError, in which case nothing
-    has changed.
+    transaction, which ends early once `is_enough(rows examined)` holds. Raises DiskFullError, in
+    which case nothing has changed.
     """
     compact: int = store.execute("SELECT compact_revision FROM progress").get
     # The target never moves back, so that it bounds what has been deleted (archive/changes.py).
@@ -50,7 +67,7 @@ def prune_slice(store: SqliteStore, rows: int, revision: int = REVISION_MAX) -> 
         return PruneProgress(0, 0, finished=allowed == compact)
     store.begin()
     try:
-        progress = _prune(store, allowed, rows)
+        progress = _prune(store, allowed, rows, is_enough)
     except BaseException:
         store.rollback()
         raise
@@ -58,34 +75,38 @@ def prune_slice(store: SqliteStore, rows: int, revision: int = REVISION_MAX) -> 
     return replaced(progress, finished=progress.finished and allowed == compact)
 
 
-def _prune(store: SqliteStore, compact: int, rows: int) -> PruneProgress:
+def _prune(
+    store: SqliteStore, compact: int, rows: int, is_enough: Callable[[int], bool]
+) -> PruneProgress:
     position = meta(store, "prune_place", 0)
     target = meta(store, "prune_target", -1)
     if target != compact:
         position = min(position, row_id(max(target, 0)))
         store.set_meta("prune_target", compact)
-    # The keys are not loaded, because each can be as large as a value.
-    seen = store.execute(
-        "SELECT id, prev, version FROM history WHERE id >= ? AND id < ? ORDER BY id LIMIT ?",
-        (position, row_id(compact + 1), rows),
-    ).fetchall()
-    obsolete = [(previous,) for _, previous, _ in seen if previous]
-    dead = [(row,) for row, _, version in seen if version == 0 and row < row_id(compact)]
-    store.executemany(
-        "DELETE FROM key WHERE id = ?1 AND key = (SELECT key FROM history WHERE id = ?1)", dead
-    )
-    removed = _delete_rows(store, obsolete) + _delete_rows(store, dead)
-    finished = len(seen) < rows
+    examined = removed = 0
+    while True:
+        step = min(STEP_ROWS, rows - examined)
+        seen = store.execute(_LINKS, (position, row_id(compact + 1), step)).fetchall()
+        examined += len(seen)
+        removed += _delete_obsolete(store, seen, row_id(compact))
+        finished = len(seen) < step
+        position = row_id(max(compact, 0)) if finished else seen[-1][0] + 1
+        if finished or examined == rows or is_enough(examined):
+            break
     if finished:
         store.set_meta("pruned_to", compact)
-        position = row_id(max(compact, 0))
-    else:
-        position = seen[-1][0] + 1
     store.set_meta("prune_place", position)
-    return PruneProgress(len(seen), removed, finished)
+    return PruneProgress(examined, removed, finished)
 
 
-def _delete_rows(store: SqliteStore, rows: list[tuple[int]]) -> int:
+def _delete_obsolete(store: SqliteStore, seen: list[tuple[int, int, int]], kept_from: int) -> int:
+    """Apply rules 1 and 2 to some rows; return the number of history rows deleted."""
+    dead = [row for row, _, version in seen if version == 0 and row < kept_from]
+    obsolete = [previous for _, previous, _ in seen if previous] + dead
+    if not obsolete:
+        return 0
+    for row in dead:  # `executemany` would evict the prepared statements of puts
+        store.execute(_DELETE_KEY, (row,))
     before = store.total_changes()
-    store.executemany("DELETE FROM history WHERE id = ?", rows)
+    store.execute("DELETE FROM history WHERE id IN carray(?)", (row_array(obsolete),))
     return store.total_changes() - before

@@ -10,7 +10,7 @@ from tests.support.storage.compaction import prune_all
 from tests.support.storage.database_driver import Filled, filled
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.errors import COMPACTED, EtcdError
-from trouped.storage.maintenance.compaction import prune_slice
+from trouped.storage.maintenance.compaction import STEP_ROWS, prune_slice
 from trouped.storage.read.scan import HashScan
 
 
@@ -175,3 +175,17 @@ def test_the_hash_sees_one_changed_byte(tmp_path: Path) -> None:
 
     assert hashed(driver).hash != before
     driver.close()
+
+
+def test_a_slice_can_end_early_and_the_next_resumes(tmp_path: Path) -> None:
+    driver = filled(tmp_path)
+    for _ in range(3 * STEP_ROWS):
+        driver.put("a")
+    driver.compact(3 * STEP_ROWS + 1)
+
+    first = prune_slice(driver.store, 1000, is_enough=lambda rows: True)
+    second = prune_slice(driver.store, 1000)
+
+    assert (first.rows, first.finished) == (STEP_ROWS, False)
+    assert (second.rows, second.finished) == (2 * STEP_ROWS, True)
+    assert len(driver.rows()) == 1
