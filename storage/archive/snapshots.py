@@ -71,7 +71,7 @@ def compress(chunks: Iterable[bytes]) -> Iterator[bytes]:
     chunker = zstandard.ZstdCompressor(level=1, write_checksum=True).chunker(chunk_size=CHUNK_BYTES)
     for chunk in chunks:
         yield from chunker.compress(chunk)
-    yield from chunker.finish()
+    yield from chunker.finish()  # type: ignore[no-untyped-call]
 
 
 @contextmanager

@@ -84,12 +84,11 @@ class BoltStream:
         """Consume the entries, and yield the file. Each chunk is hashed while the next is built."""
         digest = hashlib.sha256()
         with ThreadPoolExecutor(1) as pool:
-            hashing = None
+            hashing = pool.submit(digest.update, b"")
             for chunk in self._page_chunks():
                 previous, hashing = hashing, pool.submit(digest.update, chunk)
                 yield chunk
-                if previous is not None:
-                    previous.result()
+                previous.result()
         yield digest.digest()
 
     def _page_chunks(self) -> Iterator[bytes]:

@@ -113,7 +113,7 @@ def test_ballast_makes_way_for_the_raft_log(bench):
 
 
 def test_pruning_takes_shorter_slices_on_a_full_disk(bench, monkeypatch):
-    def prune_slice(store, rows, revision):
+    def prune_slice(store, rows, revision, is_enough):
         if rows > 1:
             raise DiskFullError("database or disk is full")
         return PruneProgress(1, 1, finished=False)
