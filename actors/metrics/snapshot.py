@@ -71,7 +71,7 @@ _GAUGES: Final = (
     ),
 )
 _COUNTERS: Final = (
-    ("trouped_snapshot_files_made", "Snapshot files made.", SnapshotterMetric.FILES_MADE),
+    ("trouped_snapshot_files_made", "Snapshots prepared.", SnapshotterMetric.FILES_MADE),
     ("trouped_snapshot_sends", "Snapshots sent.", SnapshotterMetric.SENT),
     ("trouped_snapshot_send_failures", "Sends that failed.", SnapshotterMetric.SEND_FAILURES),
     ("trouped_snapshot_sent_bytes", "Bytes of chunks sent.", SnapshotterMetric.SENT_BYTES),

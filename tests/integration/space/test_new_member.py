@@ -16,8 +16,11 @@ VOLUME_BYTES = 384 << 20
 VALUES, VALUE_BYTES = 200, 1_000_000
 
 
-def test_a_member_that_is_over_half_full_brings_up_a_new_one_and_refuses_no_write(tmp_path):
-    cluster = Cluster(tmp_path, 1, flags=["--snapshot-count=10", "--snapshot-catchup-entries=1"])
+@pytest.mark.parametrize("tls", [[], ["--peer-auto-tls"]], ids=["plaintext", "tls"])
+def test_a_member_that_is_over_half_full_brings_up_a_new_one_and_refuses_no_write(tmp_path, tls):
+    cluster = Cluster(
+        tmp_path, 1, flags=["--snapshot-count=10", "--snapshot-catchup-entries=1", *tls]
+    )
     (leader,) = cluster.members
     value = os.urandom(VALUE_BYTES)
     with (
