@@ -20,7 +20,7 @@ from trouped.storage.wal.read_back import UNREADABLE, read_back
 from trouped.transport.local.log import Logger
 
 STEP_BYTES: Final = 256 << 10
-BYTES_PER_SECOND: Final = 64 << 20
+BYTES_PER_SECOND: Final = 128 << 20
 """By how much a follower gains on a leader that has writes to serve."""
 BUSY_SECONDS: Final = 0.1
 """For how long after a write that pace applies."""
