@@ -82,6 +82,10 @@ class SimStore(MemoryStore):
     wal_bytes = wal_frames
     page_bytes = 4096
 
+    def total_changes(self) -> int:
+        """See SqliteStore. Only the pace of pruning depends on it."""
+        return 0
+
     def sizes(self) -> tuple[int, int]:
         """See SqliteStore."""
         return 0, 0
