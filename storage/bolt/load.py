@@ -6,7 +6,6 @@ work. The old cluster's members, Raft indexes and versions are not imported.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import chain
@@ -55,8 +54,7 @@ Replay: TypeAlias = Callable[[SqliteStore, Progress], None]
 RESTORED_REVISION_MAX: Final = REVISION_MAX - (1 << 32)
 """The highest revision that can be restored. It leaves headroom for writes below REVISION_MAX."""
 _SAMPLE_LEAVES: Final = 128
-_BATCH_BYTES: Final = 1 << 20
-_BATCHES_AHEAD: Final = 2
+_BATCH_BYTES: Final = 9 << 17  # `bytes.join` releases the GIL from 1 MiB on
 _ROW_BYTES: Final = 100  # minimum memory overhead of a row, in addition to its data
 
 
@@ -94,14 +92,15 @@ def load(
     progress = Progress(compact_revision=compact_revision(file))
     progress.revision = max(1, progress.compact_revision)
     blanks: list[int] = []
-    done = 0
-    with ThreadPoolExecutor(1) as pool:  # decodes the next batch while SQLite writes this one
-        batches = _decoded_batches(file, progress, blanks)
-        pending = deque(pool.submit(next, batches, None) for _ in range(_BATCHES_AHEAD))
-        while batch := pending.popleft().result():
-            pending.append(pool.submit(next, batches, None))
-            changes, size = batch
+    last, done = b"", 0
+    with ThreadPoolExecutor(1) as pool:  # decoding needs the GIL, so a thread for it gains nothing
+        for batch in _batches(file):
+            changes = _decode(batch, last, blanks)
+            hashing = pool.submit(_hash, batch, progress.hash)
             _write(store, changes)
+            progress.hash, size = hashing.result()
+            last = batch[-1][0]
+            progress.revision = max(progress.revision, decode_revision(last)[0])
             done += size
             after_batch(done)
     _load_auth(file, store)
@@ -145,20 +144,6 @@ def read_auth(file: BoltFile) -> tuple[int, dict[str, bytes]]:
     return 2 * revision + (state.get(AUTH_ENABLED) == b"\1"), rows
 
 
-def _decoded_batches(
-    file: BoltFile, progress: Progress, blanks: list[int]
-) -> Iterator[tuple[list[Row], int]]:
-    """Yield batches of changes with their size in the file, and update `progress` and `blanks`."""
-    last = b""
-    for batch in _batches(file):
-        changes = _decode(batch, last, blanks)
-        data = b"".join(chain.from_iterable(batch))
-        progress.hash = crc32(data, progress.hash)
-        last = batch[-1][0]
-        progress.revision = max(progress.revision, decode_revision(last)[0])
-        yield changes, len(data) + LEAF.size * len(batch)
-
-
 def _batches(file: BoltFile) -> Iterator[list[Entry]]:
     batch: list[Entry] = []
     size = 0
@@ -170,6 +155,12 @@ def _batches(file: BoltFile) -> Iterator[list[Entry]]:
             batch, size = [], 0
     if batch:
         yield batch
+
+
+def _hash(batch: list[Entry], previous: int) -> tuple[int, int]:
+    """Return the rolling hash after a batch, and the batch's size in the file."""
+    data = b"".join(chain.from_iterable(batch))
+    return crc32(data, previous), len(data) + LEAF.size * len(batch)
 
 
 def _decode(batch: list[Entry], previous: bytes, blanks: list[int]) -> list[Row]:
