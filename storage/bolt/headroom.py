@@ -39,15 +39,18 @@ class Headroom:
 
     def fits(self, file_bytes: int) -> bool:
         """Return whether a temporary file of this size would leave room for further writes."""
-        return self._room_bytes(file_bytes) >= 2 * MARGIN_BYTES
+        # Retained segments of the Raft log are not worth giving up for this file.
+        left = available_bytes(self._directory) - file_bytes
+        return replaced(self._measure(left), available_bytes=left).room_bytes >= 2 * MARGIN_BYTES
 
     def is_exhausted(self) -> bool:
         """Return whether the backup must end, and free its space at once."""
         return self._room_bytes() < self._floor_bytes
 
-    def _room_bytes(self, file_bytes: int = 0) -> int:
-        available = available_bytes(self._directory) - file_bytes
-        volume = Volume()
-        if available < AMPLE_BYTES:
-            volume = measure(self._directory / generation(self._directory), 0, self._raft_log)
-        return replaced(volume, available_bytes=available).room_bytes
+    def _room_bytes(self) -> int:
+        return self._measure(available_bytes(self._directory)).room_bytes
+
+    def _measure(self, free_bytes: int) -> Volume:
+        if free_bytes >= AMPLE_BYTES:
+            return Volume(available_bytes=free_bytes)
+        return measure(self._directory / generation(self._directory), 0, self._raft_log)
