@@ -52,7 +52,7 @@ class GatewayBackend:
             reader, self.scans, resources.memory, resources.shared, actor.later
         ).start
         raft_log = Path(actor.context.config.wal_dir or resources.directory.with_name("wal"))
-        self._backups = Backups(resources.directory, raft_log, actor.loop, actor.log)
+        self.backups = Backups(resources.directory, raft_log, actor.loop, actor.log)
         self._hash_took = hash_times(actor.shm, actor.name)
         self._state_hash_took = hash_times(actor.shm, actor.name, GatewayMetric.HASH)
         self._physical: list[tuple[int, Call, Callable[[], None]]] = []
@@ -184,7 +184,7 @@ class GatewayBackend:
 
         def serve(view: View, call: Call) -> None:
             self.guard.check_root(call, view)
-            self._backups.start(call, view.cluster_version() or "", partial(authorize, view.auth))
+            self.backups.start(call, view.cluster_version() or "", partial(authorize, view.auth))
 
         self.read(call, serve, serializable=True)
 

@@ -37,6 +37,7 @@ class Timers:
         self._next_sizes = 0.0
         self._memory = FreeMemory()
         components.backend.scans.responded_large = self._memory.use
+        components.backend.backups.uses_large_buffers = self._memory.use
 
     def tick(self, now: float) -> None:
         """Run one round of the gateway's periodic work: retries, timeouts, watches and metrics."""

@@ -73,6 +73,7 @@ class Backups:
         self._freeing: list[_Backup] = []  # ended, but their files still take space
         self._waiting: deque[_Order] = deque()
         self._is_polling = False
+        self.uses_large_buffers: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
         return len(self._running) + len(self._waiting)
@@ -111,6 +112,7 @@ class Backups:
 
     def _poll(self) -> None:
         self._is_polling = False
+        self.uses_large_buffers()
         self._end_longest_stalled(self._running, ABANDONED_SECONDS)
         for backup in list(self._running):
             backup.check_space()
