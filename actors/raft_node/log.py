@@ -126,7 +126,7 @@ class DurableLog:
 
     def _retry(self, write: Callable[[], None], error: WalSpaceError) -> None:
         """Repeat a write until the disk has space. Release the segments that no restart needs."""
-        with suppress(WalSpaceError):
+        with suppress(WalSpaceError):  # dropping a segment may rename it
             while self.wal.retained:  # a disk quota does not show in the free space
                 self.wal.retained.drop(URGENT_SEGMENTS)
                 with suppress(WalSpaceError):

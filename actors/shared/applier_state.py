@@ -111,7 +111,7 @@ class ApplierState(SharedState):
 
     no_space = Slot(
         Cell.SHARED + 7,
-        readers="gateways, compactor",
+        readers="gateways, compactor, raft node",
         ordering=Ordering.NONE,
         if_stale="A write waits instead of being refused, or is refused a moment longer.",
         why_shared="The applier may be blocked while it is set.",
@@ -120,6 +120,15 @@ class ApplierState(SharedState):
 
     NO_INODES while the volume of the database or of the Raft log lacks inodes.
     """
+
+    room_bytes = Slot(
+        Cell.SHARED + 12,
+        readers="snapshotter",
+        ordering=Ordering.NONE,
+        if_stale="A snapshot transfer releases the SQLite WAL a moment later.",
+        why_shared="Polled between the chunks of a transfer.",
+    )
+    """The disk space that may be taken before writes are refused (policy/volume.py)."""
 
     v2_index = Slot(
         Cell.SHARED + 8,
@@ -141,7 +150,7 @@ class ApplierState(SharedState):
 
     long_reads_rest_until_ns = Slot(
         Cell.SHARED + 10,
-        readers="gateways",
+        readers="gateways, snapshotter",
         ordering=Ordering.NONE,
         if_stale="The reset is retried. SQLite's own locks protect the readers.",
         why_shared="Polled between the slices of a long read.",

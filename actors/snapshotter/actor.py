@@ -31,7 +31,6 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.layout import (
     PEER_SLOTS,
-    ApplierMetric,
     Histogram,
     SnapshotterMetric,
 )
@@ -66,7 +65,6 @@ from trouped.storage.maintenance.snapshot_purge import purge, replaced
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.shm.table import Cell
 
 COPY_BYTES: Final = scaled(96 << 20)
 """A checkpoint starts when the SQLite WAL has grown by this many bytes since the last one.
@@ -249,9 +247,7 @@ class Snapshotter(Actor):
             self._emit,
             self._sending_finished,
             is_reset_overdue=long_reads_rest(self.shm),
-            room_bytes=lambda: self.shm.get(
-                "applier", Cell.METRICS + ApplierMetric.DISK_ROOM_BYTES
-            ),
+            room_bytes=lambda: self._applier.room_bytes,
         )
         self._receiver = SnapshotReceiver(
             self._directory,
