@@ -21,8 +21,9 @@ def connection_of(waiter: object) -> str | int:
 
 def client_of(waiter: object) -> str:
     """Return the user of a waiter's verified token or certificate, or else its address."""
-    identity = getattr(waiter, "identity", None)
-    user = identity.caller[0] if identity else getattr(waiter, "certificate_name", "")
+    # The gRPC proxy verifies nothing, so its identities have no caller.
+    caller = getattr(getattr(waiter, "identity", None), "caller", None)
+    user = caller[0] if caller else getattr(waiter, "certificate_name", "")
     return user or getattr(waiter, "peer", "").rpartition(":")[0]
 
 

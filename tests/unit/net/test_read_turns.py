@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 
 from trouped.net.read_turns import QUEUED_BYTES_MAX, READ_BYTES_MIN, SLICE_SECONDS, ReadTurns
 
@@ -68,6 +69,19 @@ def test_short_input_overtakes_and_each_slice_handles_one_long_input() -> None:
 
     assert server.handled == [first, b"short", *others]
     assert waiting == [2, 1, 0]
+
+
+def test_a_proxy_client_whose_identity_is_only_its_headers_takes_turns() -> None:
+    class ProxySocket(Socket):
+        connection = SimpleNamespace(peer="10.0.0.1:5000", identity=((b"token", b"secret"),))
+
+    server = Server()
+    sockets = [ProxySocket(server, bytes(2 * SLICE_BYTES)) for _ in range(3)]
+    assert sockets[-1].waits
+    while server.due:
+        server.due.pop()()
+
+    assert len(server.handled) == 3
 
 
 def test_queued_input_is_bounded() -> None:
