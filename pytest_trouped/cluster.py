@@ -264,7 +264,8 @@ class Cluster(LocalCluster[ClusterMember]):
 
         def ask(revision: int) -> list[Any]:
             request = pb.HashKVRequest(revision=revision)
-            return [self.client(member).call(request, pb.HashKVResponse) for member in self.members]
+            clients = map(self.client, self.members)
+            return [client.call(request, pb.HashKVResponse, READY_SECONDS) for client in clients]
 
         common = revision or min(response.header.revision for response in ask(0))
         return {(response.hash, response.compact_revision) for response in ask(common)}

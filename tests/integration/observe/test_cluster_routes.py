@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 from base64 import b64encode
 from collections.abc import Iterator
 from pathlib import Path
@@ -137,6 +138,7 @@ def test_top_shows_every_member_through_one_endpoint(m1: ClusterMember, capsys: 
         assert run(["top", "--once", endpoints]) == 0
         members, actors = capsys.readouterr().out.split("\n\n")
         if "Healthy: 3 members" not in members and "CPU is short" not in members:
+            logging.getLogger(__name__).warning(members)  # shown if the test fails
             return False
         assert {"role", "term", "revision", "lag"} <= set(members.split())
         return members.startswith("leader m") and actors.count("raft-node") == 3

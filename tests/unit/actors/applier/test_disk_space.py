@@ -102,6 +102,13 @@ def test_large_entries_wait_a_while_for_the_space_of_their_checkpoint(bench, mon
     assert bench.value(b"k") == VALUE
 
 
+def test_room_is_published_for_the_snapshotter(bench):
+    bench.leave(90)
+    assert 0 < ApplierState(bench.actor.shm).room_bytes < 90 * MIB
+    bench.leave(0)
+    assert ApplierState(bench.actor.shm).room_bytes == 0
+
+
 def test_ballast_makes_way_for_the_raft_log(bench):
     raft = RaftStateWriter(bench.actor.shm)
     raft.no_space = 1
