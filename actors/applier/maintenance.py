@@ -182,9 +182,9 @@ class Maintenance:
     def prune(self) -> None:
         """Delete the requested amount of compacted history, and answer the compactor.
 
-        No transaction may be open. During a rewrite, the request stays pending.
+        No transaction may be open. The request stays pending during a rewrite or before a reset.
         """
-        if self.rewriting.running:
+        if self.rewriting.running or self._wal_reset.delays_pruning(self._store):
             return
         request, self._pending_prune = self._pending_prune, None
         assert request is not None

@@ -53,6 +53,8 @@ class WalReset:
         self._ask_for_checkpoint = ask_for_checkpoint
         self._shared = shared
         self._next = self._next_rest = self._next_fit = 0.0
+        self._prunes_from = 0.0  # 0 until pruning has first waited for the next reset
+        self._skips_report = False
         self.bytes_left: int | None = None
         """The bytes of SQLite WAL that the last checkpoint did not copy into the database.
 
@@ -64,6 +66,10 @@ class WalReset:
         bytes_left, self.bytes_left = self.bytes_left, None
         if bytes_left is None or store.wal_bytes() < LOG_BYTES_MAX:
             return
+        if self._skips_report:  # that checkpoint may have begun while pruning still ran
+            self._skips_report = False
+            self._ask_for_checkpoint()
+            return
         now, is_paused = monotonic(), self._shared.long_reads_rest_until_ns > monotonic_ns()
         if bytes_left <= BYTES_LEFT_MAX and (is_paused or now >= self._next):
             if store.restart_wal():
@@ -74,6 +80,18 @@ class WalReset:
             is_paused |= self._pause_long_reads(now)
         if is_paused:
             self._ask_for_checkpoint()
+
+    def delays_pruning(self, store: SqliteStore) -> bool:
+        """Return whether pruning must wait for a reset, which it does once, for a second at most.
+
+        Otherwise clients would wait for the reset to copy all that was pruned during a checkpoint.
+        """
+        if store.wal_bytes() < LOG_BYTES_MAX:
+            self._prunes_from = 0.0
+        elif not self._prunes_from:
+            self._prunes_from, self._skips_report = monotonic() + PAUSE_SECONDS, True
+            self._ask_for_checkpoint()
+        return monotonic() < self._prunes_from
 
     def fit(self, store: SqliteStore, limit_bytes: int, file_bytes: int) -> bool:
         """Keep the WAL, whose file has `file_bytes`, near a limit; return whether it was reset.

@@ -1,0 +1,43 @@
+"""Pruning makes way for a reset of the SQLite WAL."""
+
+from types import SimpleNamespace
+
+from trouped.actors.shared import sqlite_wal_reset
+from trouped.actors.shared.sqlite_wal_reset import LOG_BYTES_MAX, PAUSE_SECONDS, WalReset
+
+
+class Store:
+    size = LOG_BYTES_MAX
+
+    def wal_bytes(self):
+        return self.size
+
+    def restart_wal(self):
+        self.size = 0
+        return True
+
+
+def test_pruning_waits_for_a_fresh_checkpoint_and_the_reset(monkeypatch):
+    monkeypatch.setattr(sqlite_wal_reset, "monotonic", lambda: 5.0)
+    store, requests = Store(), []
+    reset = WalReset(SimpleNamespace(long_reads_rest_until_ns=0), lambda: requests.append(1))
+
+    for checkpoints in (1, 2):
+        assert reset.delays_pruning(store)
+        assert len(requests) == checkpoints
+        reset.bytes_left = 0
+        reset.go_on(store)
+
+    assert store.size == 0
+    assert not reset.delays_pruning(store)
+
+
+def test_pruning_goes_on_if_a_reader_prevents_the_reset(monkeypatch):
+    now = 5.0
+    monkeypatch.setattr(sqlite_wal_reset, "monotonic", lambda: now)
+    reset = WalReset(SimpleNamespace(), lambda: None)
+    assert reset.delays_pruning(Store())
+
+    for _ in range(10):
+        now += PAUSE_SECONDS
+        assert not reset.delays_pruning(Store())
