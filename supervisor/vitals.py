@@ -172,7 +172,7 @@ class SupervisorVitals:
             "lacks_inodes": self._applier.no_space == NO_INODES,
             "is_log_blocked": bool(self._raft.no_space),
             "available_bytes": self._metric("applier", ApplierMetric.DISK_AVAILABLE_BYTES),
-            "room_bytes": self._applier.room_bytes,
+            "room_bytes": self._metric("applier", ApplierMetric.DISK_ROOM_BYTES),
             "seconds": round(last.taken - first.taken, 1),
             "syncs": last.syncs - first.syncs,
             "sync_seconds": round(last.sync_seconds - first.sync_seconds, 3),

@@ -103,6 +103,7 @@ class DiskSpace:
         self.wal_file_bytes = volume.sqlite_wal_bytes
         room = volume.room_bytes
         self._actor.metric(ApplierMetric.DISK_AVAILABLE_BYTES, max(0, volume.available_bytes))
+        self._actor.metric(ApplierMetric.DISK_ROOM_BYTES, max(0, room))
         self._shared.room_bytes = max(0, room)
         if (room < 0) != self._is_full:
             self._is_full = room < 0

@@ -57,6 +57,7 @@ class ApplierMetric(IntConstants):
     SLOW_APPLIES = 20
     PUT_BYTES = 22
     DISK_AVAILABLE_BYTES = 23
+    DISK_ROOM_BYTES = 24  # see policy.volume.Volume.room_bytes
     COMMIT = 32
     V2_COUNTS = 48  # 13 slots: v2 API requests, in the order of kv.v2.tree.COUNTED
     LEASE_TTL = 64  # see actors/metrics/lease.py
