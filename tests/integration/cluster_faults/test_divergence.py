@@ -182,7 +182,7 @@ def test_members_agree_after_a_snapshot_a_defragmentation_and_a_restore(tmp_path
 def test_a_copy_of_wrong_data_does_not_outvote_the_right_member(tmp_path) -> None:
     flags = "--snapshot-count=20", "--snapshot-catchup-entries=5"
     with with_a_faulty_member(tmp_path, *flags) as cluster:
-        right, copy, _ = cluster.members
+        right, copy, wrong = cluster.members
         right.terminate()
         right.flags.append("--state-hash-check=false")  # so that the fault goes unnoticed at first
         right.spawn()
@@ -191,12 +191,20 @@ def test_a_copy_of_wrong_data_does_not_outvote_the_right_member(tmp_path) -> Non
         client = cluster.client(cluster.leader())
         write_until_compacted(cluster, copy, lambda: client.put(b"owner", b"bob"))
         cluster.wait_applied()
+        wrong.kill()
         right.terminate()
+        # The right member must return without a snapshot, which would replace its data. So the
+        # wrong one keeps its Raft log from now on, and leads.
+        wrong.flags.append("--snapshot-count=100000")
+        wrong.spawn()
         copy.spawn()
         cluster.wait_for(lambda: installed(copy) > 0, "it has a snapshot")
         copy.kill()
         copy.spawn()
         copy.wait_ready()
+        wrong.wait_ready()
+        move = pb.MoveLeaderRequest(targetID=cluster.status(wrong).header.member_id)
+        cluster.client(cluster.leader()).call(move, pb.MoveLeaderResponse)
 
         right.flags.pop()
         right.spawn()
