@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from time import monotonic, monotonic_ns
+from time import monotonic, monotonic_ns, sleep
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.shared.applier_state import ApplierState, ApplierStateWriter
@@ -55,6 +55,7 @@ class WalReset:
         self._next = self._next_rest = self._next_fit = 0.0
         self._prunes_from = 0.0  # 0 until pruning has first waited for the next reset
         self._skips_report = False
+        self._has_waited = False  # since the WAL was last within its limit
         self.bytes_left: int | None = None
         """The bytes of SQLite WAL that the last checkpoint did not copy into the database.
 
@@ -99,19 +100,35 @@ class WalReset:
         Writes can fill a small volume faster than the snapshotter checkpoints, so this copies the
         remaining pages itself while clients wait. No transaction may be open.
         """
+        excess_bytes = store.wal_bytes() - limit_bytes
+        self._has_waited &= excess_bytes > 0
         is_oversized = file_bytes > 2 * limit_bytes
-        if not is_oversized and (limit_bytes >= LOG_BYTES_MAX or store.wal_bytes() < limit_bytes):
+        if not is_oversized and (limit_bytes >= LOG_BYTES_MAX or excess_bytes < 0):
             return False
         if (now := monotonic()) < self._next_fit:
             return False
         if not store.restart_wal():
             self._next_fit = monotonic() + SHORT_PAUSE_SECONDS
             self._pause_long_reads(now)
-            return False
+            if excess_bytes <= self._shared.room_bytes or not self._wait_for_reset(store):
+                return False
         self._shared.long_reads_rest_until_ns = 0
         if is_oversized:
             store.shorten_wal(limit_bytes)
         return True
+
+    def _wait_for_reset(self, store: SqliteStore) -> bool:
+        """Delay writes, which would soon be refused, until a slow checkpoint or reader has ended.
+
+        A backup may not end for long, so this waits only once, and for a second at most.
+        """
+        deadline = monotonic() + PAUSE_SECONDS
+        while not self._has_waited:
+            sleep(SHORT_PAUSE_SECONDS)
+            if store.restart_wal():
+                return True
+            self._has_waited = monotonic() >= deadline
+        return False
 
     def _pause_long_reads(self, now: float) -> bool:
         if now < self._next_rest:

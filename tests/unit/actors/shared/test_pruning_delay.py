@@ -1,6 +1,8 @@
-"""Pruning makes way for a reset of the SQLite WAL."""
+"""Pruning and writes make way for a reset of the SQLite WAL."""
 
 from types import SimpleNamespace
+
+import pytest
 
 from trouped.actors.shared import sqlite_wal_reset
 from trouped.actors.shared.sqlite_wal_reset import LOG_BYTES_MAX, PAUSE_SECONDS, WalReset
@@ -41,3 +43,23 @@ def test_pruning_goes_on_if_a_reader_prevents_the_reset(monkeypatch):
     for _ in range(10):
         now += PAUSE_SECONDS
         assert not reset.delays_pruning(Store())
+
+
+@pytest.mark.parametrize(
+    ("room_bytes", "busy_seconds", "waited_seconds"),
+    [(100, 0.5, 0), (10, 0.5, 0.5), (10, 60, PAUSE_SECONDS)],
+    ids=["ample room", "slow checkpoint", "backup"],
+)
+def test_writes_wait_once_before_the_wal_fills_the_volume(
+    monkeypatch, room_bytes, busy_seconds, waited_seconds
+):
+    passed = []
+    monkeypatch.setattr(sqlite_wal_reset, "monotonic", lambda: sum(passed))
+    monkeypatch.setattr(sqlite_wal_reset, "sleep", passed.append)
+    store = SimpleNamespace(wal_bytes=lambda: 60, restart_wal=lambda: sum(passed) >= busy_seconds)
+    reset = WalReset(SimpleNamespace(room_bytes=room_bytes), lambda: None)
+
+    for _ in range(3):
+        assert reset.fit(store, 40, 60) == (waited_seconds == busy_seconds)
+
+    assert sum(passed) == pytest.approx(waited_seconds, abs=0.05)
