@@ -173,16 +173,16 @@ class DiskSpace:
     def free_or_sleep(self, error: Exception) -> None:
         """Handle a full disk during work that cannot be postponed, before the caller retries.
 
-        Deletes the ballast file to free its space. If the file is already gone, sleeps instead.
+        Sleeps unless space was freed at once.
         """
-        freed = self._release_ballast(error)
+        freed = self._free_space(error)
         self._actor.note_progress()
         if not freed:
             time.sleep(RETRY_SECONDS_MAX)
 
     def make_room(self, store: SqliteStore, error: Exception) -> int:
-        """Delete the ballast and reset the SQLite WAL after a rollback; return the bytes freed."""
-        freed = self._release_ballast(error)
+        """Free space and reset the SQLite WAL after a rollback; return the bytes freed."""
+        freed = self._free_space(error)
         store.restart_wal()
         self._reserve_wal_space(store)
         return freed
@@ -209,8 +209,13 @@ class DiskSpace:
         if not self.ballast.present:
             store.preallocate_wal(self.ballast.wal_reserve_bytes)
 
-    def _release_ballast(self, error: Exception) -> int:
-        self._shared.no_space = self.is_tight = True
+    def _free_space(self, error: Exception) -> int:
+        """Ask for retained segments, or else delete the ballast. Return the bytes freed now."""
+        self.is_tight = True
+        if time.monotonic_ns() < self._raft.retains_until_ns:
+            self._shared.space_requests += 1
+            return 0
+        self._shared.no_space = True
         freed = self.ballast.release()
         self._actor.log.error("no space left for the database", freed_bytes=freed, error=str(error))
         return freed

@@ -8,6 +8,8 @@ is retained while a peer lacks its entries, and while
 - the volume has room for a copy of the database and SPARE_BYTES. That is more than a write, a
   snapshot, a backup or a defragmentation asks for, so segments go before any of them is refused.
 
+A disk quota does not show in the free space. The applier asks for segments when it meets one.
+
 A peer whose next entry is gone needs a snapshot, so nothing is retained for it any more.
 """
 
@@ -15,12 +17,14 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
+from time import monotonic_ns
 from typing import Final
 
 from trouped.actors.peering.joining import log_directory
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import PeerStatus
+from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.base.actor_config import ActorConfig
 from trouped.raft.node import Raft
 from trouped.storage.db.volume import database_file_bytes, is_same_volume
@@ -34,6 +38,8 @@ SPARE_BYTES: Final = scaled(512 << 20)
 """Enough for the SQLite WAL at its longest, and the reserve of policy/volume.py."""
 URGENT_SEGMENTS: Final = 16
 """How many segments are deleted at once if space is short. Otherwise it is one per Raft tick."""
+OFFER_NS: Final = 2_000_000_000
+"""How long the applier waits for the space of retained segments if the raft node is silent."""
 DEFAULT_CATCHUP_ENTRIES: Final = 5000
 DEFAULT_MAX_WALS: Final = 5
 
@@ -55,6 +61,8 @@ class Retention:
         self._retained = wal.retained
         self._peers = PeerStatus(actor.shm)
         self._applier = ApplierState(actor.shm)
+        self._shared = RaftStateWriter(actor.shm)
+        self._space_requests = self._applier.space_requests
         self._config = actor.context.config
         self._database: Path = actor.context.data_dir / "member" / "db"
         self._directory = log_directory(actor.context)
@@ -67,6 +75,7 @@ class Retention:
     def _measure(self) -> None:
         size = database_file_bytes(self._database)
         is_shared = not self._config.wal_dir or is_same_volume(self._database, self._directory)
+        self._shares_volume = is_shared
         self._limit_bytes = size // 2
         self._spare_bytes = SPARE_BYTES + (size + size // 4 if is_shared else 0)
 
@@ -108,9 +117,15 @@ class Retention:
 
     def make_room(self) -> None:
         """Drop segments if space is short. Called before each write, and so before its apply."""
-        if self._retained and (
+        answered, self._space_requests = self._space_requests, self._applier.space_requests
+        if not self._retained:
+            return
+        if self._shares_volume:
+            self._shared.retains_until_ns = monotonic_ns() + OFFER_NS
+        if (
             self._wal.free_bytes() < self._spare_bytes
-            or self._applier.no_space  # a disk quota does not show in the free space
+            or self._applier.no_space
+            or self._space_requests != answered
             or lacks_inodes(self._directory, START_INODES)
         ):
             with suppress(WalSpaceError):

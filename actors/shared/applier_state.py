@@ -121,6 +121,15 @@ class ApplierState(SharedState):
     NO_INODES while the volume of the database or of the Raft log lacks inodes.
     """
 
+    space_requests = Slot(
+        Cell.SHARED + 13,
+        readers="raft node",
+        ordering=Ordering.NONE,
+        if_stale="Retained segments are dropped one tick later.",
+        why_shared="The applier may be blocked on a full disk.",
+    )
+    """How often the applier has asked for the space of the Raft log's retained segments."""
+
     room_bytes = Slot(
         Cell.SHARED + 12,
         readers="snapshotter",

@@ -111,6 +111,15 @@ class RaftState(SharedState):
     )
     """1 while the Raft log waits for disk space."""
 
+    retains_until_ns = Slot(
+        Cell.SHARED + 13,
+        readers="applier",
+        ordering=Ordering.NONE,
+        if_stale="A write waits instead of being refused, or is refused for a moment.",
+        why_shared="The applier reads it while it is blocked on a full disk.",
+    )
+    """Until this time (CLOCK_MONOTONIC), retained segments can free space for the database."""
+
     sync_since_ns = Slot(
         Cell.SHARED + 8,
         readers="gateways",

@@ -6,6 +6,7 @@ import math
 import os
 import shutil
 import time
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from itertools import chain, repeat
 from pathlib import Path
@@ -24,12 +25,14 @@ from tests.support.cluster_faults.snapshots import (
     write_until_compacted,
 )
 from tests.support.cluster_faults.timing import FAST, STEADY
+from tests.support.member.patched import patched_trouped
 from tests.support.timing import timing_checks
 from tests.support.volumes import tmpfs
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import distro_binary
+from trouped.storage.db.database import open_writer
 
 pytestmark = pytest.mark.e2e
 
@@ -38,6 +41,12 @@ RATE_CALM = 300  # for tests that do not measure latency
 IN_FLIGHT = 500
 KEYS_MAX = 20_000  # of the schedule: the generator builds every request beforehand
 SLOWER_MAX = 3.0  # the allowed growth of the leader's p99 during the transfer
+# A disk quota makes writes fail while the volume reports ample space.
+HIDES_THE_LIMIT = """
+import os
+real = os.statvfs
+os.statvfs = lambda path: os.statvfs_result((*real(path)[:2], *[1 << 30] * 3, *real(path)[5:]))
+"""
 
 
 @dataclass(frozen=True)
@@ -242,6 +251,37 @@ def test_retained_segments_survive_a_restart_of_all_members(tmp_path: Path) -> N
         cluster.wait_applied()
         assert len(cluster.hashes()) == 1
         assert not installed(absent)
+
+
+@pytest.mark.long
+def test_retained_segments_make_way_for_the_database_under_a_disk_quota(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, flags=STEADY)
+    limited, _, absent = cluster.members
+    limited.binary = patched_trouped(tmp_path / "quota", HIDES_THE_LIMIT)
+    with tmpfs(tmp_path / "disk", 1000 << 20) as disk:
+        limited.data_dir = disk / "data"
+        with cluster:
+            cluster.client(limited).put(b"large", bytes(1 << 20))
+            store(limited, 130)
+            cluster.wait_applied()
+            absent.kill()
+            cluster.leader()
+            cluster.wait_for(lambda: retained(limited) >= 8 or store(limited, 2), "it retains")
+            cluster.wait_applied()
+            with closing(open_writer(limited.data_dir / "member" / "db")) as database:
+                cluster.wait_for(
+                    lambda: database.pragma("wal_checkpoint", "TRUNCATE") == (0, 0, 0),
+                    "the SQLite WAL has no space to reuse",
+                )
+
+            with (disk / "other").open("wb", buffering=0) as other, suppress(OSError):
+                other.writelines(repeat(bytes(1 << 20)))
+            # The database grows and the Raft log does not, so the applier meets the quota first.
+            again = pb.PutRequest(key=b"large", ignore_value=True)
+            while retained(limited):
+                cluster.client(limited).call(again, pb.PutResponse, 30.0)
+
+            assert "no space left" not in limited.log
 
 
 @pytest.mark.long
