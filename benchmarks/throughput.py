@@ -58,6 +58,7 @@ def measure(
 ) -> dict[str, Any]:
     """Run a scene on one cluster; return its throughput, latency and CPU per operation."""
     cluster = pair[which]
+    cluster.warm_page_cache()  # or else the cluster that was filled first is at a disadvantage
     cpu = cluster.cpu_seconds()
     run = go_load.run("scene", scene.flags() | go_load.target(cluster) | {"seconds": seconds})
     time.sleep(SETTLE_SECONDS)

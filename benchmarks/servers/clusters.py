@@ -98,6 +98,14 @@ class Cluster:
         """The certificate that all members share, if they use TLS."""
         return self.nodes[0].certificate
 
+    def warm_page_cache(self) -> None:
+        """Read the databases, because some hosts evict idle pages even while memory is free."""
+        for node in self.nodes:
+            for path in node.folder.glob("data/member/*/db*"):
+                with path.open("rb", buffering=0) as file:
+                    while file.read(1 << 20):
+                        pass
+
     def cpu_seconds(self) -> float:
         """Return user and system time of all members since they started."""
         return sum(node.cpu_seconds() for node in self.nodes)
