@@ -28,6 +28,8 @@ from trouped.net.go_syntax import SECOND, quote
 Report = dict[str, Any]
 
 POLL_SECONDS: Final = 0.1
+STALL_SECONDS: Final = 10.0
+"""How long the source may be silent in a comparison. etcd can stall as it hashes and compacts."""
 UNFENCE_SECONDS: Final = 10.0
 """How long the command waits to see that a failed promotion has left no fence."""
 MAY_BE_FENCED: Final = (
@@ -46,8 +48,13 @@ def status(arguments: Arguments) -> None:
             return report, False
         number = report["comparisons_wanted"] + 1
         await _call(client, "Compare", number=number)
+        heard_at = time.monotonic()
 
         def is_done(report: Report) -> bool:
+            nonlocal heard_at
+            if report["problem"] and report["source_revision"] is None:
+                return time.monotonic() - heard_at > STALL_SECONDS
+            heard_at = time.monotonic()
             is_answered = report["comparison"]["number"] >= number
             return bool(is_answered or report["problem"] or report["phase"] == "promoted")
 

@@ -7,7 +7,7 @@ import json
 import time
 import urllib.error
 import urllib.request
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
@@ -20,7 +20,7 @@ from tests.support.space import troupectl
 from tests.support.timing import LONG_REQUEST_TIMEOUT
 from tests.support.watch.streams import Watches
 from trouped.actors.gateway.dispatcher import DROPPED
-from trouped.actors.gateway.migration.control import NO_MIRROR
+from trouped.actors.gateway.migration.control import LAG_SECONDS, NO_MIRROR
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.lock_pb2 import LockRequest
 from trouped.kv import errors
@@ -221,6 +221,28 @@ def test_frequent_compactions_of_the_source_do_not_prevent_a_comparison(tmp_path
                 time.sleep(0.1)
 
             assert "HashKV:    equal" in comparing.result().stdout, comparing.result().stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("recovers", [True, False])
+def test_status_waits_out_a_short_stall_of_the_source_during_a_comparison(tmp_path, recovers):
+    with (
+        etcd_cluster(tmp_path) as source,
+        Target(tmp_path, source) as target,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        with target.frozen(target.members[0], "mirror"):  # keeps the comparison pending
+            comparing = pool.submit(target.follow, "status")
+            target.wait_for(
+                lambda: target.report("status", "--compare=false")["comparisons_wanted"],
+                "the request for a comparison",
+            )
+            with source.frozen(source.members[0]):
+                wait([comparing], timeout=LAG_SECONDS + 1 if recovers else 30)
+        done = comparing.result()
+
+        assert (done.returncode == 0) == recovers, done.stderr
+        assert ("HashKV:    equal" if recovers else "the source's is not known") in done.stdout
 
 
 @pytest.mark.long
