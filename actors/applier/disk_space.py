@@ -214,6 +214,7 @@ class DiskSpace:
         self.is_tight = True
         if time.monotonic_ns() < self._raft.retains_until_ns:
             self._shared.space_requests += 1
+            self._actor.log.warning("waiting for the space of retained segments", error=str(error))
             return 0
         self._shared.no_space = True
         freed = self.ballast.release()

@@ -5,7 +5,8 @@ Long reads release their transactions every two seconds, but rarely all at the s
 the WAL exceeds its limit, the applier asks all long reads, through shared memory, to pause. The
 pause ends when the WAL has been reset, or after one second at most.
 
-On a volume with little space, the limit is lower, and the file is shortened as well.
+On a volume with little space, the limit is lower, and the file is shortened as well. If the
+WAL is about to fill that volume, writes wait for the reset.
 
 A directory listing in etcd's v2 API cannot pause, because it must be read in one transaction.
 Instead, no new listing starts while the applier is trying to reset the WAL. The listings in

@@ -281,6 +281,7 @@ def test_retained_segments_make_way_for_the_database_under_a_disk_quota(tmp_path
             while retained(limited):
                 cluster.client(limited).call(again, pb.PutResponse, 30.0)
 
+            assert "waiting for the space of retained segments" in limited.log
             assert "no space left" not in limited.log
 
 
