@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.actors.applier import Bench, opening, put
-from trouped.actors.applier import rewriting
+from trouped.actors.applier import maintenance, rewriting
 from trouped.actors.messages import Prune, Pruned, Vacuum, Vacuumed, Vacuuming
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.etcdpb.rpc_pb2 import CompactionRequest
@@ -22,6 +22,7 @@ from trouped.transport.local.mailbox import Flush, Tick
 @pytest.fixture
 def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
     monkeypatch.setattr(rewriting, "PAUSE_SECONDS_MAX", 0.0)
+    monkeypatch.setattr(maintenance, "PRUNE_SECONDS", 60.0)  # `compact` asks for only one slice
     monkeypatch.setattr(page_size, "DATABASE_BYTES_MIN", 100_000)
     monkeypatch.setattr(rewrite, "FREE_BYTES_MIN", 100_000)
     monkeypatch.setattr(rewrite, "SLICE_SECONDS", 0.0)
