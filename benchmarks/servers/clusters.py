@@ -8,7 +8,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address
@@ -102,7 +102,8 @@ class Cluster:
         """Read the databases, because some hosts evict idle pages even while memory is free."""
         for node in self.nodes:
             for path in node.folder.glob("data/member/*/db*"):
-                with path.open("rb", buffering=0) as file:
+                # A rewrite may have just replaced the file.
+                with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
                     while file.read(1 << 20):
                         pass
 
