@@ -171,21 +171,21 @@ class Counters:
         return sum(view.sample("raft-node").batches for view in self._views)
 
 
-def _send(request: Callable[[], None], requests: int) -> None:
+def _send(request: Callable[[], None], requests: int, slowdown: float) -> None:
     """Send requests at a fixed rate. After a delay, the next ones make up for it."""
     due = time.monotonic()
     for _ in range(requests):
         request()
-        due += REQUEST_SECONDS * SLOWDOWN
+        due += REQUEST_SECONDS * slowdown
         time.sleep(max(0.0, due - time.monotonic()))
 
 
-def _count(counters: Counters, request: Callable[[], None], requests: int) -> Work:
+def _count(counters: Counters, request: Callable[[], None], requests: int, slowdown: float) -> Work:
     counters.take()
-    _send(request, REQUESTS)
+    _send(request, REQUESTS, slowdown)
     iterations = counters.iterations()
     counters.take()
-    _send(request, requests)
+    _send(request, requests, slowdown)
     calls, bytecodes = counters.take()
     return Work(
         requests,
@@ -219,12 +219,14 @@ def _counting_program(directory: Path) -> Server:
     return Server("trouped", program)
 
 
-def measure(loads: Sequence[str], members: int, requests: int = REQUESTS) -> dict[str, Work]:
+def measure(
+    loads: Sequence[str], members: int, requests: int = REQUESTS, slowdown: float = SLOWDOWN
+) -> dict[str, Work]:
     """Start counting members, and return the work of each load. Raises CountingError."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory()))
         switch = directory / counted_member.SWITCH_FILE
-        switch.write_bytes(counted_member.SWITCH.pack(0.0, SLOWDOWN))
+        switch.write_bytes(counted_member.SWITCH.pack(0.0, slowdown))
         (cluster,) = stack.enter_context(clusters([_counting_program(directory)], members))
         for node in cluster.nodes:
             stack.callback(node.kill)  # a graceful stop would take long on the slow clock
@@ -234,11 +236,11 @@ def measure(loads: Sequence[str], members: int, requests: int = REQUESTS) -> dic
         time.sleep(SETTLE_SECONDS)
         counters = Counters(cluster, directory)
         with switch.open("r+b") as file:
-            file.write(counted_member.SWITCH.pack(time.monotonic(), SLOWDOWN))
+            file.write(counted_member.SWITCH.pack(time.monotonic(), slowdown))
         works = {}
         for load in loads:
             with client.watching() if load == "update" else ExitStack():
-                works[load] = _count(counters, getattr(client, load), requests)
+                works[load] = _count(counters, getattr(client, load), requests, slowdown)
             _check(load, members, works[load])
         return works
 

@@ -6,29 +6,40 @@ import sys
 
 import pytest
 
-from benchmarks.costs.rounds import BUDGETS, Work, measure
+from benchmarks.costs.rounds import BUDGETS, SLOWDOWN, Work, measure
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.alone]
 PEER_MESSAGES = {"put": (3.3, 3.7), "update": (4.3, 5.0), "get": (2.0, 2.2)}
-COUNTS_MAX = 3
-"""If the machine cannot keep the client's pace, timers add to a count. Nothing lowers one."""
+ITERATIONS_PER_PUT_LIMIT = 6
+SLOWER_CLOCKS = (2 * SLOWDOWN, 4 * SLOWDOWN)
+"""If the machine cannot keep the client's pace, timers add to every count.
+
+A slower clock removes that excess, but no work that the requests themselves cause.
+"""
 
 
-def excess(works: dict[str, Work], members: int) -> dict[str, float]:
-    counts = {load: work.bytecodes_of() for load, work in works.items()}
-    return {load: count for load, count in counts.items() if count > BUDGETS[members][load]}
+def excess(works: dict[str, Work], members: int) -> dict[str, str]:
+    """Return the loads that cost too much, each with a count that is too high."""
+    over = {}
+    for load, work in works.items():
+        if work.bytecodes_of() > BUDGETS[members][load]:
+            over[load] = f"{work.bytecodes_of():.0f} bytecodes"
+        elif work.peer_messages > (PEER_MESSAGES[load][1] if members > 1 else 0):
+            over[load] = f"{work.peer_messages:.2f} peer messages"
+        elif load == "put" and work.iterations >= ITERATIONS_PER_PUT_LIMIT:
+            over[load] = f"{work.iterations:.2f} iterations"
+    return over
 
 
 @pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="the budgets count 3.11's bytecodes")
 @pytest.mark.parametrize("members", BUDGETS)
 def test_requests_of_a_single_client_stay_within_their_budgets(members: int) -> None:
     works = measure(list(BUDGETS[members]), members)
-    for _ in range(COUNTS_MAX - 1):
+    for slowdown in SLOWER_CLOCKS:
         if over := excess(works, members):
-            works |= measure(list(over) if "get" not in over else list(works), members)
+            works |= measure(list(works if "get" in over else over), members, slowdown=slowdown)
 
     assert not excess(works, members)
-    for load, work in works.items():
-        least, most = PEER_MESSAGES[load] if members > 1 else (0, 0)
-        assert least <= work.peer_messages <= most, load
-    assert works["put"].iterations < 6
+    if members > 1:
+        for load, work in works.items():
+            assert work.peer_messages >= PEER_MESSAGES[load][0], load
