@@ -32,6 +32,16 @@ def _keep_free(size: int) -> None:
             _LIBC.malloc_trim(0)
 
 
+def use_one_arena() -> None:
+    """Make all threads allocate from the main heap, in this process and in its forks.
+
+    `malloc_trim` does not return the free top of any other arena, so each would keep several MiB.
+    Call this before the first thread starts: an arena outlives its thread, and forks inherit it.
+    """
+    if hasattr(_LIBC, "malloc_trim"):
+        _LIBC.mallopt(_M_ARENA_MAX, 1)
+
+
 def return_to_kernel() -> None:
     """Return all free memory to the kernel now, because another process needs it."""
     if hasattr(_LIBC, "malloc_trim"):
@@ -45,10 +55,6 @@ class FreeMemory:
         self._keeping = False
         self._used = False
         self._period_end = 0.0
-        if hasattr(_LIBC, "malloc_trim"):
-            # Later threads, such as those of TLS handshakes, share the existing arenas. Each new
-            # arena would come to keep KEPT_AT_REST_BYTES, which `malloc_trim` does not return.
-            _LIBC.mallopt(_M_ARENA_MAX, 1)
 
     def use(self) -> None:
         """Note that a large buffer is in use."""

@@ -25,6 +25,7 @@ from typing import Any, Final, NoReturn
 
 import setproctitle
 
+from trouped.actors.runtime.free_memory import use_one_arena
 from trouped.supervisor.spawn import quick_imports
 from trouped.supervisor.spawn.child import die_with, run_child
 
@@ -38,6 +39,7 @@ def main() -> None:
     The command-line arguments are the descriptor of the socket to the supervisor, the supervisor's
     pid, the member's name, and the modules to preload.
     """
+    use_one_arena()
     descriptor, root_pid, member_name, *modules = sys.argv[1:]
     serve(socket.socket(fileno=int(descriptor)), int(root_pid), member_name, modules)
 

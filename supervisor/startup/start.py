@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
+from trouped.actors.runtime.free_memory import use_one_arena
 from trouped.base.records import replaced
 from trouped.base.start_error import StartError
 from trouped.daemon.limits import raise_descriptor_limit
@@ -60,6 +61,7 @@ CLIENT_PURPOSES = ("client", "http", "metrics")
 
 def run(settings: FlagValues) -> int:
     """Run a member with the given settings until it stops, and return the exit code."""
+    use_one_arena()
     try:
         config = configured(settings, os.environ)
     except ConfigError as error:

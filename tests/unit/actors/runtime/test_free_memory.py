@@ -12,9 +12,9 @@ from trouped.actors.runtime import free_memory
 
 THREADS = """
 import ctypes, threading
-from trouped.actors.runtime.free_memory import FreeMemory
+from trouped.actors.runtime.free_memory import use_one_arena
 
-FreeMemory()
+use_one_arena()
 barrier = threading.Barrier(9)
 for _ in range(8):
     threading.Thread(target=lambda: (bytearray(50_000), barrier.wait())).start()
