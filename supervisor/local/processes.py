@@ -15,7 +15,7 @@ def process_tree(root: int) -> list[int]:
     """Return the pid `root`, followed by the pids of its live descendants."""
     parents: dict[int, list[int]] = {}
     for entry in os.listdir("/proc"):
-        if entry.isdigit() and (stat := _stat(int(entry))) and stat[0] != "Z":
+        if entry.isdigit() and (stat := _stat(int(entry))) and _is_alive(stat):
             parents.setdefault(int(stat[1]), []).append(int(entry))
     tree = [root]
     for pid in tree:  # the list grows during iteration
@@ -24,9 +24,15 @@ def process_tree(root: int) -> list[int]:
 
 
 def alive(pid: int) -> bool:
-    """Whether the process still runs (a zombie does not)."""
+    """Whether any thread of the process has yet to exit."""
     stat = _stat(pid)
-    return stat is not None and stat[0] not in "ZX"
+    return stat is not None and _is_alive(stat)
+
+
+def _is_alive(stat: list[str]) -> bool:
+    # The state is the main thread's. Files, locks and ports stay open until the last thread exits.
+    state, threads = stat[0], int(stat[17])
+    return state not in "ZX" or threads > 1
 
 
 def _stat(pid: int) -> list[str] | None:
