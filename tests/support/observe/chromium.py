@@ -19,6 +19,7 @@ from trouped.pytest_trouped.member import process_tree
 
 NAMES: Final = ("chromium", "chromium-browser", "google-chrome", "chrome")
 ANSWER_SECONDS: Final = 60.0
+NETWORK_CHANGED: Final = "net::ERR_NETWORK_CHANGED"
 _AIM: Final = """element => {
     element.scrollIntoView({block: 'center'});
     const box = element.getBoundingClientRect();
@@ -47,6 +48,7 @@ class Browser:
         self._environ = dict(os.environ)
         self._number = 0
         self._buffer = b""
+        self._is_load_aborted = False
         self.problems: list[str] = []
 
     def with_certificate(self, authority: Path, cert: Path, key: Path) -> Self:
@@ -136,9 +138,18 @@ class Browser:
         )
 
     def open(self, url: str) -> None:
-        """Go to a page."""
-        while "ERR_NETWORK_CHANGED" in self._call("Page.navigate", url=url).get("errorText", ""):
-            continue  # another test has just changed the network interfaces
+        """Go to a page, and wait until it has loaded.
+
+        Chromium aborts pending requests when another test changes the network interfaces. If that
+        hits the page or one of its scripts or stylesheets, the page is loaded again.
+        """
+        while True:
+            self._is_load_aborted = False
+            error = self._call("Page.navigate", url=url).get("errorText")
+            self.until("document.readyState === 'complete'")
+            if error != NETWORK_CHANGED and not self._is_load_aborted:
+                return
+            self.open("about:blank")  # or else a URL with a fragment would only scroll
 
     def evaluate(self, expression: str) -> Any:
         """Return the value of a JavaScript expression."""
@@ -218,8 +229,11 @@ class Browser:
         if message.get("method") == "Runtime.exceptionThrown":
             self.problems.append(str(parameters["exceptionDetails"]))
         elif message.get("method") == "Log.entryAdded":
-            if "net::ERR_NETWORK_CHANGED" not in (text := str(parameters["entry"]["text"])):
+            if NETWORK_CHANGED not in (text := str(parameters["entry"]["text"])):
                 self.problems.append(text)  # except for network changes, which other tests cause
+        elif message.get("method") == "Network.loadingFailed":
+            if parameters["errorText"] == NETWORK_CHANGED and parameters["type"] != "Fetch":
+                self._is_load_aborted = True
         elif message.get("method") == "Network.requestWillBeSent":
             self.requests.append(parameters["request"]["url"])
 
