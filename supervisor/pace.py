@@ -49,7 +49,8 @@ class _Second(NamedTuple):
     ended: float
     counts: Counter[str]
     load: Values
-    actors: dict[str, Values]
+    shares_by_pid: dict[int, Values]
+    """By process, so that a restarted actor is not blamed for the waits of its predecessor."""
 
 
 class PaceSampler:
@@ -101,7 +102,11 @@ class PaceSampler:
             kept = [one for one in self._seconds if one.ended > now - LONG_SYNCS_SECONDS]
         window = [one for one in kept if one.ended > now - RECENT_SECONDS]
         counts = sum((one.counts for one in window), Counter[str]())
-        actors = {name: _means(one.actors.get(name, {}) for one in window) for name in self._actors}
+        pids = {name: self._shm.get(name, Cell.PID) for name in self._actors}
+        actors = {
+            name: _means(one.shares_by_pid.get(pid, {}) for one in window)
+            for name, pid in pids.items()
+        }
         return {
             "recent": recent,
             "usual": usual,
@@ -137,13 +142,11 @@ class PaceSampler:
         load = {
             name: round(counts[name] / passed, 1) for name in ("write", "read", "sync", "bytes")
         }
-        actors: dict[str, Values] = {
-            name: one.take_shares(now) for name, one in self._waits.items()
-        }
-        load["cores"] = round(sum(shares["running"] for shares in actors.values()), 3)
+        by_pid: dict[int, Values] = {one.pid: one.take_shares(now) for one in self._waits.values()}
+        load["cores"] = round(sum(shares["running"] for shares in by_pid.values()), 3)
         with self._lock:
             is_usual = self._baseline.add(now, durations, load)
-            self._seconds.append(_Second(now, counts, load, actors))
+            self._seconds.append(_Second(now, counts, load, by_pid))
         recurs = not is_usual and now <= self._unusual_at + RECENT_SECONDS / 2
         if recurs or max(durations.values(), default=0.0) >= NOTABLE_SECONDS:
             self._alerted_at = now

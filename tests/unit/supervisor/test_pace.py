@@ -1,7 +1,8 @@
-"""When the supervisor samples a member's pace at the full rate."""
+"""When the supervisor samples a member's pace at the full rate, and whose waits it reports."""
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
@@ -19,7 +20,7 @@ class Writer:
     """A member without processes that answers one write a second."""
 
     def __init__(self, folder: Path) -> None:
-        shm = make_shm(folder)
+        self.shm = shm = make_shm(folder)
         for name in shm.names:
             shm.set(name, Cell.STATE, State.STARTING)
         self._metrics = shm.slots[shm.block("gateway-0") + Cell.METRICS :]
@@ -63,3 +64,15 @@ def test_reader_raises_the_rate_only_if_the_member_has_work(writer: Writer) -> N
 
     assert not writer.needs_detail_after([])
     assert writer.needs_detail_after([FAST])
+
+
+def test_restarted_actor_does_not_inherit_the_waits_of_its_predecessor(writer: Writer) -> None:
+    writer.shm.set("gateway-0", Cell.STATE, State.RUNNING)
+    writer.shm.set("gateway-0", Cell.PID, os.getpid())
+    writer.needs_detail_after([FAST] * RECENT_SECONDS)
+    assert list(writer.pace.read(writer.now)["actors"]) == ["gateway-0"]
+
+    writer.shm.set("gateway-0", Cell.PID, os.getppid())
+    assert not writer.pace.read(writer.now)["actors"]
+    writer.needs_detail_after([FAST] * RECENT_SECONDS)
+    assert list(writer.pace.read(writer.now)["actors"]) == ["gateway-0"]
