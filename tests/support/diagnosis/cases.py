@@ -130,14 +130,17 @@ def two_killed(lab: Lab) -> Steps:
     cluster.spawn()
 
 
+def kept_frozen(victim: ClusterMember, actor: str) -> Steps:
+    """Freeze the actor's successors too, because the watchdog replaces it after 4 s."""
+    with repeating(lambda: freeze_all([victim.actor(actor)]), 0.2):
+        yield victim.name, actor
+    signal_all([victim.actor(actor)], signal.SIGCONT)
+
+
 def frozen_actor(actor: str, severity: str, *, of_leader: bool) -> None:
     def steps(lab: Lab) -> Steps:
         cluster = lab.cluster()
-        victim = cluster.leader() if of_leader else cluster.followers()[0]
-        # The watchdog replaces a frozen actor after 4 s, so its successor is frozen too.
-        with repeating(lambda: freeze_all([victim.actor(actor)]), 0.2):
-            yield victim.name, actor
-        signal_all([victim.actor(actor)], signal.SIGCONT)
+        yield from kept_frozen(cluster.leader() if of_leader else cluster.followers()[0], actor)
 
     steps.__name__ = f"frozen_{actor.replace('-', '_')}"
     whose = "the leader's" if of_leader else "a follower's"
@@ -154,8 +157,7 @@ frozen_actor("transport", "warning", of_leader=False)
 def frozen_gateway(lab: Lab) -> Steps:
     cluster = lab.cluster(flags=["--gateways=1"])
     lab.endpoints = cluster.endpoints[:1]
-    with cluster.frozen(cluster.members[2], "gateway-0"):
-        yield "m3", "gateway-0"
+    yield from kept_frozen(cluster.members[2], "gateway-0")
 
 
 @case("`SIGSTOP` of a supervisor", Kind.ACTOR_FROZEN)
