@@ -51,6 +51,14 @@ QUICK: Final = {
 """Mutants of the default run, with a seed that caught each: it is tried before the others."""
 LONG: Final = ("copies_are_not_looked_up", "reads_before_the_first_commit")
 """Those of them that take too long for the default suite."""
+FIRST_SEEDS: Final = QUICK | {
+    "votes_before_fsync": 70,
+    "reads_without_a_round": 281,
+    "no_log_matching": 41,
+    "read_ids_begin_anew": 91,
+    "a_selected_follower_counts_as_confirming": 281,
+}
+"""Adds such seeds for mutants whose search takes minutes. `pytest -rP` shows the current ones."""
 
 
 class ByTransports(Cluster):
@@ -270,9 +278,9 @@ def test_a_broken_core_is_caught_soon(mutant: Callable[[], list[Change]]) -> Non
 @pytest.mark.slow
 @pytest.mark.parametrize("mutant", MUTANTS)
 def test_every_broken_core_is_caught(mutant: Callable[[], list[Change]]) -> None:
-    found = caught_at(mutant, range(MUTANT_SEEDS_MAX))
+    first = FIRST_SEEDS.get(mutant.__name__, 0)
+    found = caught_at(mutant, dict.fromkeys((first, *range(MUTANT_SEEDS_MAX))))
 
     effort.record(1, "mutants")
-    seeds = MUTANT_SEEDS_MAX if found is None else found + 1
-    print(f"{mutant.__name__}: {seeds} seeds")  # noqa: T201
     assert found is not None
+    print(f"{mutant.__name__}: seed {found}")  # noqa: T201
