@@ -219,11 +219,14 @@ def hung_applier(lab: Lab) -> Steps:
         yield victim.name, "applier"
 
 
-@case("the applier's polls take 1.25 s (strace)", Kind.ACTOR_SLOW)
+@case("the applier's wake-ups take 0.2 s (strace)", Kind.ACTOR_SLOW)
 def backlog(lab: Lab) -> Steps:
     victim = lab.cluster(1).members[0]
-    with delayed(victim.actor("applier"), "poll,epoll_wait", 1.25):
+    applier = victim.actor("applier")
+    # Not `poll`: ZeroMQ calls it for each message, so a batch would exceed the watchdog's limit.
+    with delayed(applier, "epoll_wait", 0.2):
         yield "m1", "applier"
+    assert victim.actor("applier") == applier, "a restart has ended the fault"
 
 
 @case("a CPU limit of 0.1 cores", Kind.CPU_THROTTLED)
