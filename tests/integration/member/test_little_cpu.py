@@ -6,13 +6,13 @@ The startup cost is printed next to etcd's (`pytest -s -m "slow or not slow"` ru
 from __future__ import annotations
 
 import os
-import resource
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from statistics import median
 from typing import Final
 
 import pytest
@@ -32,7 +32,9 @@ while time.monotonic() < end: pass
 """
 LOADING: Final = "import asyncio, decimal, email.message, http.client, ssl, unittest.mock"
 LOADINGS_MAX: Final = 6.0
-"""The CPU limit for startup, in multiples of the time to run LOADING. It measured 3 originally."""
+"""The CPU limit for startup, in multiples of the time to run LOADING. A start needs about 5."""
+LOADINGS: Final = 3
+"""Enough runs of LOADING in a row to be throttled many times, as a start is."""
 
 
 @contextmanager
@@ -68,12 +70,16 @@ def started(
         return took, cpu, member.log
 
 
-def loading_seconds() -> float:
-    """Return the CPU time that this machine currently needs to import some standard modules."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    subprocess.run([sys.executable, "-c", LOADING], check=True)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+def loading_seconds(directory: Path, share: float) -> float:
+    """Return the CPU time of importing some standard modules with a CPU share.
+
+    The share must be the member's, because the same work takes more CPU time when it is throttled.
+    """
+    with new_cgroup(cores=share, count_cpu=True) as group:
+        python = group.launcher(directory, sys.executable)
+        for _ in range(LOADINGS):
+            subprocess.run([python, "-c", LOADING], check=True)
+        return group.cpu_seconds() / LOADINGS
 
 
 def compiled() -> bool:
@@ -93,16 +99,16 @@ def compiled() -> bool:
 @pytest.mark.long
 @pytest.mark.alone
 @pytest.mark.parametrize(
-    ("share", "loops"),
+    ("share", "loops", "starts"),
     [
-        (0.2, False),
-        pytest.param(0.05, False, marks=pytest.mark.slow),
-        pytest.param(0.0, True, marks=pytest.mark.slow),
+        (0.2, False, 5),  # a median, because a single start can take twice the usual CPU time
+        pytest.param(0.05, False, 3, marks=pytest.mark.slow),
+        pytest.param(0.0, True, 3, marks=pytest.mark.slow),
     ],
     ids=["a fifth", "a twentieth", "beside busy loops"],
 )
 def test_a_member_starts_and_serves_without_killing_actors(
-    tmp_path: Path, share: float, loops: bool
+    tmp_path: Path, share: float, loops: bool, starts: int
 ) -> None:
     cpu, before = min(os.sched_getaffinity(0)), os.sched_getaffinity(0)
     etcd = distro_binary("etcd")
@@ -111,16 +117,18 @@ def test_a_member_starts_and_serves_without_killing_actors(
             beside.enter_context(busy(cpu, 250.0))
             beside.callback(os.sched_setaffinity, 0, before)
             os.sched_setaffinity(0, {cpu})  # inherited by the processes started below
-        is_compiled, unit = compiled(), loading_seconds()
-        took, used, log = started(tmp_path / "ours", trouped_binary(), share, 200.0)
-        unit = max(unit, loading_seconds())
-        summary = f"trouped: ready after {took:.1f} s, {used:.2f} s of CPU"
+        is_compiled, runs = compiled(), []
+        for number in range(starts):
+            took, used, log = started(tmp_path / f"ours-{number}", trouped_binary(), share, 200.0)
+            for phrase in ("is stuck", "ended, restarting", "ended, starting a new one"):
+                assert phrase not in log
+            runs.append((took, used, used / loading_seconds(tmp_path, share)))
+        took, used, loadings = map(median, zip(*runs, strict=True))
+        summary = f"trouped: ready after {took:.1f} s, {used:.2f} s of CPU, {loadings:.1f} loadings"
         if etcd is not None:
             took, used_by_etcd, _ = started(tmp_path / "theirs", etcd, share, 60.0)
             summary += f"; etcd: {took:.1f} s, {used_by_etcd:.2f} s"
     print(f"\nshare {share or 1}, {LOOPS * loops} loops beside it: {summary}")  # noqa: T201
 
     with timing_checks():
-        assert used < LOADINGS_MAX * unit or not is_compiled, summary
-    for phrase in ("is stuck", "ended, restarting", "ended, starting a new one"):
-        assert phrase not in log
+        assert loadings < LOADINGS_MAX or not is_compiled, summary
