@@ -42,14 +42,15 @@ def hedged(
     """
     deadline = time.monotonic() + seconds
     first = in_background(lambda: attempt(seconds))
-    if wait([first], seconds / 2).done:
-        if is_final(first.result()):
-            return first.result()
+    result, pending = late, wait([first], seconds / 2).not_done
+    if not pending:
+        if is_final(result := first.result()):
+            return result
         time.sleep(PAUSE_SECONDS)
     left = max(deadline - time.monotonic(), seconds / 4)  # this process may have been kept waiting
-    second, result = in_background(lambda: attempt(left)), late
+    pending.add(in_background(lambda: attempt(left)))
     try:
-        for ended in as_completed([first, second], left + GRACE_SECONDS):
+        for ended in as_completed(pending, left + GRACE_SECONDS):
             if is_final(result := ended.result()):
                 break
     except TimeoutError:

@@ -20,6 +20,15 @@ def test_failure_is_repeated_and_success_is_not() -> None:
     assert results == ["unused"]
 
 
+def test_second_failure_replaces_the_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A member that stops cuts off one probe, and refuses the next at once."""
+    monkeypatch.setattr("trouped.cli.tools.attempts.PAUSE_SECONDS", 0)
+    results = ["cut off", "refused"] * 100
+
+    while results:
+        assert hedged(lambda _: results.pop(0), lambda _: False, 600, "late") == "refused"
+
+
 def test_attempts_that_hang_are_abandoned() -> None:
     released = Event()
 
