@@ -31,8 +31,8 @@ end = time.monotonic() + float(sys.argv[1])
 while time.monotonic() < end: pass
 """
 LOADING: Final = "import asyncio, decimal, email.message, http.client, ssl, unittest.mock"
-LOADINGS_MAX: Final = 6.0
-"""The CPU limit for startup, in multiples of the time to run LOADING. A start needs about 5."""
+LOADINGS_MAX: Final = 5.2
+"""The CPU limit for startup, in multiples of the time to run LOADING. A start needs about 4.8."""
 LOADINGS: Final = 3
 """Enough runs of LOADING in a row to be throttled many times, as a start is."""
 
@@ -101,7 +101,7 @@ def compiled() -> bool:
 @pytest.mark.parametrize(
     ("share", "loops", "starts"),
     [
-        (0.2, False, 5),  # a median, because a single start can take twice the usual CPU time
+        (0.2, False, 9),  # a median, because a single start can take twice the usual CPU time
         pytest.param(0.05, False, 3, marks=pytest.mark.slow),
         pytest.param(0.0, True, 3, marks=pytest.mark.slow),
     ],
