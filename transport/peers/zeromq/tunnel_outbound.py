@@ -193,6 +193,8 @@ class OutboundTunnel:
             if self._fallback.is_enabled and greets_in_plaintext(remote):
                 return remote, b""
             greeting = local.recv(READ_BYTES)
+            if not greeting:  # the peer would wait for it, and block all dials to its address
+                raise ConnectionAbortedError
         try:
             return self._start_tls(route, remote, greeting)
         except RefusedError as error:

@@ -6,7 +6,7 @@ import socket
 import ssl
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -24,7 +24,8 @@ from trouped.supervisor.config.load import parse
 from trouped.transport.local.log import Logger
 from trouped.transport.peers import address as peer_address
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.zeromq.tls_tunnel import TunnelSettings
+from trouped.transport.peers.timing import Timing
+from trouped.transport.peers.zeromq.tls_tunnel import TlsTunnel, TunnelSettings
 
 pytestmark = pytest.mark.thorough
 
@@ -270,6 +271,33 @@ def test_stalled_handshakes_do_not_block_peers(pair: SecureWorld) -> None:
 
     for one in idle:
         one.close()
+
+
+def test_a_connection_closed_before_its_greeting_does_not_block_the_next(
+    good: list[str], tmp_path: Path
+) -> None:
+    config = parse(["--data-dir=d", *good], {}).for_actors()
+    with ExitStack() as stack:
+        log = Logger(stack.enter_context((tmp_path / "log").open("w")).fileno(), "transport")
+        tunnel = TlsTunnel(TunnelSettings(tmp_path, PeerTls(config, log)), Timing())
+        stack.callback(tunnel.close)
+        peer = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        peer.settimeout(20)  # shorter than the tunnel's wait for a silent peer
+        route = tunnel.outbound.add_route(("127.0.0.1", *peer.getsockname()), 1)
+
+        def dial() -> tuple[socket.socket, socket.socket]:
+            """Connect as ZeroMQ does; return its end and the peer's."""
+            local = stack.enter_context(socket.socket(socket.AF_UNIX))
+            local.connect(str(route.path))
+            return local, stack.enter_context(peer.accept()[0])
+
+        local, abandoned = dial()
+        local.close()
+        assert abandoned.recv(1) == b""
+
+        local, remote = dial()
+        local.sendall(b"greeting")
+        assert remote.recv(1) == b"\x16"  # a TLS handshake
 
 
 def test_plaintext_is_rejected_without_the_fallback(good: list[str], tmp_path: Path) -> None:
