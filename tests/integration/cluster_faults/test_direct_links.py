@@ -16,7 +16,7 @@ from tests.support import effort
 from tests.support.certificates import Authority
 from tests.support.cluster_faults.direct_links import are_joined, table, view, wait_joined
 from tests.support.cluster_faults.history import History
-from tests.support.cluster_faults.kill import CHECK_EVERY, judge, under_load
+from tests.support.cluster_faults.kill import CHECK_EVERY, under_load
 from tests.support.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
 from tests.support.stopwatch import Stopwatch
 from tests.support.timing import timing_checks
@@ -49,9 +49,9 @@ def cluster(
 
 
 @pytest.mark.parametrize("is_frozen", [False, True], ids=["killed", "frozen"])
-def test_lost_transports_cost_no_election(cluster: Cluster, *, is_frozen: bool) -> None:
-    history = History(judge)
-    history.begin(cluster.client(cluster.leader()))
+def test_lost_transports_cost_no_election(
+    cluster: Cluster, history: History, *, is_frozen: bool
+) -> None:
     wait_joined(cluster)
     term, gaps = cluster.term(), []
     watch = Stopwatch.over(*cluster.members)

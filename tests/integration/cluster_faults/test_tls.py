@@ -12,7 +12,8 @@ import pytest
 
 from tests.support.certificates import Authority
 from tests.support.cluster_faults.history import History
-from tests.support.cluster_faults.kill import judge, kill_actors, kill_leader
+from tests.support.cluster_faults.kill import kill_actors, kill_leader
+from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
 from tests.support.stopwatch import Stopwatch
 from tests.support.timing import timing_checks
@@ -94,7 +95,7 @@ def test_members_survive_kills_as_those_without_tls(cluster: Cluster) -> None:
     kill_actors(cluster, history, ["transport", "applier", "transport"], 3, CALM_SECONDS)
     kill_actors(cluster, history, ["raft-node"], 4, CALM_SECONDS)
     watch = Stopwatch.over(*cluster.members)
-    gaps = kill_leader(cluster, 3, 5, CALM_SECONDS)
+    gaps = kill_leader(cluster, history, 3, 5, CALM_SECONDS)
 
     # Failover is faster than an election timeout, because the leader's port refuses connections.
     with timing_checks():

@@ -9,7 +9,6 @@ from random import Random
 
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import Load, Probe
-from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import (
     PROBE_SECONDS,
     milliseconds,
@@ -74,10 +73,13 @@ def under_load(
 
 
 def kill_leader(
-    cluster: Cluster, rounds: int, seed: int, interval: float = PROBE_SECONDS
+    cluster: Cluster, history: History, rounds: int, seed: int, interval: float = PROBE_SECONDS
 ) -> list[float]:
-    """Kill -9 the leader member `rounds` times under load; return the seconds without writes."""
-    chance, history, gaps = Random(seed), History(judge), []
+    """Kill -9 the leader member `rounds` times under load; return the seconds without writes.
+
+    `history` must have all earlier loads, whose timed-out writes may still take effect.
+    """
+    chance, gaps = Random(seed), []
     history.begin(cluster.client(cluster.leader()))
     for batch in range(0, rounds, CHECK_EVERY):
         with under_load(cluster, history, seed + batch, interval) as (load, probe):
