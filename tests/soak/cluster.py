@@ -27,6 +27,10 @@ SMALL_PAGE_CACHE: Final = (
 )
 """SQLite's usual cache takes 20 minutes to fill under this load, and each installed snapshot
 empties it. That sawtooth could look like a leak, or hide one."""
+RETENTION: Final = (
+    "from trouped.actors.raft_node import retention; retention.DEFAULT_CATCHUP_ENTRIES = 0"
+)
+"""Retains the Raft log for absent peers, which the low --snapshot-catchup-entries turns off."""
 
 
 async def call(client: Client, method: str, /, **fields):
@@ -111,9 +115,10 @@ class SoakCluster(LocalCluster[SecureMember]):
             f"--backup-retention={2 * plan.keep_seconds}s",
         ]
         members = [SecureMember(folder / f"m{n}", flags, self.contexts) for n in (1, 2, 3)]
-        program = patched_trouped(folder / "bin", SMALL_PAGE_CACHE)
+        # m3 retains nothing, so that its followers still need snapshots.
         for member in members:
-            member.binary = program
+            patches = [SMALL_PAGE_CACHE] if member.name == "m3" else [SMALL_PAGE_CACHE, RETENTION]
+            member.binary = patched_trouped(folder / "bin" / member.name, "\n".join(patches))
         super().__init__(folder, members)
 
     async def enable_auth(self) -> None:

@@ -21,6 +21,7 @@ from trouped.supervisor.local.ports import free_port
 LOGGED: Final = {
     "compactions": "compacting history to stay below the quota",
     "snapshots installed": "installed a snapshot of the leader",
+    "catch-ups from disk": "sending entries from the Raft log on disk",
     "backup snapshots": "archived a snapshot",
 }
 

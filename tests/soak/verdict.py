@@ -31,7 +31,8 @@ SAFETY: Final = {
     "run": (
         "logins",
         "{logins:,} connections with a login, {users:,} users, {compactions:,} compactions, "
-        "{snapshots installed:,} snapshots installed, {backup snapshots:,} backup snapshots",
+        "{snapshots installed:,} snapshots installed, {catch-ups from disk:,} catch-ups from disk, "
+        "{backup snapshots:,} backup snapshots",
     ),
     "faults": ("faults", "{faults:,} faults; {failed steps:,} of {steps:,} load steps failed"),
     "history": (
