@@ -66,9 +66,7 @@ def test_kubernetes_survives_a_failover_and_a_restore(tmp_path: Path) -> None:
         backup = tmp_path / "backup.db"
         retry(lambda: plane.etcdctl(0, "snapshot", "save", backup))
         plane.kubectl("create", "configmap", "after-the-backup")
-        # The controller manager exits by itself if the store is away for 10 s, and there is no
-        # kubelet to restart it. The API server keeps running, and must notice the restore.
-        for name in ("kube-controller-manager", "m0", "m1", "m2"):
+        for name in ("m0", "m1", "m2"):
             plane.kill(name)
         for number in range(3):
             data = tmp_path / f"m{number}" / "data"
@@ -82,6 +80,5 @@ def test_kubernetes_survives_a_failover_and_a_restore(tmp_path: Path) -> None:
             plane.spawn(f"m{number}")
 
         assert "after-the-backup" not in retry(lambda: plane.kubectl("get", "configmaps"))
-        plane.spawn("kube-controller-manager")
         retry(lambda: workload.deploy(plane, "default", 2))
         workload.wait_for_rollout(plane, "default", 2)

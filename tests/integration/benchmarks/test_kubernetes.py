@@ -10,7 +10,6 @@ import pytest
 
 from benchmarks import kubernetes
 from benchmarks.servers.members import Server
-from tests.support.timing import timing_checks
 
 
 def trial(nodes: int, **changes: object) -> dict[str, Any]:
@@ -53,13 +52,8 @@ def test_the_table_has_the_largest_trials_and_the_largest_common_one() -> None:
 @pytest.mark.slow
 @pytest.mark.e2e
 @pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
-def test_a_small_cluster_loses_no_event_and_survives_the_kill(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(kubernetes, "P99_MS", 60_000)  # a slower trial would end before the kill
+def test_a_small_cluster_loses_no_event_and_survives_the_kill(tmp_path: Path) -> None:
     found = kubernetes.run_trial(Server.named("trouped"), 50, 0.003, tmp_path)
 
     assert (found["errors"], found["first_error"], found["lost_events"]) == (0, "", 0)
-    assert found["complete"]
-    with timing_checks():
-        assert kubernetes.failures(found) == []
+    assert kubernetes.failures(found) == []

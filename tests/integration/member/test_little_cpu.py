@@ -32,11 +32,7 @@ while time.monotonic() < end: pass
 """
 LOADING: Final = "import asyncio, decimal, email.message, http.client, ssl, unittest.mock"
 LOADINGS_MAX: Final = 5.2
-"""The CPU limit for startup, in multiples of the time to run LOADING.
-
-A start with a fifth of a core needs 4.4 to 5.4, depending on the machine: a third of it is the
-kernel's work for forks and page faults. Only the release check therefore applies the limit.
-"""
+"""The CPU limit for startup, in multiples of the time to run LOADING. A start needs 4.4 to 5.4."""
 LOADINGS: Final = 3
 """Enough runs of LOADING in a row to be throttled many times, as a start is."""
 
@@ -112,7 +108,7 @@ def compiled() -> bool:
     ids=["a fifth", "a twentieth", "beside busy loops"],
 )
 def test_a_member_starts_and_serves_without_killing_actors(
-    tmp_path: Path, share: float, loops: bool, starts: int, *, timed: bool
+    tmp_path: Path, share: float, loops: bool, starts: int
 ) -> None:
     cpu, before = min(os.sched_getaffinity(0)), os.sched_getaffinity(0)
     etcd = distro_binary("etcd")
@@ -134,6 +130,5 @@ def test_a_member_starts_and_serves_without_killing_actors(
             summary += f"; etcd: {took:.1f} s, {used_by_etcd:.2f} s"
     print(f"\nshare {share or 1}, {LOOPS * loops} loops beside it: {summary}")  # noqa: T201
 
-    if timed:
-        with timing_checks():
-            assert loadings < LOADINGS_MAX or not is_compiled, summary
+    with timing_checks():
+        assert loadings < LOADINGS_MAX or not is_compiled, summary
