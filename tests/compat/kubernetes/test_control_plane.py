@@ -66,18 +66,21 @@ def test_kubernetes_survives_a_failover_and_a_restore(tmp_path: Path) -> None:
         backup = tmp_path / "backup.db"
         retry(lambda: plane.etcdctl(0, "snapshot", "save", backup))
         plane.kubectl("create", "configmap", "after-the-backup")
-        for name in ("m0", "m1", "m2"):
-            plane.kill(name)
+        # Restore first, because the controller manager exits if the store is away for 10 s.
         for number in range(3):
-            data = tmp_path / f"m{number}" / "data"
-            data.rename(data.with_name("old"))
+            data = tmp_path / f"m{number}" / "restored"
             plane.run(
                 *(Server.named("troupectl").program, "snapshot", "restore", backup),
                 *(f"--name=m{number}", f"--data-dir={data}", f"--initial-cluster={plane.peers()}"),
                 f"--initial-advertise-peer-urls={plane.url(number, 2380)}",
                 *("--bump-revision=1000000000", "--mark-compacted"),
             )
-            plane.spawn(f"m{number}")
+        for name in ("m0", "m1", "m2"):
+            plane.kill(name)
+        for name in ("m0", "m1", "m2"):
+            (tmp_path / name / "data").rename(tmp_path / name / "old")
+            (tmp_path / name / "restored").rename(tmp_path / name / "data")
+            plane.spawn(name)
 
         assert "after-the-backup" not in retry(lambda: plane.kubectl("get", "configmaps"))
         retry(lambda: workload.deploy(plane, "default", 2))
