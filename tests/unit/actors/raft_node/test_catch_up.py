@@ -61,6 +61,22 @@ def test_segments_are_retained_until_the_follower_has_caught_up(absence):
     assert not absence.leader.disk.wal.retained
 
 
+def test_the_leader_holds_only_a_step_of_the_entries_that_it_reads_back(absence, monkeypatch):
+    monkeypatch.setattr(catch_up, "STEP_BYTES", 2 * ENTRY_BYTES)  # less than a segment
+    read, held = catch_up._Cursor.read, []
+
+    def measured(cursor, index):
+        entries = read(cursor, index)
+        held.append(sum(len(entry.data) for entry in entries))
+        return entries
+
+    monkeypatch.setattr(catch_up._Cursor, "read", measured)
+
+    assert absence.end()
+    assert sum(held) >= 80 * ENTRY_BYTES
+    assert max(held) <= 3 * ENTRY_BYTES
+
+
 def test_a_restarted_follower_serves_its_retained_segments_as_leader(absence, monkeypatch):
     bench, old = absence.bench, absence.follower
     database = old.applied_index, old.log.snapshot.metadata.conf_state
