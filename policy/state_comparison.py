@@ -7,7 +7,8 @@ Members that have applied the same entries must have the same state. Each member
 2. A hash that a majority of the voters has is right. A member with another one is *outvoted*.
 3. A member that differs from a voter is *disputed* unless a majority confirms it within a grace
    period. Either side may be wrong then.
-4. A higher index overrules a lower one, because a snapshot may have repaired the member.
+4. A higher index overrules a lower one, because a snapshot may have repaired the member. A new
+   hash at the same index overrules the old one, because a restart may have loaded other data.
 5. A snapshot copies its sender's faults. Its receiver therefore counts towards a majority only
    after a majority without it, or all voters together, have confirmed its hash.
 
@@ -30,6 +31,8 @@ SAMPLE_STEP: Final = 4
 LEVELS: Final = 16
 INDEXES_KEPT: Final = 1024
 """Enough for a member that lags by half a minute, which is too much to serve linearizable reads."""
+ALARM_ID: Final = 0xD1FF
+"""The member ID in the CORRUPT alarm of a dispute, which tells it from all other alarms."""
 
 
 class Sample(NamedTuple):
@@ -82,6 +85,17 @@ class StateComparison:
         """The highest index at which this member was found to be right; 0 if it is outvoted."""
         return 0 if self._own_id in self.outvoted else self._judged.get(self._own_id, 0)
 
+    def agreed_index(self, peer: int) -> int:
+        """Return the index of the latest comparison with a peer, or 0 if the two differed."""
+        return 0 if peer in self.differences else self.compared.get(peer, 0)
+
+    def set_voters(self, voters: Iterable[int]) -> None:
+        """Take the current voters, which may become known after the sample of their change."""
+        before, self.voters = self.voters, frozenset(voters)
+        latest = self.compared.get(self._own_id, 0)
+        if before != self.voters and self._own_id in self.voters and latest in self._hashes:
+            self._judge(latest, self._hashes[latest])
+
     def record(
         self, member: int, samples: Iterable[Sample], now: float, *, is_copy: bool = False
     ) -> None:
@@ -89,6 +103,8 @@ class StateComparison:
         was_copy, self._is_copy[member] = self._is_copy.get(member), is_copy
         for index, value in samples:
             hashes = self._hashes[index] = self._hashes.pop(index, {})
+            if hashes.get(member, value) != value:
+                self._retract(index, member)
             if hashes.get(member) != value or was_copy:
                 hashes[member] = value
                 self._judge(index, hashes)
@@ -121,6 +137,12 @@ class StateComparison:
             if peer in self.voters and peer not in self.outvoted and difference.first_index > judged
         ]
 
+    def _retract(self, index: int, changed: int) -> None:
+        """Withdraw the confirmations that rested on a member's previous hash at an index."""
+        for member, judged in self._judged.items():
+            if judged == index or (member == changed and judged > index):
+                self._judged[member] = index - 1
+
     def _right_hash(self, hashes: dict[int, int]) -> int | None:
         if len(distinct := {hashes.get(voter) for voter in self.voters}) == 1:
             return distinct.pop()
@@ -148,5 +170,7 @@ class StateComparison:
                 self.compared[peer] = index
                 if value == hashes[self._own_id]:
                     self.differences.pop(peer, None)
+                    if self._own_id not in self.outvoted and index > self.outvoted.get(peer, index):
+                        del self.outvoted[peer]  # or else its next difference would be ignored
                 else:
                     self.differences.setdefault(peer, _Difference(index, now))

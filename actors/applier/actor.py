@@ -31,7 +31,7 @@ from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.free_memory import KEPT_AT_REST_BYTES, FreeMemory
-from trouped.actors.shared import copy_marker
+from trouped.actors.shared import markers
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.kv.cluster import decode_member_change
@@ -374,7 +374,7 @@ class Applier(Actor):
 
         def switch() -> SqliteStore:
             if self._checks_state:
-                copy_marker.mark_copied(self.context.data_dir, index)
+                markers.mark_copied(self.context.data_dir, index)
             connection = open_installed(self._directory, term, index)
             set_current(self._directory, snapshot_name(term, index))
             return self._store_class(connection)
@@ -396,7 +396,7 @@ class Applier(Actor):
         self._machine = Machine(
             self._store, self._begin_operations, self.note_progress, self._counts
         )
-        self._applied_index = self._machine.applied_index
+        self._applied_index, self._sampled_index = self._machine.applied_index, 0
         self._begin, self._commit = self._store.begin, self._store.commit
         self._apply_entry = self._machine.apply
         if self.context.config.enable_faults:

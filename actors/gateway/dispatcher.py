@@ -49,6 +49,7 @@ from trouped.kv.quota import TAKES_SPACE
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
 from trouped.net.grpc.rpcs import BY_OP, Access
+from trouped.policy.egress import Trust
 from trouped.storage.read.reader import Reader, View
 from trouped.transport.peers.frame import MembershipStatus
 
@@ -136,7 +137,7 @@ class LocalDispatcher:
         self._no_space = False
         self._overloaded = False
         self._log_stalled = False
-        self._doubted = status.transport.doubted
+        self._doubted = status.transport.trust > Trust.UNCONTESTED
         with reader.view() as view:
             self.guard.refresh(view)
 
@@ -183,7 +184,7 @@ class LocalDispatcher:
         self._no_space = self._status.no_space
         self._overloaded = self._is_overloaded()
         self._log_stalled = self._status.is_log_stalled(time.monotonic_ns())
-        self._doubted = self._status.transport.doubted
+        self._doubted = self._status.transport.trust > Trust.UNCONTESTED
 
     def _is_overloaded(self) -> bool:
         return self._status.committed_index - self._status.applied_index > UNAPPLIED_MAX

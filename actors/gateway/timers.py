@@ -19,6 +19,7 @@ from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.runtime.loop_actor import TIMER_SECONDS
 from trouped.kv.errors import MIGRATION_NO_FLAG, EtcdError
+from trouped.policy.egress import Trust
 
 SIZES_SECONDS: Final = 1.0
 """The interval between measurements of the database size, and so the longest rest."""
@@ -87,7 +88,7 @@ class Timers:
         return bool(
             not status.leader
             or status.is_learner
-            or status.transport.doubted
+            or status.transport.trust > Trust.UNCONTESTED
             or status.migration.is_copy
             or self._components.startup.must_poll(now)
             or self._components.client_faults is not None

@@ -70,9 +70,11 @@ from trouped.actors.raft_node.stalls import Stalls
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.batching import LAZY_SECONDS
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState
+from trouped.policy.egress import Outlet
 from trouped.raft.election_timer import ElectionTimer
 from trouped.raft.messages import MsgProp
 from trouped.raft.state import Entry, EntryType
@@ -97,6 +99,7 @@ class RaftNode(Actor):
         self._shared = RaftStateWriter(self.shm)
         self._applier = ApplierState(self.shm)
         self._transport = TransportState(self.shm)
+        self._egress = Egress(self.shm, context.data_dir)
         self._peers = PeerStatus(self.shm)
         self._clients = ClientActivity(self.shm)
         self._reject_log = RejectLog(self.log, self.count)
@@ -296,7 +299,7 @@ class RaftNode(Actor):
             self.actor_inbox.wake_at(campaign_at)
 
     def _send_snapshot(self, request: SendSnapshot) -> bool:
-        if self._transport.doubted:  # see actors/transport/state_check.py
+        if not self._egress.allows(Outlet.RAFT_SNAPSHOT):
             return False
         return self.links.is_open("snapshotter") and self.send("snapshotter", request)
 

@@ -12,6 +12,7 @@ from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.auth.state import FRESH
 from trouped.kv.migration.state import NO_MIGRATION
 from trouped.observe.member_view import is_stopped
+from trouped.policy.egress import Trust
 from trouped.storage.read.reader import Reader
 from trouped.transport.shm.table import SharedTable
 
@@ -180,7 +181,7 @@ class SharedMemberStatus:
     @property
     def is_disputed(self) -> bool:
         """Whether the member's data differs from a peer's, and may be the wrong one."""
-        return bool(self.transport.disputed)
+        return self.transport.trust == Trust.DISPUTED
 
     @property
     def no_space(self) -> bool:

@@ -78,23 +78,41 @@ class TransportState(SharedState):
     mean that some member's release is unknown.
     """
 
-    doubted = Slot(
+    peer_outvoted_index = Slot(
+        Cell.SHARED + 4,
+        readers="archiver",
+        ordering=Ordering.NONE,
+        if_stale="A new snapshot is archived one tick later.",
+        why_shared="The archiver exchanges no messages.",
+    )
+    """The index at which a peer was last found to be outvoted, or 0."""
+
+    archivable_index = Slot(
+        Cell.SHARED + 5,
+        readers="archiver",
+        ordering=Ordering.NONE,
+        if_stale="Revisions are archived one tick later.",
+        why_shared="The archiver exchanges no messages.",
+    )
+    """The result of `policy.egress.archivable_index`. Read it through egress.py."""
+
+    trust = Slot(
         Cell.SHARED + 6,
-        readers="raft node, gateways",
+        readers="raft node, gateways, snapshotter, archiver",
         ordering=Ordering.NONE,
         if_stale="It lags no more than the peers' own reports, which arrive over the network.",
         why_shared="Must be readable while the writer is down or frozen.",
     )
-    """1 while this member's state differs from a voter's, and no majority has confirmed it."""
+    """A `policy.egress.Trust`, or 0 before the first verdict. Read it through egress.py."""
 
-    disputed = Slot(
+    confirmed_index = Slot(
         Cell.SHARED + 7,
-        readers="gateways",
+        readers="archiver",
         ordering=Ordering.NONE,
-        if_stale="Reads are refused, or served again, one tick later.",
-        why_shared="Gateways have no stream from the transport.",
+        if_stale="It is a lower bound, so its reader acts one tick later.",
+        why_shared="The archiver exchanges no messages.",
     )
-    """1 once `doubted` has lasted for the grace period."""
+    """The highest index at which a majority of several voters had this member's state."""
 
     def peers(self) -> list[PeerStatus]:
         """Return the status of each peer.

@@ -58,6 +58,7 @@ from trouped.actors.transport.joins import Joins
 from trouped.actors.transport.refusals import Refusals
 from trouped.actors.transport.state_check import StateCheck
 from trouped.base.records import replaced
+from trouped.policy.egress import UNLIMITED, Trust
 from trouped.storage.db.database import exists
 from trouped.storage.fs.failures import LostDataError
 from trouped.storage.read.reader import Reader
@@ -147,6 +148,8 @@ class Transport(Actor):
         self._published_totals = [0] * (len(_COUNTED) + len(Reason))
         self._published_names: dict[int, str] = {}
         self._shared.active_peers = self._shared.standing = 0
+        if not config.state_hash_check:
+            self._shared.trust, self._shared.archivable_index = Trust.UNCONTESTED, UNLIMITED
 
     def control_verbs(self) -> dict[str, Handler]:
         """Return the control commands: `peers` for statistics, and the link faults."""
@@ -307,7 +310,7 @@ class Transport(Actor):
         if check.is_outvoted:  # a last ping gives the peers the evidence, so that they can name it
             peers.next_round = now
             peers.tick(now)
-        check.act(now)
+        check.act(now, {link.member.id for link in peers.active()})
 
     def _log_unhealthy(self) -> None:
         """Log the excluded peers, and those that do not answer pings (as etcd's prober does)."""
@@ -355,7 +358,7 @@ class Transport(Actor):
                 self._start(members)
             if self._state_check is not None:
                 voters = [member.id for member in members if not member.is_learner]
-                self._state_check.set_cluster(voters, alarms)
+                self._state_check.set_cluster(voters, alarms, index)
             if self._peers is not None:
                 unknown_peers = self._accepted_unknown_peers(members, past.removed, now)
                 self._peers.cluster_version = pack_version(version) if version else 0

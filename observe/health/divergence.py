@@ -112,7 +112,7 @@ def _disputed(one: Member, other: Member) -> Finding:
         effect="Requests for keys fail",
         cause=f"{one.name} and {other.name} hold different data, and no majority can decide",
         remedy=(
-            "Start the other members. If that does not settle it, compare the backups of the two, "
-            "and remove the wrong one. Then run `etcdctl alarm disarm`."
+            "Start the other members. If that does not settle it, compare the data of the two, "
+            "and remove the wrong one."
         ),
     )

@@ -10,6 +10,7 @@ from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member
 from trouped.observe.health.schema import Backup, Volume
 from trouped.observe.units import seconds, size
+from trouped.policy.state_comparison import ALARM_ID
 from trouped.storage.fs.inodes import RESERVE_INODES
 
 NEAR_SHARE: Final = 0.8
@@ -113,6 +114,9 @@ def _corrupt(member: Member | None, member_id: str) -> Finding:
     if member:
         cause = f"the CORRUPT alarm of {member.name} is raised, which means that its data differs"
         remedy = f"Replace {member.name}, then run `etcdctl alarm disarm`."
+    elif member_id == f"{ALARM_ID:x}":
+        cause = "a CORRUPT alarm was raised when members differed, and no majority could decide"
+        remedy = "It ends by itself once a majority of the members runs and has the same data."
     elif member_id == "0":
         cause = "a CORRUPT alarm was raised when members differed, and no majority could decide"
         remedy = "Once the member with the wrong data is gone, run `etcdctl alarm disarm`."

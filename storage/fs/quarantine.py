@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.base.records import frozen
+from trouped.policy.egress import Marker
 from trouped.storage.fs.failures import DivergedError, describe_damage, is_damage
 from trouped.storage.fs.files import OsFiles
 
@@ -29,8 +30,8 @@ _READ_FLAGS: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK  # root may rea
 class Cause(StrEnum):
     """Why data is wrong. The value is the name of the record's file."""
 
-    DAMAGED = "damaged"
-    DIVERGED = "diverged"
+    DAMAGED = Marker.DAMAGED.value
+    DIVERGED = Marker.DIVERGED.value
 
 
 @frozen

@@ -50,14 +50,14 @@ from trouped.actors.raft_node import log as raft_log
 from trouped.actors.raft_node.batching import reads
 from trouped.actors.runtime import boottime
 from trouped.actors.runtime.base import Actor
-from trouped.actors.shared import copy_marker
+from trouped.actors.shared import markers
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.slots import Slot, cell_of
-from trouped.actors.transport import dispute_file
 from trouped.kv import machine
 from trouped.kv.cluster import Member as Facts
 from trouped.kv.cluster import MemberChange, Past, check_member_change, remember
 from trouped.kv.errors import EtcdError
+from trouped.policy.egress import Marker
 from trouped.storage.wal import log as wal_log
 from trouped.storage.wal import replay
 from trouped.storage.wal.errors import WalDiskError
@@ -579,11 +579,12 @@ def installed() -> Iterator[None]:
         (raft_node, "recover", lambda context, log, at: MACHINE.process.member.recover(at)),
         (recovery, "mark", lambda data_dir, marker: None),
         (origin_keeper, "write_origin", lambda _, one: MACHINE.process.member.write_origin(one)),
-        (copy_marker, "mark_copied", lambda _, at: MACHINE.process.member.copy_markers.add(at)),
-        (copy_marker, "copied_at", lambda _: max(MACHINE.process.member.copy_markers, default=0)),
-        (copy_marker, "confirm", _confirm_copy),
-        (dispute_file, "save", lambda _, peers: setattr(MACHINE.process.member, "dispute", peers)),
-        (dispute_file, "load", lambda _: MACHINE.process.member.dispute),
+        (markers, "mark_copied", lambda _, at: MACHINE.process.member.copy_markers.add(at)),
+        (markers, "copied_at", lambda _: max(MACHINE.process.member.copy_markers, default=0)),
+        (markers, "confirm", _confirm_copy),
+        (markers, "save_dispute", lambda _, new: setattr(MACHINE.process.member, "dispute", new)),
+        (markers, "present", lambda _: {Marker.DISPUTE} if MACHINE.process.member.dispute else ()),
+        (markers, "load_dispute", lambda _: MACHINE.process.member.dispute),
         (origin_file, "random", SimpleNamespace(SystemRandom=_origin_source)),
         (admission, "LEAVE_SECONDS", inf),  # a removed member stays and disrupts
         (PeerStatus, "longest_active", lambda _, members: min(members, default=0)),

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from tests.sim.process import NullLog
 from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.transport.state_check import StateCheck
+from trouped.policy.egress import Trust
 from trouped.transport.peers.timing import PING_HEARTBEATS, Timing
 
 if TYPE_CHECKING:
@@ -56,16 +57,21 @@ class StateChecks:
     def _tick(self, member: Member) -> None:
         transport, state = self._transport(member), member.database.store.committed.state
         check, now = transport.check, member.local_now()
-        check.set_cluster(state.conf_state.voters, state.alarms)
+        check.set_cluster(state.conf_state.voters, state.alarms, state.progress.applied_index)
         report = check.exchange(transport.reports, now)
         for peer in self._cluster.members.values():
             if peer is not member:
                 self._ping(member, peer, report)
                 if check.describe(peer.id)["compared_at"]:
                     self._world.point("state hashes compared")
-        check.act(now)
-        if member.shm.word("transport", TransportState.doubted):
+        check.act(now, self._responding(member))
+        if TransportState(member.shm).trust >= Trust.DOUBTED:
             self._cluster.doubted(member)
+
+    def _responding(self, member: Member) -> set[int]:
+        peers = (peer for peer in self._cluster.members.values() if peer is not member)
+        alive = (peer.id for peer in peers if peer.processes["transport"].alive)
+        return {peer for peer in alive if not self._cluster.network.is_cut(peer, member.id)}
 
     def _ping(self, sender: Member, receiver: Member, report: bytes) -> None:
         network = self._cluster.network

@@ -249,7 +249,7 @@ def test_wrong_data_is_served_for_long_only_without_the_check() -> None:
     report = next(one for one in reports if one.error or one.points["wrong read served"])
     assert not report.error, f"seed {report.seed}: {report.error}"
 
-    with planted([(StateCheck, "act", lambda check, now: None)]):
+    with planted([(StateCheck, "act", lambda *_: None)]):
         assert "wrong reads go on" in run_seed(report.seed, make=WrongData).error
 
 

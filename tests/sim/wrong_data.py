@@ -19,11 +19,9 @@ from tests.sim.nemesis import Nemesis
 from tests.sim.process import Process
 from tests.sim.replacement import Host, Replacing
 from trouped.actors.applier.actor import Applier
-from trouped.actors.messages import Propose
 from trouped.actors.shared.transport_state import TransportState
-from trouped.etcdpb.rpc_pb2 import AlarmRequest
-from trouped.kv.batch import Op, encode_batch
 from trouped.kv.store import SUB_MAX, row_id
+from trouped.policy.egress import Trust
 from trouped.scenario.checker.model import Answer, Range
 from trouped.storage.fs.failures import DivergedError, LogMismatchError
 from trouped.storage.wal.errors import WalCorruptError
@@ -33,7 +31,7 @@ DETECTION_SECONDS: Final = 5.0
 OPERATOR_SECONDS: Final = 20.0
 PROBE_SECONDS: Final = 0.1
 POINTS: Final = (
-    "CORRUPT alarm disarmed",
+    "CORRUPT alarm raised",
     "member stopped by DivergedError",
     "member stopped by WalCorruptError",
     "wrong read served",
@@ -45,7 +43,7 @@ def _is_wrong(member: Member) -> bool:
 
 
 def _is_disputed(member: Member) -> bool:
-    return bool(member.shm.word("transport", TransportState.disputed))
+    return TransportState(member.shm).trust == Trust.DISPUTED
 
 
 class NeedsRecoveryError(Exception):
@@ -96,8 +94,8 @@ class Prober(Client):
 
     def start(self) -> None:
         process = self.cluster.victim.processes["gateway-0"]
-        # As in LocalDispatcher.read, which the simulated gateway lacks.
-        if process.alive and not process.member.shm.word("transport", TransportState.doubted):
+        # As in EgressGate, which the simulated gateway lacks.
+        if process.alive and TransportState(process.member.shm).trust < Trust.DOUBTED:
             call = Call(self, 0, Range(WRONG_KEY))
             self.cluster.world.after(1.0, call.expired)
             with process.running():
@@ -140,22 +138,17 @@ class WrongData(Replacing):
         require(bool(self.world.faults["wrong result"]), f"false alarm: {member} doubts its state")
 
     def agreed(self) -> bool:
-        """Also require that the wrong data is gone. An operator then disarms the alarm."""
+        """Also require that the wrong data is gone, and that the alarm has been withdrawn."""
         hosts = [host for host in self.hosts.values() if host.member]
         wrong = [host for host in hosts if _is_wrong(host.member)]
         if not any(_is_disputed(host.member) for host in hosts):
             self._undisputed_at = self.world.now
         elif self.world.now > self._undisputed_at + OPERATOR_SECONDS:
             self._settle_dispute(wrong)
-        if wrong or not super().agreed():
+        if (leader := self.leader()) and leader.database.store.committed.state.alarms:
+            self.world.point("CORRUPT alarm raised")
             return False
-        leader = self.leader()
-        for member_id, kind in (alarms := leader.database.store.committed.state.alarms):
-            self.world.point("CORRUPT alarm disarmed")
-            request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=member_id, alarm=kind)
-            batch = encode_batch(0, 0, 0, bytes([Op.ALARM]), [request.SerializeToString()])
-            leader.processes["raft-node"].deliver(Propose(0, 0, 1, batch))
-        return not alarms
+        return not wrong and super().agreed()
 
     def _last_calls(self) -> None:
         self.victim.miscalculates = False  # no time would be left to notice

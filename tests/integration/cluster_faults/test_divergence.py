@@ -15,8 +15,9 @@ from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.member.patched import patched_trouped
 from tests.support.member.tls import TROUPECTL
 from tests.support.member.v2_client import V2Client
-from trouped.actors.shared.copy_marker import copied_at
+from trouped.actors.shared.markers import copied_at
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.policy.state_comparison import ALARM_ID
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.storage.db.database import open_writer
 
@@ -76,7 +77,8 @@ def test_without_a_majority_no_keys_are_served_until_one_decides(tmp_path) -> No
 
         cluster.client(right).put(b"owner", b"bob")
         cluster.wait_for(lambda: error(right) == error(wrong) == CORRUPT, "reads are refused")
-        cluster.wait_for(lambda: alarms(cluster, right) == [(0, pb.CORRUPT)], "the alarm is raised")
+        raised = [(ALARM_ID, pb.CORRUPT)]
+        cluster.wait_for(lambda: alarms(cluster, right) == raised, "the alarm is raised")
         with V2Client(wrong.endpoint) as v2:
             assert CORRUPT in v2.get("/").text
         cluster.wait_for(lambda: first_finding(right) == ("data-differs", ""), "it is reported")
@@ -84,6 +86,7 @@ def test_without_a_majority_no_keys_are_served_until_one_decides(tmp_path) -> No
         witness.spawn()
         assert wrong.process.wait(60) == 74
         cluster.wait_for(lambda: not error(right), "reads are served")
+        cluster.wait_for(lambda: not alarms(cluster, right), "the alarm is withdrawn")
         assert cluster.client(right).get(b"owner") == b"bob"
 
 

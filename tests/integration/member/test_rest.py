@@ -21,6 +21,7 @@ from trouped.actors.shared.transport_state import TransportStateWriter
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import CORRUPT
 from trouped.net import containment
+from trouped.policy.egress import Trust
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member
 from trouped.transport.shm.table import Cell
@@ -104,7 +105,7 @@ def test_resting_gateway_refreshes_its_flags_before_a_request(
         return loop.run_until_complete(loop.run_in_executor(None, client.answer, request, 60.0))
 
     transport = TransportStateWriter(gateway.shm)
-    transport.doubted = transport.disputed = 1  # no message announces this
+    transport.trust = Trust.DISPUTED  # no message announces this
     assert read().ok, "a gateway that is awake leaves its flags to the next tick"
 
     gateway._is_resting = True

@@ -1,0 +1,65 @@
+"""Reads and writes the marker files of a running member. policy/egress.py says what they mean.
+
+The applier marks a snapshot before it installs it. The transport makes all other changes. No
+removal is synced: a marker that returns after a power loss is decided again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from trouped.policy.egress import Marker
+from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.files import write_durably
+
+
+def present(data_dir: Path) -> set[Marker]:
+    """Return the markers that exist."""
+    found = {marker for marker in Marker if (data_dir / "member" / marker).exists()}
+    return found | {Marker.UNCONFIRMED} if copied_at(data_dir) else found
+
+
+def mark_copied(data_dir: Path, index: int) -> None:
+    """Durably record that the snapshot at `index` is being installed. Raises OSError."""
+    write_durably(data_dir / "member" / f"{Marker.UNCONFIRMED}{index}", b"", default_files())
+
+
+def copied_at(data_dir: Path) -> int:
+    """Return the index of the latest unconfirmed snapshot, or 0."""
+    return max(_copies(data_dir), default=0)
+
+
+def confirm(data_dir: Path, index: int) -> None:
+    """Remove the markers of the snapshots up to `index`, and leave that of a later one."""
+    for marked, path in _copies(data_dir).items():
+        if marked <= index:
+            path.unlink()
+
+
+def _copies(data_dir: Path) -> dict[int, Path]:
+    found = data_dir.glob(f"member/{Marker.UNCONFIRMED}*")
+    paths = {path.name.removeprefix(Marker.UNCONFIRMED): path for path in found}
+    return {int(index): path for index, path in paths.items() if index.isdecimal()}
+
+
+def save_dispute(data_dir: Path, opponents: Mapping[int, int]) -> None:
+    """Record the index at which each peer began to differ. Raises OSError."""
+    path = data_dir / "member" / Marker.DISPUTE
+    if opponents:
+        text = "".join(f"{peer:x} {index}\n" for peer, index in opponents.items())
+        write_durably(path, text.encode(), default_files())
+    else:
+        path.unlink(missing_ok=True)
+
+
+def load_dispute(data_dir: Path) -> dict[int, int]:
+    """Return what was last saved. Raises ValueError if the file is damaged."""
+    path = data_dir / "member" / Marker.DISPUTE
+    try:
+        rows = [line.split() for line in path.read_text().splitlines()]
+        return {int(peer, 16): int(index) for peer, index in rows}
+    except FileNotFoundError:
+        return {}
+    except ValueError as error:
+        raise ValueError(f"{path} is damaged; delete it if this member's data is right") from error

@@ -1,0 +1,38 @@
+"""The report about its state that a member sends with each ping."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from struct import Struct
+from typing import Final, NamedTuple
+
+from trouped.policy.state_comparison import Sample
+
+_SAMPLE: Final = Struct("<QI")
+_COPY: Final = 1 << 63
+_NO_SAMPLES_YET: Final = _SAMPLE.pack(0, 1)  # release 0.5 ignores an index of 0
+
+
+class StateReport(NamedTuple):
+    """A member's samples. `is_copy` says that they come from an unconfirmed snapshot."""
+
+    samples: Sequence[Sample]
+    is_copy: bool = False
+
+    def encode(self) -> bytes:
+        """Serialise the report. A ping pads it with zeros."""
+        flag = _COPY if self.is_copy else 0
+        packed = b"".join(_SAMPLE.pack(index | flag, value) for index, value in self.samples)
+        return packed or _NO_SAMPLES_YET
+
+
+def compares(data: bytes) -> bool:
+    """Return whether a report's sender takes part in the comparison."""
+    return any(data)
+
+
+def decode_report(data: bytes) -> StateReport:
+    """Decode a report. A member without samples counts as a copy, because it may become one."""
+    pairs = [(index, value) for index, value in _SAMPLE.iter_unpack(data) if index]
+    samples = [Sample(index & ~_COPY, value) for index, value in pairs]
+    return StateReport(samples, all(index & _COPY for index, _ in pairs))
