@@ -7,16 +7,15 @@ client has read the previous one. This bounds memory use and keeps the event loo
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from time import monotonic
 from typing import Any, Final, cast
 
 from google.protobuf.message import Message
 
 from trouped.api.json.codec import dumped, pieces, to_json
-from trouped.api.json.lists import range_texts, txn_texts
+from trouped.api.json.large_responses import DIVISIBLE, response_texts
 from trouped.etcdpb.pool import parse_trusted
-from trouped.etcdpb.rpc_pb2 import RangeResponse, TxnResponse
 from trouped.kv.errors import STOPPED, Code
 from trouped.net.backlog import Backlog
 from trouped.net.containment import INTERNAL_ERROR, contain, guarded
@@ -45,7 +44,6 @@ FROM_GRPC: Final = (("Grpc-Metadata-Content-Type", "application/grpc"),)
 SLICE_SECONDS: Final = 0.001
 UNSLICED_BYTES_MAX: Final = 16 * 1024
 Soon = Callable[[Callable[[], None]], object]
-_LIST_TEXTS: Final = {RangeResponse: range_texts, TxnResponse: txn_texts}
 PARSED_FACTOR: Final = 2
 """How many times its serialized size a parsed message takes, roughly."""
 
@@ -65,11 +63,10 @@ class _SlicedWriter:
         self._size = PARSED_FACTOR * size
         self._begin(pieces(message))
 
-    def write_list(self, texts: Callable[[Iterable[bytes]], Iterator[str]], body: Payload) -> None:
-        """Start to write a list that was read in pieces. Each is freed once it is written."""
-        assert not isinstance(body, bytes)
+    def write_pieces(self, kind: type[Message], body: Sequence[bytes]) -> None:
+        """Start to write a response that was read in pieces. Each is freed once it is written."""
         self._size = sum(map(len, body))
-        self._begin(texts(self._consume(deque(body))))
+        self._begin(response_texts(kind, self._consume(deque(body)), self._size))
 
     def _consume(self, body: deque[bytes]) -> Iterator[bytes]:
         while body:
@@ -206,11 +203,12 @@ class JsonCall(Call):
         if method.on_reply is not None:
             method.on_reply(self, message)
         self._release()
-        if not isinstance(message, bytes) and (texts := _LIST_TEXTS.get(self._response_type)):
-            _SlicedWriter(self.request, self._soon, self._backlog).write_list(texts, message)
+        kind = self._response_type
+        if not isinstance(message, bytes) and kind in DIVISIBLE:
+            _SlicedWriter(self.request, self._soon, self._backlog).write_pieces(kind, message)
             return
         data = message if isinstance(message, bytes) else b"".join(message)
-        answer = parse_trusted(self._response_type, data)
+        answer = parse_trusted(kind, data)
         if len(data) <= UNSLICED_BYTES_MAX:
             self.request.reply(Response(200, to_json(answer).encode(), JSON, headers=FROM_GRPC))
         else:

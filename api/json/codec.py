@@ -227,10 +227,12 @@ def _token(value: Any) -> str:
 
 # --- messages -> JSON -----------------------------------------------------------------------------
 
+_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
+
 
 def dumped(value: Any) -> str:
     """Return a value as JSON without spaces, because scripts match substrings of the output."""
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    return _ENCODER.encode(value)
 
 
 def to_json(message: Message) -> str:

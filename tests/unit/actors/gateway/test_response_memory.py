@@ -20,7 +20,7 @@ from trouped.actors.gateway.response_memory import STALLED_SECONDS, ResponseMemo
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.api.header import HeaderWriter
 from trouped.api.json.codec import to_json
-from trouped.api.json.lists import range_texts, txn_texts
+from trouped.api.json.large_responses import response_texts
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 from trouped.kv.errors import Code, EtcdError, Status
 from trouped.kv.write_reads import loaded_ranges
@@ -385,12 +385,10 @@ def test_the_json_of_a_list_in_pieces_is_that_of_the_whole(member: Member) -> No
 
     member.run()
 
-    whole = RangeResponse.FromString(b"".join(listed.pieces))
-    assert "".join(range_texts(listed.pieces)) == to_json(whole)
-    for txn in txns:
-        assert "".join(txn_texts(txn.pieces)) == to_json(
-            TxnResponse.FromString(b"".join(txn.pieces))
-        )
+    for kind, call in ((RangeResponse, listed), *((TxnResponse, txn) for txn in txns)):
+        data = b"".join(call.pieces)
+        texts = response_texts(kind, call.pieces, len(data))
+        assert "".join(texts) == to_json(kind.FromString(data))
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,68 @@
+"""Reads the fields of a protobuf message that is in pieces, without joining the pieces.
+
+A piece may end anywhere. The message must be one that trouped has produced, so its fields are
+varints or length-delimited.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+VARINT: Final = 0
+LENGTH_DELIMITED: Final = 2
+
+
+class FieldReader:
+    """A position in a serialized message. It holds one piece at a time."""
+
+    def __init__(self, pieces: Iterable[bytes]) -> None:
+        self._pieces = iter(pieces)
+        self._piece = b""
+        self._start = 0  # the offset of `_piece` in the message
+        self._offset = 0  # may lie beyond `_piece`
+
+    def fields(self, size: int) -> Iterator[tuple[int, int]]:
+        """Yield the number of each field in the next `size` bytes, with its varint or its length.
+
+        The caller may read a field's content with `take` or `fields`. Otherwise it is skipped.
+        """
+        end = self._offset + size
+        while self._offset < end:
+            number, wire_type = divmod(self._varint(), 8)
+            assert wire_type in (VARINT, LENGTH_DELIMITED), f"field {number} has type {wire_type}"
+            value = self._varint()
+            field_end = self._offset + (value if wire_type == LENGTH_DELIMITED else 0)
+            assert field_end <= end, f"field {number} is longer than its message"
+            yield number, value
+            self._offset = field_end
+
+    def take(self, size: int) -> bytes:
+        """Return the next `size` bytes."""
+        parts = []
+        while size:
+            at = self._seek()
+            parts.append(part := self._piece[at : at + size])
+            self._offset += len(part)
+            size -= len(part)
+        return b"".join(parts)
+
+    def _varint(self) -> int:
+        value = shift = 0
+        while True:
+            at = self._seek()
+            byte = self._piece[at]
+            self._offset += 1
+            value |= (byte & 0x7F) << shift
+            if byte < 0x80:
+                return value
+            shift += 7
+
+    def _seek(self) -> int:
+        """Advance to the piece that has the next byte, and return that byte's offset in it."""
+        while (at := self._offset - self._start) >= len(self._piece):
+            self._start += len(self._piece)
+            piece = next(self._pieces, None)
+            assert piece is not None, f"the message ends after {self._start} bytes"
+            self._piece = piece
+        return at
