@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
+from trouped.base.page_address import PATH
 from trouped.base.redaction import printable
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.errors import CommandError
@@ -27,6 +28,12 @@ if TYPE_CHECKING:
     import ssl
 
 ANSWER_BYTES_MAX: Final = 1 << 20
+_MEMBER_MARKS: Final = (
+    b"<title>trouped</title>",
+    b"<title>Actors</title>",  # releases 0.1 and 0.2
+    b"debug routes need a client certificate",
+)
+"""A member's answer to an anonymous request for its status page contains one of these."""
 # Both wildcard addresses are reached through 127.0.0.1. A member's wildcard listener accepts both
 # IPv4 and IPv6, and a container may have no ::1.
 _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "127.0.0.1"}
@@ -54,7 +61,12 @@ def _of_endpoints(arguments: Arguments, timeout: float | None) -> dict[str, dict
         warn(f"Warning: --{name} has no effect on health: /health needs no login")
     flags = arguments.flags | dict.fromkeys(LOGIN, "")
     client = DebugClient(client_config(arguments._replace(flags=flags)), flags)
-    check = partial(_check, timeout=timeout, serializable=arguments.flags["serializable"])
+    check = partial(
+        _check,
+        timeout=timeout,
+        serializable=arguments.flags["serializable"],
+        only_trouped=arguments.is_fallback,
+    )
     return {
         one.text: check(
             one.text if one.is_unix else one.url, one.authority, partial(client.connect, one)
@@ -128,11 +140,21 @@ def _check(
     connect: Callable[[], socket.socket],
     timeout: float | None,
     serializable: bool,
+    only_trouped: bool = False,
 ) -> dict[str, Any]:
-    try:
+    """Request /health. `only_trouped` is for a guessed URL, where etcd may answer just the same."""
+
+    def get(path: str) -> bytes:
         with connect() as stream:
             stream.settimeout(timeout)
-            answer = _parse_health(_get(stream, host, serializable))
+            return _get(stream, host, path)
+
+    try:
+        answer = _parse_health(get("/health?serializable=true" if serializable else "/health"))
+        if only_trouped and answer["health"] == "true":
+            page = get(PATH)
+            if not any(mark in page for mark in _MEMBER_MARKS):
+                return _unreachable(f"{url} is not a trouped member; to check it, use --endpoints")
     except OSError as error:
         return _unreachable(f"{url}: {error}")
     return {**answer, "healthy": answer["health"] == "true", "url": url}
@@ -150,9 +172,8 @@ def _parse_health(body: bytes) -> dict[str, str]:
         return {"health": "false", "reason": f"not an answer: {body[:100]!r}"}
 
 
-def _get(stream: socket.socket, host: str, serializable: bool) -> bytes:
-    """Request /health and return as much of the body as arrived. Raises OSError."""
-    path = "/health?serializable=true" if serializable else "/health"
+def _get(stream: socket.socket, host: str, path: str) -> bytes:
+    """Request a path and return as much of the body as arrived. Raises OSError."""
     stream.sendall(f"GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
     answer = body = b""
     while len(answer) < ANSWER_BYTES_MAX and (more := stream.recv(1 << 16)):
