@@ -426,6 +426,12 @@ class Settings(Generic[U]):
         "secrets), addresses, user names, lease IDs, message metadata and crash reports to every "
         "client of those URLs; never keys or values.",
     )
+    key_browser_cert_auth: bool = flag(
+        "false",
+        "With --client-cert-auth, let the status page's key browser (/v3/page/) read values "
+        "without a token, as the user in the client's certificate. Do not set it if a reverse "
+        "proxy connects with a user's certificate: all of its clients could read that user's keys.",
+    )
     audit_log: str = flag(
         "", "File, or stdout, that gets a JSON line for each write, login and denied request."
     )

@@ -5,9 +5,11 @@ member is ready waits, as a gRPC request does.
 
 Like etcd's, these routes refuse a certificate with a Common Name once there are users. The status
 page's key browser therefore has routes of its own, /v3/page/…, which only read and log in.
-They authenticate as gRPC does. A browser also presents its certificate for the requests of other
-sites, so they require a header that CORS never allows another origin to send. They are not below
-/debug/, so that a proxy which publishes only the page does not publish keys with its certificate.
+
+They need a token, because nothing in a request shows whether its certificate is a browser's or a
+reverse proxy's. Only the operator knows, and may allow certificates with --key-browser-cert-auth.
+A browser also presents its certificate for the requests of other sites, so the routes require a
+header that CORS never allows another origin to send.
 """
 
 from __future__ import annotations
@@ -64,6 +66,8 @@ class JsonRoutes:
         has_users: Callable[[], bool] = bool,
         end_lag: Callable[[Callable[[], None]], bool] = lambda done: False,
         backlog: Backlog | None = None,
+        *,
+        key_browser_cert_auth: bool = False,
     ) -> None:
         """While `is_held()` returns True, requests are queued until `release` is called.
 
@@ -79,6 +83,7 @@ class JsonRoutes:
         self._has_users = has_users
         self._end_lag = end_lag
         self._backlog = backlog
+        self._key_browser_cert_auth = key_browser_cert_auth
         self._waiting: list[Request] = []
         self._gateway: JsonGateway | None = None
 
@@ -95,8 +100,8 @@ class JsonRoutes:
         if "trouped-page" not in request.headers:
             request.reply(NOT_FROM_PAGE)
             return
-        # A proxy's certificate does not identify the proxy's client.
-        if not any(name in request.headers for name in _PROXY_HEADERS):
+        # These headers prove that there is a proxy, but their absence proves nothing.
+        if self._key_browser_cert_auth and request.headers.keys().isdisjoint(_PROXY_HEADERS):
             request.user = request.connection.peer_common_name
         self.handle(request)
 

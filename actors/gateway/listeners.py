@@ -112,6 +112,7 @@ class Listeners:
             lambda: backend.status().auth_enabled,
             backend.end_lag,
             self._backlog,
+            key_browser_cert_auth=config.key_browser_cert_auth,
         )
         if config.enable_grpc_gateway:
             self._json.add_to(named)

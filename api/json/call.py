@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 from trouped.api.json.codec import dumped, pieces, to_json
 from trouped.api.json.large_responses import DIVISIBLE, response_texts
 from trouped.etcdpb.pool import parse_trusted
-from trouped.kv.errors import STOPPED, Code
+from trouped.kv.errors import STOPPED, USER_EMPTY, Code
 from trouped.net.backlog import Backlog
 from trouped.net.containment import INTERNAL_ERROR, contain, guarded
 from trouped.net.grpc.call import PREFIX, Call, Method, Payload
@@ -41,6 +41,11 @@ HTTP_STATUSES: Final = {
 """The HTTP status for each gRPC status code. Any other code maps to 500."""
 JSON: Final = "application/json"
 FROM_GRPC: Final = (("Grpc-Metadata-Content-Type", "application/grpc"),)
+NEEDS_TOKEN: Final = (
+    "reading keys needs a password or token: a certificate suffices only if the member runs with "
+    "--key-browser-cert-auth and no proxy is in between"
+)
+"""Explains to the key browser why its certificate names no user (actors/gateway/json_routes.py)."""
 SLICE_SECONDS: Final = 0.001
 UNSLICED_BYTES_MAX: Final = 16 * 1024
 Soon = Callable[[Callable[[], None]], object]
@@ -219,6 +224,8 @@ class JsonCall(Call):
         if not self.closed:
             self._mark_finished(code, text)
             self._release()
+            if text == USER_EMPTY.text and self.request.connection.peer_common_name:
+                code, text = Code.UNAUTHENTICATED, NEEDS_TOKEN
             self.request.reply(failure(code, text))
 
     def _release(self) -> None:

@@ -20,12 +20,16 @@ from tests.support.certificates import Authority, Pair
 from tests.support.observe.chromium import Browser, chromium
 from tests.support.observe.page import shows, sign_in, texts
 from trouped import __version__
+from trouped.actors.gateway.json_routes import PAGE_CALLS
 from trouped.actors.runtime.tap import TAPS_MAX
 from trouped.faults import injector
 from trouped.observe import tap
 from trouped.pytest_trouped.member import Member, free_port
 
 pytestmark = pytest.mark.e2e
+needs_browser = pytest.mark.skipif(
+    not (chromium() and shutil.which("pk12util")), reason="needs Chromium and libnss3-tools"
+)
 PATIENCE = 60.0
 PAGE = "/debug/actors"
 TREE = f"{PAGE}/tree.json"
@@ -269,10 +273,9 @@ def test_certificate_admits_any_client_until_there_are_users(tmp_path: Path) -> 
         assert status(member.client_port, TREE) == 401
 
 
-@pytest.fixture(scope="module")
-def with_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsSite]:
+def site_with_keys(folder: Path, *flags: str) -> Iterator[TlsSite]:
     """A member with mTLS, users, and the keys `a` and `b`. `alice` may read only `a`."""
-    with TlsSite(tmp_path_factory.mktemp("keys"), "--client-cert-auth") as member:
+    with TlsSite(folder, "--client-cert-auth", *flags) as member:
         for key in ("YQ==", "Yg=="):
             assert (
                 status(member.client_port, "/v3/kv/put", body={"key": key, "value": "Zm91bmQ="})
@@ -286,6 +289,59 @@ def with_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsSite]:
         yield member
 
 
+@pytest.fixture(scope="module")
+def with_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsSite]:
+    yield from site_with_keys(tmp_path_factory.mktemp("keys"), "--key-browser-cert-auth")
+
+
+@pytest.fixture(scope="module")
+def by_default(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsSite]:
+    yield from site_with_keys(tmp_path_factory.mktemp("tokens"), "--enable-v2")
+
+
+def test_key_browser_needs_a_token_by_default(by_default: TlsSite) -> None:
+    root, marked = by_default.context(by_default.authority.issue("root")), {"Trouped-Page": "1"}
+    key = {"key": "YQ=="}
+    bodies = {
+        "kv/range": key,
+        "lease/timetolive": {"ID": 1, "keys": True},
+        "auth/user/get": {"name": "root"},
+        "auth/role/get": {"role": "reader"},
+    }
+    assert {*bodies, "watch", "auth/authenticate"} == set(PAGE_CALLS)
+
+    def post(call: str, body: Any, **headers: str) -> Any:
+        with opened(by_default.tls_port, f"/v3/page/{call}", marked | headers, root, body) as found:
+            return json.loads(found.readline())
+
+    for call, body in bodies.items():
+        assert "--key-browser-cert-auth" in post(call, body)["message"], call
+    assert post("watch", {"create_request": key})["result"]["canceled"]
+    for wrong in ("", "Bearer ", "wrong"):
+        assert "kvs" not in post("kv/range", key, Authorization=wrong)
+    token = post("auth/authenticate", {"name": "alice", "password": "secret"})["token"]
+    assert "kvs" in post("kv/range", key, Authorization=token)
+
+
+def test_roots_certificate_opens_neither_json_nor_websocket_nor_v2(by_default: TlsSite) -> None:
+    root, port = by_default.context(by_default.authority.issue("root")), by_default.tls_port
+    marked = {"Trouped-Page": "1"}
+    upgrade = marked | {
+        "Connection": "Upgrade",
+        "Upgrade": "websocket",
+        "Sec-WebSocket-Version": "13",
+        "Sec-WebSocket-Key": b64encode(bytes(16)).decode(),
+    }
+    others = [f"/v3/page/{call}" for call in ("kv/txn", "election/leader", "maintenance/snapshot")]
+    for path in ("/v3/kv/range", "/v3/watch", "/v3beta/page/kv/range", *others):
+        with opened(port, path, marked, root, {}) as response:
+            assert response.read().startswith(b"CommonName of client"), path
+    watches = ("/v3/watch", "/v3beta/watch", "/v3/page/watch")
+    assert [status(port, path, upgrade, root) for path in watches] == [400, 400, 405]
+    for query in ("recursive=true", "quorum=true", "wait=true&recursive=true&waitIndex=1"):
+        assert status(port, f"/v2/keys/?{query}", tls=root) == 401
+
+
 def test_certificate_counts_only_for_the_key_browsers_reads(with_keys: TlsSite) -> None:
     def post(user: str, path: str, headers: Headers, key: str = "YQ==") -> int:
         tls = with_keys.context(with_keys.authority.issue(user))
@@ -297,15 +353,33 @@ def test_certificate_counts_only_for_the_key_browsers_reads(with_keys: TlsSite) 
     assert post("alice", read, marked) == 200
     assert post("alice", read, marked, "Yg==") == post("root", read, as_alice, "Yg==") == 403
     assert post("root", read, {}) == post("stranger", read, marked) == 403
-    assert post("root", read, marked | {"X-Forwarded-For": "127.0.0.1"}) == 400
+    assert post("root", read, marked | {"X-Forwarded-For": "127.0.0.1"}) == 401
     assert post("root", "/v3/kv/range", marked) == 400
     assert post("root", "/v3/page/kv/put", marked) == 400
     assert status(with_keys.metrics_port, read, marked, body={}) == 404
 
 
-@pytest.mark.skipif(
-    not (chromium() and shutil.which("pk12util")), reason="needs Chromium and libnss3-tools"
-)
+@needs_browser
+@pytest.mark.long
+@pytest.mark.parametrize("user", ["root", "alice"])
+def test_key_browser_names_the_flag_and_offers_to_sign_in(by_default: TlsSite, user: str) -> None:
+    pair = by_default.authority.issue(user)
+    with Browser().with_certificate(by_default.authority.path, pair.cert, pair.key) as browser:
+        browser.begin()
+        browser.open(f"https://127.0.0.1:{by_default.tls_port}{PAGE}#keys")
+        if user == "alice":
+            browser.until(shows("#use-certificate", "alice"))
+            browser.click("#use-certificate")
+        browser.until(shows("#key-summary", "--key-browser-cert-auth"))
+
+        browser.click("#key-sign-in")
+        sign_in(browser, user="alice", password="secret")
+
+        browser.click("#key-rows button")
+        browser.until(shows("#key-detail", "found"))
+
+
+@needs_browser
 @pytest.mark.long
 @pytest.mark.parametrize("user", ["root", "alice", "stranger"])
 def test_key_browser_works_with_a_certificate(with_keys: TlsSite, user: str) -> None:

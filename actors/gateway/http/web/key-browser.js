@@ -1,6 +1,6 @@
 // The read-only key browser: the prefix, the list of keys and its pages. key-detail.js shows one key.
 
-import { onSignIn, onSignOut, session } from "./api.js";
+import { onSignIn, onSignOut, session, signOut } from "./api.js";
 import { keyText, parseKey, shortKey } from "./bytes.js";
 import { $, classes, make, onClick, soft, update } from "./dom.js";
 import { showKey } from "./key-detail.js";
@@ -63,7 +63,8 @@ async function load() {
     page = await listPage({ prefix: place.prefix, start: place.pages.at(-1).start, hasFolders: $("folders").checked, mayBeStale }, readable, signal);
   } catch (error) {
     if (signal.aborted) return;
-    update($("key-summary"), make("span", explain(error) + advice(error), { class: "bad" }));
+    update($("key-summary"), [make("span", `${explain(error)}${advice(error)} `, { class: "bad" }),
+      error.code === CODES.unauthenticated && make("button", "Sign in", { id: "key-sign-in" })]);
   }
   $("key-list").ariaBusy = false;
   draw();
@@ -92,6 +93,7 @@ onClick("[data-entry]", ({ entry }) => {
 });
 onClick("[data-crumb]", ({ crumb }) => enter(crumbs()[crumb]));
 onClick("#deleted", () => go({ key: place.prefix }));
+onClick("#key-sign-in", () => signOut(""));
 onClick("#key-close", () => go({ key: "" }));
 $("key-previous").onclick = () => go({ pages: place.pages.slice(0, -1) });
 $("key-next").onclick = () => page && go({ pages: [...place.pages, { start: page.next, before: place.pages.at(-1).before + keysOnPage() }] });

@@ -48,7 +48,8 @@ async function call(path, request, signal) {
     return await attempt();
   } catch (error) {
     if (error.code !== CODES.unauthenticated && !error.message.includes("revision of auth store is old")) throw error;
-    if (!login || login.token || login.byCertificate) { signOut("This token is no longer accepted."); throw error; }
+    if (!login || login.byCertificate) throw error;
+    if (login.token) { signOut("This token is no longer accepted."); throw error; }
     await renewToken(signal);
     return attempt();
   }

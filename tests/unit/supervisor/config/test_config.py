@@ -60,6 +60,7 @@ def test_there_are_the_113_flags_of_etcd_its_15_legacy_ones_and_our_own() -> Non
         "enable-v2",
         "unsafe-v2-without-users",
         "unsafe-debug-on-metrics-urls",
+        "key-browser-cert-auth",
         "audit-log",
         "audit-log-prefix",
         "enable-faults",
