@@ -29,7 +29,7 @@ import apsw
 
 from trouped.storage.db.checksum_markers import are_checksums_current, mark_checksums
 from trouped.storage.db.file_creation import creates_files
-from trouped.storage.db.schema import APPLICATION_ID, FORMAT, TABLES
+from trouped.storage.db.schema import APPLICATION_ID, FORMAT, ROW_CHECKSUMS, TABLE_SUMS, TABLES
 from trouped.storage.db.zero_tails import add_zero_tail_check, zero_tail_index
 from trouped.storage.fs.checksum_vfs import CHECKSUM_BYTES, can_checksum
 from trouped.storage.fs.factory import default_files, default_vfs
@@ -139,7 +139,7 @@ def create(directory: Path, files: Files | None = None, page_bytes: int | None =
     _write_header(connection, page_bytes or PAGE_BYTES)
     _set_up_writer(connection)
     with connection:
-        connection.execute(TABLES + zero_tail_index("history"))
+        connection.execute(TABLES + ROW_CHECKSUMS + TABLE_SUMS + zero_tail_index("history"))
     connection.pragma("application_id", APPLICATION_ID)
     connection.pragma("user_version", FORMAT)
     connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_TRUNCATE)

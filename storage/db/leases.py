@@ -16,7 +16,7 @@ import apsw
 
 from trouped.kv.store import Lease
 from trouped.storage.db.queries import Queries, fetch_page
-from trouped.storage.db.row_sum import LEASES, RowSum
+from trouped.storage.db.table_sums import LEASES, RowSum
 from trouped.storage.read.reopening_reader import ReopeningReader
 
 _ALL: Final = "SELECT id, ttl, remaining_ttl, granted_index FROM leases"
@@ -101,17 +101,16 @@ class LeaseTable(Queries):
 
     def save_lease(self, lease: Lease) -> None:
         """Implement `Store.save_lease`."""
-        self.row_sum.subtract(LEASES, "id = ?", lease.id)
-        self.execute(
-            "INSERT OR REPLACE INTO leases VALUES (?, ?, ?, ?)",
-            (lease.id, lease.ttl, lease.remaining_ttl, lease.granted_index),
-        )
-        self.row_sum.add(LEASES, "id = ?", lease.id)
+        with self.row_sum.changing(LEASES, "id = ?", lease.id):
+            self.execute(
+                "INSERT OR REPLACE INTO leases VALUES (?, ?, ?, ?)",
+                (lease.id, lease.ttl, lease.remaining_ttl, lease.granted_index),
+            )
 
     def delete_lease(self, lease_id: int) -> None:
         """Implement `Store.delete_lease`."""
-        self.row_sum.subtract(LEASES, "id = ?", lease_id)
-        self.execute("DELETE FROM leases WHERE id = ?", (lease_id,))
+        with self.row_sum.changing(LEASES, "id = ?", lease_id):
+            self.execute("DELETE FROM leases WHERE id = ?", (lease_id,))
 
 
 class LeaseReader(ReopeningReader):

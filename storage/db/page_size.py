@@ -41,6 +41,7 @@ SAMPLE_ROWS: Final = 32
 _NOISE: Final = 1.03  # estimates within this factor count as equal
 _HISTORY_ROW_BYTES: Final = 12  # the record header and the integer columns
 _HISTORY_CELL_BYTES: Final = 10  # the cell pointer, the length and the row id
+_CHECKSUM_ROW_BYTES: Final = 16
 _KEY_ROW_BYTES: Final = 16
 _KEY_CELL_BYTES: Final = 4
 _KEY_FILL: Final = 0.85  # of the key table's pages, which split in the middle
@@ -88,14 +89,14 @@ def choose_page_bytes(sample: Sequence[Lengths], data_bytes: int, current: int) 
 
 
 def estimate_bytes(sample: Sequence[Lengths], page_bytes: int) -> float:
-    """Estimate the space that rows take in the history and key tables."""
+    """Estimate the space that rows take in the history, its checksums and the key table."""
     history_max, key_max = page_bytes - 35, (page_bytes - 12) * 64 // 255 - 23
     total = 0.0
     cells = []
     for key, value, newest in sample:
         local, overflow = _split(key + value + _HISTORY_ROW_BYTES, history_max, page_bytes)
         cells.append(local + _HISTORY_CELL_BYTES)
-        total += overflow
+        total += overflow + _CHECKSUM_ROW_BYTES
         if newest:
             local, overflow = _split(key + _KEY_ROW_BYTES, key_max, page_bytes)
             total += overflow + (local + _KEY_CELL_BYTES) / _KEY_FILL

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final
 
 FORMAT: Final = 3
 """PRAGMA user_version. A database of another format is refused."""
@@ -87,11 +88,35 @@ CREATE TABLE session_results (
 INSERT INTO progress VALUES (1, 0, 0, 1, -1, 0);
 """
 
+ROW_CHECKSUMS: Final = """
+-- See row_checksums.py.
+CREATE TABLE IF NOT EXISTS main.history_checksums (
+    id INTEGER PRIMARY KEY,
+    checksum INTEGER NOT NULL
+);
+CREATE TRIGGER IF NOT EXISTS main.history_deleted AFTER DELETE ON history BEGIN
+    DELETE FROM history_checksums WHERE id = old.id;
+END;
+"""
+TABLE_SUMS: Final = """
+-- `sums` (table_sums.py) and `gapless_after` are valid if `summed_index` is the applied index.
+-- Every revision after `gapless_after` has had a history row; imported histories can have gaps.
+ALTER TABLE progress ADD COLUMN summed_index INTEGER NOT NULL DEFAULT -1;
+ALTER TABLE progress ADD COLUMN gapless_after INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE progress ADD COLUMN sums BLOB NOT NULL DEFAULT x'';
+"""
+"""The first write adds these two to a database of release 0.5 or older, which ignores them."""
+
 BLANKS: Final = "etcd_blanks"
 """The `meta` key for revisions that change no key (msgpack); a restored backup may have some."""
 
 V2_EXISTS: Final = "SELECT 1 FROM sqlite_schema WHERE name = 'v2_state'"
 """A query that returns a row if the v2 API's tables exist. They are created on first use."""
+
+
+def has_table(execute: Callable[..., Any], name: str) -> bool:
+    """Return whether the database has a table or an index of this name."""
+    return bool(execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (name,)).fetchall())
 
 
 def signed(value: int) -> int:

@@ -23,6 +23,7 @@ from trouped.storage.db.database import DatabaseError
 from trouped.storage.db.leases import LeaseTable
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import signed, unsigned
+from trouped.storage.db.table_sums import SESSIONS
 
 ROWS_KEPT: Final = 8
 """How many result rows a session may keep for reuse; beyond this, answered rows are deleted."""
@@ -91,23 +92,25 @@ class SessionTable(LeaseTable):
 
     def save_session(self, session: Session) -> None:
         """Implement `Store.save_session`."""
-        self.execute(
-            _UPSERT,
-            (
-                signed(session.id),
-                signed(session.member_id),
-                session.slot,
-                session.mark,
-                session.highest,
-                session.closed,
-            ),
-        )
+        with self.row_sum.changing(SESSIONS, "id = ?", signed(session.id)):
+            self.execute(
+                _UPSERT,
+                (
+                    signed(session.id),
+                    signed(session.member_id),
+                    session.slot,
+                    session.mark,
+                    session.highest,
+                    session.closed,
+                ),
+            )
         if session.closed:
             self._forget_results(session.id)
 
     def delete_session(self, session_id: int) -> None:
         """Implement `Store.delete_session`."""
-        self.execute("DELETE FROM sessions WHERE id = ?", (signed(session_id),))
+        with self.row_sum.changing(SESSIONS, "id = ?", signed(session_id)):
+            self.execute("DELETE FROM sessions WHERE id = ?", (signed(session_id),))
         self._forget_results(session_id)
 
     def keep_results(self, session: Session, results: KeptResults) -> None:

@@ -18,15 +18,16 @@ import msgpack
 
 from trouped.kv.auth.state import FRESH
 from trouped.kv.cluster import Member, Past
-from trouped.kv.store import HistoryRow, Latest, Progress, State, row_id
+from trouped.kv.store import SUB_BITS, HistoryRow, Latest, Progress, State, row_id
 from trouped.raft.state import ConfState
 from trouped.storage.db.bulk_delete import delete_rows
 from trouped.storage.db.bulk_insert import BulkInsert
 from trouped.storage.db.database import BUSY_MILLISECONDS, sqlite_wal_bytes
 from trouped.storage.db.queries import Queries, fetch_page
-from trouped.storage.db.row_sum import USERS_AND_ROLES
+from trouped.storage.db.row_checksums import write_checksums
 from trouped.storage.db.schema import BLANKS, V2_EXISTS, signed, unsigned
 from trouped.storage.db.sessions import SessionTable
+from trouped.storage.db.table_sums import ALARMS, MEMBERS, meta_table
 from trouped.storage.fs.failures import DISK_ERRORS, is_disk_full
 from trouped.storage.fs.read_ahead import ReadAhead, begin_reading_at
 
@@ -50,7 +51,7 @@ _UPSERT_KEY: Final = BulkInsert(
 )
 _NAMED_ROWS: Final = "SELECT name, value FROM meta WHERE name >= ? AND name < ? ORDER BY name"
 _PROGRESS: Final = (
-    "UPDATE progress SET applied_index = ?, applied_term = ?, revision = ?, "
+    "UPDATE progress SET applied_index = ?1, summed_index = ?1, applied_term = ?, revision = ?, "
     "compact_revision = ?, hash = ? WHERE one = 1"
 )
 
@@ -58,13 +59,18 @@ _PROGRESS: Final = (
 class SqliteStore(SessionTable):
     """Implements kv.store.Store on the writer's connection."""
 
-    __slots__ = ("_connection", "_frames", "_read_ahead", "executemany", "page_bytes", "path")
+    __slots__ = (
+        *("_connection", "_frames", "_is_prepared", "_last_revision", "_read_ahead"),
+        *("executemany", "page_bytes", "path"),
+    )
 
     def __init__(self, connection: apsw.Connection) -> None:
         super().__init__(connection)
         self._connection = connection
         self.executemany: Callable[..., Any] = connection.executemany
         self._frames = 0
+        self._is_prepared = False
+        self._last_revision = 0  # of the history row that was written last
         self.page_bytes: int = connection.pragma("page_size")
         self.path = Path(os.fsdecode(self._path()))
         self._read_ahead = ReadAhead(partial(begin_reading_at, self._path() + b"-wal"))
@@ -82,6 +88,7 @@ class SqliteStore(SessionTable):
             return False
 
         self._connection.set_progress_handler(keep_running, PROGRESS_INSTRUCTIONS)
+        self.row_sum.note_progress = report
 
     def total_changes(self) -> int:
         """Return how many rows this connection has changed so far."""
@@ -102,9 +109,15 @@ class SqliteStore(SessionTable):
     def begin(self) -> None:
         """Implement `Store.begin`."""
         self.execute("BEGIN IMMEDIATE")
+        if not self._is_prepared:
+            self.row_sum.prepare()
+            self._last_revision = self.execute("SELECT revision FROM progress").get
+            self._is_prepared = True
 
     def commit(self) -> None:
         """Commit the transaction. Raises DiskFullError."""
+        if self.row_sum.is_unsaved:
+            self.row_sum.save()
         self.execute("COMMIT")
 
     def lacks_space(self, error: Exception) -> bool:
@@ -113,7 +126,8 @@ class SqliteStore(SessionTable):
 
     def rollback(self) -> None:
         """Roll back the transaction, unless an error has already done so."""
-        self.row_sum.is_kept = False
+        self.row_sum.forget()
+        self._is_prepared = False
         if self._connection.in_transaction:
             self.execute("ROLLBACK")
 
@@ -241,6 +255,13 @@ class SqliteStore(SessionTable):
             progress.hash,
         )
         self.execute(_PROGRESS, row)
+        if progress.revision > self._last_revision:
+            self._note_gap(progress.revision)
+
+    def _note_gap(self, revision: int) -> None:
+        """Record that a revision has no history row, so that the scrub does not miss one."""
+        self.execute("UPDATE progress SET gapless_after = max(gapless_after, ?)", (revision,))
+        self._last_revision = revision
 
     def write(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
         """Append rows to the history table, and point the key table at each key's newest row.
@@ -250,6 +271,12 @@ class SqliteStore(SessionTable):
         """
         _UPSERT_KEY.run(self.execute, [(key, *latest[key]) for key in sorted(latest)])
         _INSERT_HISTORY.run(self.execute, history)
+        write_checksums(self.execute, history)
+        for row, _, _, _, _, _, _ in history:
+            revision = row >> SUB_BITS
+            if revision > self._last_revision + 1:
+                self._note_gap(revision - 1)
+            self._last_revision = revision
 
     def discard_after(self, revision: int) -> None:
         """Implement `Store.discard_after`. A savepoint would keep each changed page in memory."""
@@ -289,7 +316,8 @@ class SqliteStore(SessionTable):
 
     def set_meta(self, name: str, value: bytes | str | int) -> None:
         """Set a value of the meta table."""
-        self.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (name, value))
+        with self.row_sum.changing(meta_table(name), "name = ?", name):
+            self.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (name, value))
 
     def save_release(self, release: int) -> None:
         """Implement `Store.save_release`."""
@@ -304,6 +332,7 @@ class SqliteStore(SessionTable):
         # Without a condition, SQLite empties a table in one instruction and reports no progress.
         self.execute("DELETE FROM key WHERE true")
         delete_rows(self.execute, "history", "true")
+        self._last_revision = 0
 
     def add_blanks(self, revisions: Sequence[int]) -> None:
         """Implement `Store.add_blanks`."""
@@ -314,20 +343,22 @@ class SqliteStore(SessionTable):
 
     def save_member(self, member: Member) -> None:
         """Implement `Store.save_member`."""
-        self.execute(
-            "INSERT OR REPLACE INTO members VALUES (?, ?, ?, ?, ?)",
-            (
-                signed(member.id),
-                member.name,
-                msgpack.packb(member.peer_urls),
-                msgpack.packb(member.client_urls),
-                member.is_learner,
-            ),
-        )
+        with self.row_sum.changing(MEMBERS, "id = ?", signed(member.id)):
+            self.execute(
+                "INSERT OR REPLACE INTO members VALUES (?, ?, ?, ?, ?)",
+                (
+                    signed(member.id),
+                    member.name,
+                    msgpack.packb(member.peer_urls),
+                    msgpack.packb(member.client_urls),
+                    member.is_learner,
+                ),
+            )
 
     def delete_member(self, member_id: int) -> None:
         """Implement `Store.delete_member`."""
-        self.execute("DELETE FROM members WHERE id = ?", (signed(member_id),))
+        with self.row_sum.changing(MEMBERS, "id = ?", signed(member_id)):
+            self.execute("DELETE FROM members WHERE id = ?", (signed(member_id),))
 
     def save_past(self, past: Past) -> None:
         """Implement `Store.save_past`."""
@@ -335,10 +366,11 @@ class SqliteStore(SessionTable):
 
     def save_alarms(self, alarms: Iterable[tuple[int, int]]) -> None:
         """Implement `Store.save_alarms`."""
-        self.execute("DELETE FROM alarms")
-        self.executemany(
-            "INSERT INTO alarms VALUES (?, ?)", [(signed(m), alarm) for m, alarm in alarms]
-        )
+        with self.row_sum.changing(ALARMS, "TRUE"):
+            self.execute("DELETE FROM alarms")
+            self.executemany(
+                "INSERT INTO alarms VALUES (?, ?)", [(signed(m), alarm) for m, alarm in alarms]
+            )
 
     def auth_rows(self, prefix: str) -> dict[str, bytes]:
         """Implement `AuthRows.auth_rows`."""
@@ -356,14 +388,12 @@ class SqliteStore(SessionTable):
 
     def save_auth(self, name: str, value: bytes) -> None:
         """Implement `AuthRows.save_auth`."""
-        self.row_sum.subtract(USERS_AND_ROLES, "name = ?", name)
         self.set_meta(name, value)
-        self.row_sum.add(USERS_AND_ROLES, "name = ?", name)
 
     def delete_auth(self, name: str) -> None:
         """Implement `AuthRows.delete_auth`."""
-        self.row_sum.subtract(USERS_AND_ROLES, "name = ?", name)
-        self.execute("DELETE FROM meta WHERE name = ?", (name,))
+        with self.row_sum.changing(meta_table(name), "name = ?", name):
+            self.execute("DELETE FROM meta WHERE name = ?", (name,))
 
     def save_auth_state(self, packed: int) -> None:
         """Implement `AuthRows.save_auth_state`."""

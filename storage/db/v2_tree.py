@@ -21,8 +21,8 @@ from trouped.kv.v2.node import NEVER, Node
 from trouped.kv.v2.rows import CHILDREN_BYTES_MAX, EVENTS_KEPT, FIRST_INDEX
 from trouped.storage.db.bulk_delete import delete_rows
 from trouped.storage.db.queries import Queries
-from trouped.storage.db.row_sum import NODES, RowSum, node_checksum
 from trouped.storage.db.schema import V2_EXISTS
+from trouped.storage.db.table_sums import NODES, V2_EVENTS, V2_INDEX, RowSum, node_checksum
 from trouped.storage.db.zero_tails import checked_value, zero_tail_index
 
 TABLES: Final = f"""
@@ -292,15 +292,20 @@ class TreeRows(TreeReads):
     def save(self, index: int, counts: list[int]) -> None:
         """Implement `Rows.save`."""
         self._write_events(index)
-        self._execute("UPDATE v2_state SET number = ?, counts = ?", (index, msgpack.packb(counts)))
+        with self._sum.changing(V2_INDEX, "TRUE"):
+            self._execute(
+                "UPDATE v2_state SET number = ?, counts = ?", (index, msgpack.packb(counts))
+            )
         self._index = index
         self._forget()
 
     def _write_events(self, index: int) -> None:
         """Write the buffered events, the last of which has this index."""
         if self._events:
-            self._write("INSERT INTO v2_events VALUES (?, ?, ?, ?)", self._event_rows(index))
-            self._execute("DELETE FROM v2_events WHERE last <= ?", (index - EVENTS_KEPT,))
+            with self._sum.changing(V2_EVENTS, "last > ?", index - len(self._events)):
+                self._write("INSERT INTO v2_events VALUES (?, ?, ?, ?)", self._event_rows(index))
+            with self._sum.changing(V2_EVENTS, "last <= ?", index - EVENTS_KEPT):
+                self._execute("DELETE FROM v2_events WHERE last <= ?", (index - EVENTS_KEPT,))
             self._heads, self._events, self._event_bytes = [], [], 0
 
     def _event_rows(self, index: int) -> Iterator[tuple[int, int, bytes, bytes]]:
@@ -324,8 +329,7 @@ class TreeRows(TreeReads):
 
     def put(self, node: Node) -> None:
         """Implement `Rows.put`."""
-        if self._sum.is_kept:
-            self._sum.total += _checksum(node) - _checksum(self.node(node.path))
+        self._sum.add(NODES, _checksum(node) - _checksum(self.node(node.path)))
         self._nodes[node.path] = self._known[node.path] = node
 
     def _write_nodes(self) -> None:
@@ -345,16 +349,16 @@ class TreeRows(TreeReads):
         """Implement `Rows.remove`."""
         self._forget()
         parent, _, name = node.path.rpartition(b"/")
-        self._sum.subtract(NODES, "parent = ? AND name = ?", parent, name)
-        self._execute("DELETE FROM v2_node WHERE parent = ? AND name = ?", (parent, name))
+        with self._sum.changing(NODES, "parent = ? AND name = ?", parent, name):
+            self._execute("DELETE FROM v2_node WHERE parent = ? AND name = ?", (parent, name))
         if node.is_dir:
             self._delete_all("parent = ?", node.path)
             bounds = node.path + b"/", node.path + b"0"  # "0" follows "/" in ASCII
             self._delete_all("parent >= ? AND parent < ?", *bounds)
 
     def _delete_all(self, condition: str, *bindings: bytes) -> None:
-        self._sum.subtract(NODES, condition, *bindings)
-        delete_rows(self._execute, "v2_node", condition, *bindings)
+        with self._sum.changing(NODES, condition, *bindings):
+            delete_rows(self._execute, "v2_node", condition, *bindings)
 
     def next_expiry(self) -> tuple[int, bytes] | None:
         """Implement `Rows.next_expiry`."""
@@ -397,4 +401,5 @@ def tree_rows(writer: SqlWriter) -> TreeRows:
     """Return a writer for the tree, creating its tables in the open transaction if needed."""
     if not writer.execute(V2_EXISTS).fetchall():
         writer.execute(TABLES)
+        writer.row_sum.add(V2_INDEX, V2_INDEX.checksum(FIRST_INDEX))
     return TreeRows(writer)

@@ -107,6 +107,5 @@ def _delete_obsolete(store: SqliteStore, seen: list[tuple[int, int, int]], kept_
         return 0
     for row in dead:  # `executemany` would evict the prepared statements of puts
         store.execute(_DELETE_KEY, (row,))
-    before = store.total_changes()
     store.execute("DELETE FROM history WHERE id IN carray(?)", (row_array(obsolete),))
-    return store.total_changes() - before
+    return int(store.execute("SELECT changes()").get)

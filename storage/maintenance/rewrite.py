@@ -38,7 +38,8 @@ from trouped.storage.db.database import (
 )
 from trouped.storage.db.migration import load_migration
 from trouped.storage.db.page_size import choose_page_bytes, sample_history
-from trouped.storage.db.schema import V2_EXISTS
+from trouped.storage.db.row_checksums import CHECKSUMS, lacks_row_checksums, write_checksums
+from trouped.storage.db.schema import ROW_CHECKSUMS, V2_EXISTS, has_table
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.db.zero_tails import zero_tail_index
 from trouped.storage.fs.failures import DISK_ERRORS
@@ -72,6 +73,14 @@ _COPY_KEYS: Final = (
 _COPY_ROWS: Final = (
     "INSERT OR FAIL INTO main.history SELECT * FROM source.history WHERE id > ? AND id <= ?"
 )
+_COPY_CHECKSUMS: Final = (
+    f"INSERT OR FAIL INTO main.{CHECKSUMS} SELECT * FROM source.{CHECKSUMS} "
+    "WHERE id > ? AND id <= ?"
+)
+_WITHOUT_CHECKSUM: Final = (
+    "SELECT * FROM main.history WHERE id > ? AND id <= ? "
+    f"AND id NOT IN (SELECT id FROM main.{CHECKSUMS})"
+)
 _UPDATE_KEYS: Final = (
     "INSERT OR REPLACE INTO main.key SELECT * FROM source.key "
     "WHERE key IN (SELECT key FROM source.history WHERE id > ? AND id <= ?)"
@@ -88,7 +97,7 @@ def begin_rewrite(
     """Begin a rewrite if one is worth its cost and the disk has room. Raises one of FAILURES.
 
     A rewrite is worth its cost if the page size should change, or if the caller `defragments` and
-    the free pages are too many to vacuum in place, or the file has no page checksums yet.
+    the free pages are too many to vacuum in place, or the file lacks page or row checksums.
     """
     if load_migration(store).is_loading:
         return None
@@ -101,6 +110,7 @@ def begin_rewrite(
     page_bytes = choose_page_bytes(sample_history(store), in_use, store.page_bytes)
     frees_much = size - in_use >= max(FREE_BYTES_MIN, size // FREE_PART_MIN)
     lacks_checksums = store.execute("PRAGMA checksum_verification").get == "0"
+    lacks_checksums |= lacks_row_checksums(store.execute)
     if page_bytes == store.page_bytes and not (defragments and (frees_much or lacks_checksums)):
         return None
     applied_index: int = store.execute("SELECT applied_index FROM progress").get
@@ -136,7 +146,7 @@ class Rewrite:
             for _, _, table, sql in self._missing_schema():
                 if table in _SLICED:
                     self._copy.execute(sql)
-            self._copy.execute(zero_tail_index("history"))
+            self._copy.execute(ROW_CHECKSUMS + zero_tail_index("history"))
         except BaseException:
             self.close()
             raise
@@ -205,6 +215,10 @@ class Rewrite:
             return False
         check_range(self._store, "history", self._last_row, last)
         self._copy.execute(_COPY_ROWS, (self._last_row, last))
+        if has_table(self._store.execute, CHECKSUMS):
+            self._copy.execute(_COPY_CHECKSUMS, (self._last_row, last))
+        older: list[Any] = self._copy.execute(_WITHOUT_CHECKSUM, (self._last_row, last)).fetchall()
+        write_checksums(self._copy.execute, older)
         if last > self._newest_row_at_start:
             self._copy.execute(_UPDATE_KEYS, (max(self._last_row, self._newest_row_at_start), last))
         self._last_row = last

@@ -48,8 +48,8 @@ def vacuum_slice(store: SqliteStore) -> bool:
 
     Raises one of FAILURES on a full or broken disk, in which case nothing has changed.
     """
-    store.begin()
     try:
+        store.begin()
         end = time.monotonic() + SLICE_SECONDS
         moving = store.execute("PRAGMA incremental_vacuum")  # a row for each page
         for moved, _ in enumerate(moving, start=1):

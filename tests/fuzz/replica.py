@@ -29,7 +29,7 @@ from trouped.kv.identity import member_id
 from trouped.kv.store import Result
 from trouped.kv.version import CLUSTER_VERSION, RELEASE
 from trouped.raft.conf_change import ConfChange, ConfChangeType, next_conf_state
-from trouped.storage.db.row_sum import RowSum
+from trouped.storage.db.table_sums import RowSum
 
 SESSION: Final = (1 << 64) - 1
 MEMBER_ID: Final = 1

@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 
 from tests.support.kv.driver import SqliteDriver
+from tests.support.storage.altering import alter_unnoticed
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.management import AuthOp
 from trouped.kv.batch import Op, encode_batch
@@ -66,7 +67,7 @@ def test_the_definition_is_that_of_release_0_5(driver) -> None:
 def test_each_part_of_the_state_changes_the_hash(driver, change: str) -> None:
     before = hash_of(driver)
 
-    driver.store.execute(change)
+    alter_unnoticed(driver.directory, change)
     driver.restart()
 
     assert hash_of(driver) != before

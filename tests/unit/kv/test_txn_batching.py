@@ -179,5 +179,5 @@ def test_a_compare_of_a_range_neither_writes_the_buffer_nor_loads_values(
     seen = statements(driver, *txns)
 
     assert driver.machine.revision == CREATED + COUNT
-    assert sum(statement.startswith("INSERT") for statement in seen) == 2
+    assert sum(statement.startswith("INSERT") for statement in seen) == 3
     assert not any(map(loads_values, seen))
