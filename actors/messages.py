@@ -148,6 +148,14 @@ class Durable:
 
 
 @message
+class RetireSegment:
+    """snapshotter -> raft-node: stop relying on a damaged segment of the Raft log."""
+
+    number: int
+    durable_index: int
+
+
+@message
 class CompactionScheduled:
     """applier -> compactor: history up to `revision` is compacted, and may be deleted from disk.
 

@@ -71,6 +71,7 @@ WIRE: Final[dict[int, type]] = {
     34: messages.Vacuumed,
     65: messages.LeaderIs,
     66: messages.PeerPlaces,
+    70: messages.RetireSegment,
     50: messages.Noise,
     **RETIRED,
 }

@@ -170,6 +170,7 @@ class SupervisorVitals:
         return {
             "is_full": bool(self._raft.no_space or self._applier.no_space),
             "lacks_inodes": self._applier.no_space == NO_INODES,
+            "lacks_checksums": bool(self._metric("snapshotter", SnapshotterMetric.LACKS_CHECKSUMS)),
             "is_log_blocked": bool(self._raft.no_space),
             "available_bytes": self._metric("applier", ApplierMetric.DISK_AVAILABLE_BYTES),
             "room_bytes": self._metric("applier", ApplierMetric.DISK_ROOM_BYTES),

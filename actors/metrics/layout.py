@@ -239,6 +239,8 @@ class SnapshotterMetric(IntConstants):
     RECEIVED_BYTES = 10
     REJECTED = 11
     PURGED = 12
+    SCRUBBED_AT = 28  # Unix time
+    LACKS_CHECKSUMS = 29
     INCOMING_OFFSET = 30
     INCOMING_SIZE = 31  # of the snapshot that is being received, in bytes, or 0
     CHECKPOINT = 32

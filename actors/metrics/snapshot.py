@@ -50,6 +50,16 @@ _HISTOGRAMS: Final = (
 )
 _GAUGES: Final = (
     (
+        "trouped_scrub_last_completed_timestamp_seconds",
+        "When the scrub last finished checking all data; 0 if it never has.",
+        SnapshotterMetric.SCRUBBED_AT,
+    ),
+    (
+        "trouped_database_lacks_checksums",
+        "1 if the database's pages have no checksums.",
+        SnapshotterMetric.LACKS_CHECKSUMS,
+    ),
+    (
         "trouped_snapshot_sends_in_flight",
         "Members that are being sent a snapshot, or wait for one.",
         SnapshotterMetric.SENDING,

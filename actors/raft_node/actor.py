@@ -4,9 +4,9 @@ Owns      the Raft core, the Raft log on disk and its recent entries in memory (
           of its history (origin_keeper.py), and direct connections to the raft nodes of other
           members (peer_connections.py).
 Receives  Propose, ProposeChange, ReadIndex and TransferLeader from gateways; AppliedTo from the
-          applier; Durable, SnapshotStatus and SnapshotReceived from the snapshotter; PeerReceived,
-          PeerLinks and PeerPlaces from the transport; Propose from the lessor and the compactor;
-          Flush, Tick.
+          applier; Durable, RetireSegment, SnapshotStatus and SnapshotReceived from the snapshotter;
+          PeerReceived, PeerLinks and PeerPlaces from the transport; Propose from the lessor and the
+          compactor; Flush, Tick.
 Sends     Apply and InstallSnapshot to the applier (apply_queue.py);
           ReadStates and LeaderIs to gateways; Grant to the lessor and the compactor; SendSnapshot
           to the snapshotter; PeerMessages and PeersChanged to the transport.
@@ -36,6 +36,7 @@ from trouped.actors.messages import (
     Propose,
     ProposeChange,
     ReadIndex,
+    RetireSegment,
     SendSnapshot,
     SnapshotReceived,
     SnapshotStatus,
@@ -277,6 +278,12 @@ class RaftNode(Actor):
         """Compact the Raft log, if due, up to an index that the database now holds durably."""
         self._applied.database_durable(message.applied_index)
 
+    @handles(RetireSegment)
+    def retire_segment(self, message: RetireSegment) -> None:
+        """Move the start of the Raft log beyond a damaged segment. This takes two requests."""
+        self._disk.retire(message.number)
+        self._applied.database_durable(message.durable_index)
+
     # --- peers -----------------------------------------------------------------------------------
 
     @handles(PeerReceived)
@@ -362,6 +369,7 @@ class RaftNode(Actor):
         is_sending = self._catch_up.tick()
         disk.retention.trim(0 if is_sending else 1)  # deleting would load the disk further
         disk.prepare()
+        disk.check_names()
         if now - disk.synced_at_ns / 1e9 > self._tick_length:
             disk.seal()
         self._snapshot_sends.tick(now)

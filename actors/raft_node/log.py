@@ -5,6 +5,7 @@
 3. The Raft log is compacted only up to a durable checkpoint of the database. Entries are kept for a
    follower that is being sent a snapshot, or has just installed one (snapshot_sends.py).
 4. Compacted entries stay on disk while a peer can catch up from them (retention.py).
+5. A sync counts only for a file that still has its name. Deleted segments are written back.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from itertools import count
 from typing import Final
 
 from trouped.actors.metrics.layout import Histogram, RaftMetric
@@ -53,6 +55,8 @@ class DurableLog:
         self._configurations = [(log.applied, conf_state)]
         self._snapshot_index = log.snapshot.metadata.index  # the last one that is recorded on disk
         self._covered_requests = 0
+        self._damaged_segment = -1
+        self._turns = count()
         self._shared = RaftStateWriter(actor.shm)
         self._shared.sync_since_ns = 0
         self._out_of_space = LogSpace(self._shared, actor.note_progress, actor.log)
@@ -88,6 +92,8 @@ class DurableLog:
         failpoints.hit("walBeforeSync")
         self._shared.sync_since_ns = started = time.monotonic_ns()
         self.wal.sync()
+        if not self.wal.is_end_named():
+            self._write_back()
         self._shared.sync_since_ns = 0
         self.synced_at_ns = ended = time.monotonic_ns()
         self.sync_ns = took = ended - started
@@ -97,6 +103,32 @@ class DurableLog:
             self._actor.note_progress()  # the watchdog's limit is for each sync
         failpoints.hit("walAfterSync")
         failpoints.hit("raftAfterSave")
+
+    def check_names(self) -> None:
+        """Check that another of the segments has been neither deleted nor replaced."""
+        if not self.wal.is_named(next(self._turns)):
+            self._write_back()
+
+    def _write_back(self) -> None:
+        if names := self.wal.write_back_deleted():
+            self._actor.log.error(
+                "another program has deleted files of the Raft log; wrote them back", files=names
+            )
+
+    def retire(self, number: int) -> None:
+        """End a damaged segment, and release it if `cover` has recorded a snapshot beyond it."""
+        self._damaged_segment = number
+        with suppress(WalSpaceError):  # the snapshotter asks again
+            self.wal.end_segment(number)
+            self._release_damaged()
+
+    def _release_damaged(self) -> None:
+        self.wal.sync()
+        keep = self.wal.numbers[-1] - self._damaged_segment
+        if names := self.wal.release(self._snapshot_index, keep):
+            self._actor.log.warning(
+                "released the Raft log up to a damaged segment; check the disk", files=names
+            )
 
     def seal(self) -> None:
         """Record that the last sync has completed (Wal.seal), unless the disk is full."""
@@ -191,7 +223,8 @@ class DurableLog:
         full = log.size_bytes > min(MEMORY_BYTES_MAX, free_bytes)
         if index <= log.snapshot.metadata.index or index < self._configurations[0][0]:
             return
-        if requests - self._covered_requests < self._config.snapshot_count and not full:
+        is_due = full or self._damaged_segment in self.wal.numbers
+        if requests - self._covered_requests < self._config.snapshot_count and not is_due:
             return
         position = bisect_right(self._configurations, index, key=lambda known: known[0]) - 1
         self._configurations = self._configurations[position:]

@@ -30,7 +30,7 @@ from trouped.actors.runtime.instrumentation import TICK_TAG as TICK_TAG
 from trouped.actors.runtime.tap import described
 from trouped.actors.wire import codec, neighbours
 from trouped.storage.fs.factory import default_files
-from trouped.storage.fs.failures import STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
+from trouped.storage.fs.failures import DAMAGE_MANUAL, STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
 from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE, quarantine_for
 from trouped.storage.maintenance.failed_sync import note_failed_sync
 from trouped.transport.local.context import ActorContext
@@ -282,6 +282,7 @@ def run(actor_class: type[Actor], context: ActorContext) -> None:
             "cannot go on with this data directory",
             data_dir=str(context.data_dir),
             error=f"{type(error).__name__}: {error}",
+            manual=DAMAGE_MANUAL,
         )
         found = quarantine_for(error, context.data_dir / "member")
         if found is None:

@@ -3,11 +3,11 @@
 Owns      the database's checkpoints; snapshots while they are sent and received.
 Receives  Committed (the size of the SQLite WAL) from the applier; SendSnapshot from the raft node;
           PeerReceived (messages of other members' snapshotters) from the transport.
-Sends     Durable, SnapshotStatus and SnapshotReceived to the raft node; Checkpointed to the
-          applier; PeerMessages to the transport.
+Sends     Durable, RetireSegment, SnapshotStatus and SnapshotReceived to the raft node;
+          Checkpointed to the applier; PeerMessages to the transport.
 Crashes   on a message of any other type. Its jobs are idempotent, and a restarted snapshotter
           resumes them from the files on disk. It stops the member if the scrub or a helper process
-          has found damage.
+          has found damage, or if a file of the database has been deleted.
 
 Ordering: the applied index is read before a checkpoint starts, and is reported as durable only if
 that checkpoint copied the whole SQLite WAL. A busy database is a normal result, not an error.
@@ -25,6 +25,7 @@ from trouped.actors.messages import (
     Durable,
     PeerMessages,
     PeerReceived,
+    RetireSegment,
     SendSnapshot,
     SnapshotReceived,
     SnapshotStatus,
@@ -56,9 +57,10 @@ from trouped.base.log_limit import LogLimit
 from trouped.raft.messages import MsgSnap
 from trouped.storage.db.database import DamagedDatabaseError, DiskFullError, exists
 from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.failures import DAMAGE_MANUAL
 from trouped.storage.fs.files import scaled
 from trouped.storage.fs.quarantine import Cause
-from trouped.storage.integrity.scrub import STEP_SECONDS, Scrub
+from trouped.storage.integrity.scrub import STAGE_SECONDS, STEP_SECONDS, Scrub
 from trouped.storage.maintenance.checkpoint import Checkpointer
 from trouped.storage.maintenance.snapshot import sort_leftovers
 from trouped.storage.maintenance.snapshot_purge import purge, replaced
@@ -104,7 +106,10 @@ class Snapshotter(Actor):
         self._raft_log_bytes_at_checkpoint = self._raft.wal_bytes
         self._next_checkpoint = 0.0
         self._next_purge = time.monotonic() + PURGE_SECONDS
-        self._scrub = Scrub(context.data_dir / "member", log_directory(context))
+        self._scrub = Scrub(
+            context.data_dir / "member", log_directory(context), self._scrub_failed, self._retire
+        )
+        self.metric(SnapshotterMetric.SCRUBBED_AT, self._scrub.passed_at)
         self._next_scrub = time.monotonic() + STEP_SECONDS
         self._log_limit = LogLimit(PROBLEM_SECONDS)
         self._took = Histogram(self.shm, self.name, SnapshotterMetric.CHECKPOINT)
@@ -174,6 +179,8 @@ class Snapshotter(Actor):
         """Run the checkpoints, transfers, purges and scrub steps that are due."""
         if self._damage_record.exists():
             raise DamagedDatabaseError("another process of this member has found damage")
+        if self._checkpointer is not None:
+            self._checkpointer.check_names(self.note_progress)
         # Pruning and defragmentation grow the SQLite WAL without advancing the applied index.
         copies = self._checkpoint_requested or self._latest.log_bytes - self._copied >= COPY_BYTES
         if copies or self._latest.applied_index > self._durable_index:
@@ -197,7 +204,19 @@ class Snapshotter(Actor):
         # The raft node publishes the member's ID once it has recovered the Raft log.
         may_scrub = message.now >= self._next_scrub and self._raft.member_id
         if may_scrub and (checkpointer := self._current_checkpointer()):
-            self._next_scrub = message.now + self._scrub.step(checkpointer)
+            pause = self._scrub.step(checkpointer)
+            self._next_scrub = time.monotonic() + pause
+            if pause < STAGE_SECONDS:  # the ticks of a resting actor are too far apart
+                self.actor_inbox.wake_at(self._next_scrub)
+            self.metric(SnapshotterMetric.SCRUBBED_AT, self._scrub.passed_at)
+
+    def _scrub_failed(self, problem: str) -> None:
+        self.log.warning(
+            "the scrub will check a part of the data again", error=problem, manual=DAMAGE_MANUAL
+        )
+
+    def _retire(self, segment: int) -> None:
+        self.send("raft-node", RetireSegment(segment, self._durable_index))
 
     # --- checkpoints ------------------------------------------------------------------------------
 
@@ -209,6 +228,7 @@ class Snapshotter(Actor):
             self._checkpointer = Checkpointer(self._directory)
         elif self._checkpointer.reopen():
             self._copied = 0
+        self.metric(SnapshotterMetric.LACKS_CHECKSUMS, not self._checkpointer.has_checksums)
         return self._checkpointer
 
     def _checkpoint(self) -> None:
@@ -336,7 +356,7 @@ class Snapshotter(Actor):
         checkpointer = self._current_checkpointer()
         if checkpointer is None:
             return False
-        if self._sender is not None and self._sender.is_reading:
+        if self._scrub.is_reading or (self._sender is not None and self._sender.is_reading):
             return True  # locks do not reveal that this process is reading a replaced file
         applied = checkpointer.applied_index()  # must be read before CURRENT; see snapshot_purge
         removed = purge(self._directory, applied, self._files, checkpointer.generation)

@@ -12,7 +12,9 @@ from trouped.daemon.log_sink import LogSink
 from trouped.net.go_syntax import SECOND
 from trouped.storage.db.database import DatabaseError, exists
 from trouped.storage.fs.factory import default_files
-from trouped.storage.integrity.opening import prepare_database
+from trouped.storage.fs.failures import DAMAGE_MANUAL, UNUSABLE, describe_damage, is_damage
+from trouped.storage.integrity.opening import find_doubt
+from trouped.storage.integrity.settling import Settling
 from trouped.storage.maintenance.vacuum import FAILURES
 from trouped.supervisor.startup.data_directory import (
     check_data_dir,
@@ -31,8 +33,9 @@ def run(arguments: Arguments) -> None:
     data_dir, timeout = arguments.flags["data-dir"], arguments.flags["timeout"] / SECOND
     try:
         _defragment_data_dir(become_data_owner(Path(data_dir)), timeout)
-    except (RunDirectoryError, StartError, DatabaseError, OSError, *FAILURES) as error:
-        raise CommandError(f"Failed to defragment etcd data[{data_dir}] ({error})") from None
+    except (RunDirectoryError, StartError, OSError, *UNUSABLE, *FAILURES) as error:
+        reason = f"{describe_damage(error)}; see {DAMAGE_MANUAL}" if is_damage(error) else error
+        raise CommandError(f"Failed to defragment etcd data[{data_dir}] ({reason})") from None
 
 
 def _defragment_data_dir(data_dir: Path, timeout: float) -> None:
@@ -47,5 +50,6 @@ def _defragment_data_dir(data_dir: Path, timeout: float) -> None:
 
     wait_for_lock(lambda: lock_data_dir(data_dir), check_timeout)
     repair_after_failed_sync(database)
-    prepare_database(database, default_files())
+    if find_doubt(database):
+        Settling(database, default_files()).verify()
     defragment(database, LogSink(level="info", log_format="console", outputs=("stderr",)))

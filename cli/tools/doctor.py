@@ -34,6 +34,7 @@ from trouped.observe.cluster.members import can_diagnose, local_members
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.model import judged
 from trouped.observe.member_view import ObserveError
+from trouped.storage.fs.failures import DAMAGE_MANUAL
 from trouped.storage.fs.quarantine import recorded_quarantine
 from trouped.transport.local.run_directory import RunDirectoryError
 
@@ -110,7 +111,9 @@ def _quarantine(arguments: Arguments) -> Finding | None:
     if found is None:
         return None
     effect, cause = "The member does not serve", f"{found.summary}: {printable(found.reason)}"
-    return Finding(Kind.CORRUPT, Severity.CRITICAL, "", "", effect, cause, found.advice)
+    return Finding(
+        Kind.CORRUPT, Severity.CRITICAL, "", "", effect, cause, found.advice, manual=DAMAGE_MANUAL
+    )
 
 
 def _ask_endpoints(

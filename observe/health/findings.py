@@ -53,7 +53,7 @@ class Kind(Enum):
     NO_QUORUM = "no-quorum", "operate/clustering.md#recovering-from-a-lost-quorum", Role.HALT
     DISK_FULL = "disk-full", "operate/maintenance.md#running-out-of-space", Role.FAULT
     QUOTA_EXCEEDED = "quota-exceeded", "operate/maintenance.md#running-out-of-space", Role.HALT
-    DISK_ERRORS = "disk-errors", "operate/troubleshooting.md#exit-codes", Role.FAULT
+    DISK_ERRORS = "disk-errors", "operate/damaged-data.md#damaged-data", Role.FAULT
     DISK_HUNG = "disk-hung", "observe/isolation.md#what-clients-notice", Role.FAULT
     OUT_OF_MEMORY = "out-of-memory", "operate/deployment.md#running-in-a-container", Role.FAULT
     CRASH_LOOP = "crash-loop", "operate/troubleshooting.md#exit-codes", Role.FAULT
@@ -97,6 +97,7 @@ class Kind(Enum):
     REQUESTS_SLOW = "requests-slow", "observe/observing.md#why-was-a-request-slow", Role.SYMPTOM
     ENDPOINT_FAILS = "endpoint-fails", "operate/clients.md#troupectl", Role.IMPAIRMENT
     FLAGS_DIFFER = "flags-differ", "observe/diagnosis.md#flags-that-must-agree"
+    NO_CHECKSUMS = "no-checksums", "operate/damaged-data.md#how-damage-is-found"
     RELEASES_DIFFER = "releases-differ", "operate/upgrade.md#upgrade"
     LEADER_CHANGES = "leader-changes", "observe/observing.md#the-status-page", Role.SYMPTOM
     FIGURES_MISSING = "figures-missing", _OVERVIEW, Role.IMPAIRMENT
@@ -138,6 +139,8 @@ class Finding:
     symptoms: tuple[str, ...] = ()
     """What else was observed that this fault explains."""
     progress: CatchUp | None = None
+    manual: str = ""
+    """The page of the manual, if it is not that of the kind."""
 
     @property
     def rank(self) -> tuple[int, int]:
@@ -154,6 +157,6 @@ class Finding:
             "cause": self.cause,
             "symptoms": list(self.symptoms),
             "remedy": self.remedy,
-            "manual": self.kind.manual,
+            "manual": self.manual or self.kind.manual,
             **({"progress": self.progress} if self.progress else {}),
         }

@@ -45,6 +45,17 @@ def check(member: Member) -> Iterator[Finding]:
             disables=True,
             stops_raft=disk["is_log_blocked"],
         )
+    if disk and disk.get("lacks_checksums"):
+        yield Finding(
+            Kind.NO_CHECKSUMS,
+            Severity.INFO,
+            member.name,
+            brief="no checksums",
+            effect=f"Damage to {member.name}'s data may go unnoticed",
+            cause=f"{member.name}'s database has no page checksums",
+            remedy="Run `etcdctl defrag` there, which adds them to a database from before 0.5. "
+            "They also need apsw's wheel from PyPI.",
+        )
     if "space" in member.vitals:
         yield from _limits(member)
     if (backup := member.vitals.get("backup")) and member.is_settled:

@@ -1,9 +1,9 @@
 """Tells whether a release without page checksums may have written to a database directory.
 
 Releases up to 0.4 change pages without updating their checksums. They cannot say so, but they do
-delete files that look like leftovers. Two empty files with such names therefore mark the checksums
-as current: an older member deletes the first when it starts, and an older `troupectl defrag` the
-second. The files have no content, so no flipped bit can pass for a downgrade.
+delete files that look like leftovers. Two empty files have such names: an older member deletes the
+first when it starts, and an older `troupectl defrag` the second. While both exist, no older release
+has run. Their absence proves nothing (integrity/older_releases.py).
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from trouped.storage.fs.files import Files
 MARKERS: Final = ("snapshot.checksums", f"db.0-{'9' * 20}-journal")
 
 
-def are_checksums_current(directory: Path) -> bool:
-    """Return whether a wrong checksum in this directory means damage."""
+def has_markers(directory: Path) -> bool:
+    """Return whether both markers exist."""
     return all((directory / name).exists() for name in MARKERS)
 
 

@@ -13,8 +13,7 @@ Rules:
    Earlier versions have the WAL-reset bug, which can corrupt the database when one process
    checkpoints while another resets the SQLite WAL. trouped is exposed to this bug, because it
    checkpoints and writes in different processes.
-4. Every new file has page checksums (fs/checksum_vfs.py). Connections verify them, unless an older
-   release may have left them stale (checksum_markers.py).
+4. Every new file has page checksums (fs/checksum_vfs.py). Connections verify them.
 """
 
 from __future__ import annotations
@@ -27,7 +26,8 @@ from typing import Final
 
 import apsw
 
-from trouped.storage.db.checksum_markers import are_checksums_current, mark_checksums
+from trouped.storage.db.checkpoint_record import record_checkpoint
+from trouped.storage.db.checksum_markers import mark_checksums
 from trouped.storage.db.file_creation import creates_files
 from trouped.storage.db.schema import APPLICATION_ID, FORMAT, ROW_CHECKSUMS, TABLE_SUMS, TABLES
 from trouped.storage.db.zero_tails import add_zero_tail_check, zero_tail_index
@@ -114,6 +114,11 @@ def parse_file_name(name: str) -> tuple[int, int]:
     return int(found[1]), int(found[2])
 
 
+def is_database_name(name: str) -> bool:
+    """Return whether a file's name is that of a database."""
+    return _NAME.fullmatch(name) is not None
+
+
 def exists(directory: Path) -> bool:
     """Return whether there is a database to open."""
     return (directory / CURRENT).exists()
@@ -151,6 +156,7 @@ def create(directory: Path, files: Files | None = None, page_bytes: int | None =
 def set_current(directory: Path, name: str, files: Files | None = None) -> None:
     """Durably point CURRENT at a database file, which must already be complete and synced."""
     write_durably(directory / CURRENT, name.encode() + b"\n", files or default_files())
+    record_checkpoint(directory / name)
 
 
 @creates_files
@@ -243,11 +249,20 @@ def open_checkpointer(path: Path) -> apsw.Connection:
     return connection
 
 
-def open_exclusive(path: Path) -> apsw.Connection:
+def open_exclusive(path: Path, *, page_checksums: bool = True) -> apsw.Connection:
     """Open a database that no process has open, leaving its -wal and -shm files as they are."""
     connection = _connect(path, writable=True)
     connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
-    connection.pragma("locking_mode", "EXCLUSIVE")
+    try:
+        if not page_checksums:
+            connection.pragma("checksum_verification", "OFF")
+        connection.pragma("locking_mode", "EXCLUSIVE")
+        _check_format(connection, path)
+    except (DatabaseError, apsw.Error) as error:
+        connection.close()
+        if isinstance(error, apsw.BusyError):
+            raise DatabaseError(f"another program has {path} open") from error
+        raise
     return connection
 
 
@@ -267,8 +282,6 @@ def open_rewrite(path: Path, source: Path, page_bytes: int) -> apsw.Connection:
             connection.pragma("user_version", FORMAT)
             connection.pragma("temp_store", "MEMORY")
             connection.execute("ATTACH ? AS source", (f"{sqlite_path(source).as_uri()}?mode=ro",))
-            if not are_checksums_current(source.parent):
-                connection.pragma("checksum_verification", "OFF", schema="source")
         except BaseException:
             connection.close(force=True)
             raise
@@ -277,7 +290,9 @@ def open_rewrite(path: Path, source: Path, page_bytes: int) -> apsw.Connection:
         connection.close()  # the file was purged before it was locked
 
 
-def open_snapshot(path: Path) -> apsw.Connection:
+def open_snapshot(
+    path: Path, *, page_checksums: bool = True, is_partial: bool = False
+) -> apsw.Connection:
     """Open an immutable database file, without locks or sidecar files. Raises DatabaseError."""
     check_sqlite(apsw.sqlite_lib_version())
     flags = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI
@@ -290,7 +305,11 @@ def open_snapshot(path: Path) -> apsw.Connection:
     except (apsw.CantOpenError, LongPathError) as error:
         raise DatabaseError(f"{path} can't be opened: {error}") from error
     try:
-        _set_up_checks(connection, path)
+        add_zero_tail_check(connection)
+        if not page_checksums:
+            connection.pragma("checksum_verification", "OFF")
+        if is_partial:  # SQLite then accepts a file that is shorter than its header says
+            connection.pragma("writable_schema", "ON")
         _check_format(connection, path)
     except (DatabaseError, apsw.Error):
         connection.close()
@@ -311,14 +330,8 @@ def _connect(path: Path, *, writable: bool, make: bool = False, flags: int = 0) 
     except (apsw.CantOpenError, LongPathError) as error:
         raise DatabaseError(f"{path} can't be opened: {error}") from error
     connection.set_busy_timeout(BUSY_MILLISECONDS)
-    _set_up_checks(connection, path)
-    return connection
-
-
-def _set_up_checks(connection: apsw.Connection, path: Path) -> None:
     add_zero_tail_check(connection)
-    if not are_checksums_current(path.parent):
-        connection.pragma("checksum_verification", "OFF")
+    return connection
 
 
 def _write_header(connection: apsw.Connection, page_bytes: int) -> None:

@@ -18,7 +18,7 @@ from google_crc32c import value as crc32c
 
 from trouped.kv.store import HistoryRow
 from trouped.storage.db.bulk_insert import BulkInsert
-from trouped.storage.db.schema import has_table
+from trouped.storage.db.table_sums import stored_sums
 
 CHECKSUMS: Final = "history_checksums"
 _HEAD: Final = Struct(">qqqqi")
@@ -45,8 +45,6 @@ def write_checksums(execute: Callable[..., Any], history: Sequence[HistoryRow]) 
 
 
 def lacks_row_checksums(execute: Callable[..., Any]) -> bool:
-    """Return whether the history begins with a row that an older release has written."""
-    if not has_table(execute, CHECKSUMS):
-        return True
-    oldest = f"SELECT (SELECT min(id) FROM history) IS NOT (SELECT min(id) FROM {CHECKSUMS})"
-    return bool(execute(oldest).get)
+    """Return whether the history has rows that an older release may have written."""
+    older = "WHERE id <= (SELECT checksums_after FROM progress)" if stored_sums(execute) else ""
+    return bool(execute(f"SELECT 1 FROM history {older} LIMIT 1").fetchall())

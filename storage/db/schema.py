@@ -99,11 +99,13 @@ CREATE TRIGGER IF NOT EXISTS main.history_deleted AFTER DELETE ON history BEGIN
 END;
 """
 TABLE_SUMS: Final = """
--- `sums` (table_sums.py) and `gapless_after` are valid if `summed_index` is the applied index.
+-- `sums` (table_sums.py) and the two bounds are valid if `summed_index` is the applied index.
+-- Every history row with an id above `checksums_after` has a checksum.
 -- Every revision after `gapless_after` has had a history row; imported histories can have gaps.
 ALTER TABLE progress ADD COLUMN summed_index INTEGER NOT NULL DEFAULT -1;
 ALTER TABLE progress ADD COLUMN gapless_after INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE progress ADD COLUMN sums BLOB NOT NULL DEFAULT x'';
+ALTER TABLE progress ADD COLUMN checksums_after INTEGER NOT NULL DEFAULT 0;
 """
 """The first write adds these two to a database of release 0.5 or older, which ignores them."""
 

@@ -22,6 +22,7 @@ from zlib import crc32
 
 import msgpack
 
+from trouped.kv.store import SUB_BITS
 from trouped.storage.db.database import DamagedDatabaseError
 from trouped.storage.db.schema import ROW_CHECKSUMS, TABLE_SUMS, V2_EXISTS
 
@@ -87,6 +88,10 @@ TABLES: Final = (
 
 _SUMS: Final = Struct(f">{len(TABLES)}I")
 _MASK: Final = 0xFFFF_FFFF
+_BEGIN_SUMS: Final = (
+    "UPDATE progress SET summed_index = applied_index, checksums_after = ?, "
+    "gapless_after = max(revision, ?)"
+)
 _HAS_SUMS: Final = "SELECT 1 FROM pragma_table_info('progress') WHERE name = 'sums'"
 
 
@@ -172,9 +177,8 @@ class RowSum:
         if stored_sums(self._execute) is None:
             if not keeps_sums(self._execute):
                 self._execute(ROW_CHECKSUMS + TABLE_SUMS)
-            self._execute(
-                "UPDATE progress SET summed_index = applied_index, gapless_after = revision"
-            )
+            last_row = self._execute("SELECT max(id) FROM history").get or 0
+            self._execute(_BEGIN_SUMS, (last_row, last_row >> SUB_BITS))
             self.save()
 
     def save(self) -> None:

@@ -10,25 +10,25 @@ from __future__ import annotations
 import struct
 from contextlib import closing
 from functools import cache
-from pathlib import Path
 from typing import Final
 
 import apsw
 
 CHECKSUM_BYTES: Final = 8
 _VFS: Final = "cksmvfs"
-_EXTENSION: Final = Path(apsw.__file__).with_name("sqlite_extra_binaries") / "cksumvfs.so"
 _WORDS: Final = struct.Struct("<II")
 
 
 @cache
 def base_vfs() -> str:
     """Return the name of the VFS through which every database is opened."""
-    if not _EXTENSION.exists():
-        return "unix"
+    from apsw import sqlite_extra
+
     with closing(apsw.Connection(":memory:")) as connection:
-        connection.enable_load_extension(True)
-        connection.load_extension(str(_EXTENSION))
+        try:
+            sqlite_extra.load(connection, "cksumvfs")
+        except sqlite_extra.NotAvailable:
+            return "unix"
     return _VFS
 
 

@@ -20,6 +20,8 @@ from trouped.storage.wal.errors import WalCorruptError, WalDiskError, WalMissing
 T = TypeVar("T")
 
 STORAGE_EXIT_CODE: Final = 74  # EX_IOERR
+DAMAGE_MANUAL: Final = "docs/operate/damaged-data.md"
+"""The page of the manual to which every message about damaged data leads."""
 
 
 class LogMismatchError(Exception):
@@ -28,6 +30,10 @@ class LogMismatchError(Exception):
 
 class LostDataError(Exception):
     """The cluster knows that this member had data, but its data directory has none."""
+
+
+class FailedSyncError(DatabaseError):
+    """The disk has failed to write pages of the database, which it reports only once."""
 
 
 class DivergedError(Exception):
@@ -60,6 +66,7 @@ _BAD_PAGES: Final = {
     apsw.SQLITE_IOERR_DATA: "a page of the database has a wrong checksum",
     apsw.SQLITE_IOERR_CORRUPTFS: "the disk cannot read a page of the database",
 }
+_FAILED_READS: Final = (apsw.SQLITE_IOERR_CORRUPTFS, apsw.SQLITE_IOERR_READ)
 _FAILED_SYNCS: Final = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
 
 
@@ -72,13 +79,24 @@ def is_damage(error: BaseException | None) -> bool:
     return is_damage(error.__cause__)
 
 
+def is_failed_read(error: BaseException) -> bool:
+    """Return whether the disk has refused a read, which may or may not last."""
+    if isinstance(error, OSError):
+        return error.errno in (errno.EIO, errno.EBADMSG, errno.EUCLEAN)
+    return getattr(error, "extendedresult", 0) in _FAILED_READS
+
+
 def describe_damage(error: BaseException) -> str:
     """Describe damage. SQLite's own text for a wrong checksum is only "disk I/O error"."""
+    if isinstance(error, DamagedDatabaseError):
+        return str(error)
     return _BAD_PAGES.get(getattr(error, "extendedresult", 0), f"{type(error).__name__}: {error}")
 
 
 def is_failed_sync(error: BaseException) -> bool:
-    """Return whether SQLite could not sync a file (see failed_sync.py)."""
+    """Return whether a file of the database could not be synced (see failed_sync.py)."""
+    if isinstance(error, FailedSyncError):
+        return True
     return isinstance(error, apsw.IOError) and getattr(error, "extendedresult", 0) in _FAILED_SYNCS
 
 

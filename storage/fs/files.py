@@ -39,6 +39,14 @@ class Files(Protocol):
         """Close a descriptor."""
         ...
 
+    def exists(self, path: Path) -> bool:
+        """Return whether a path exists. This is cheap enough for every sync."""
+        ...
+
+    def inode(self, file: Path | int) -> int | None:
+        """Return the inode number of a path or a descriptor; None if the path does not exist."""
+        ...
+
     def size(self, descriptor: int) -> int:
         """Return the length of a file in bytes."""
         ...
@@ -109,6 +117,17 @@ class OsFiles:
     def close(self, descriptor: int) -> None:
         """Implement `Files.close`."""
         os.close(descriptor)
+
+    def exists(self, path: Path) -> bool:
+        """Implement `Files.exists`."""
+        return os.access(path, os.F_OK)
+
+    def inode(self, file: Path | int) -> int | None:
+        """Implement `Files.inode`."""
+        try:
+            return os.stat(file).st_ino
+        except (FileNotFoundError, NotADirectoryError):
+            return None
 
     def size(self, descriptor: int) -> int:
         """Implement `Files.size`."""

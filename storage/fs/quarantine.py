@@ -1,4 +1,4 @@
-"""Records that a member's data is wrong, so that the member does not start on it again.
+"""Records that a member's data is wrong, so that the member does not start on it unchecked.
 
 The record is a file in `DATA-DIR/member`. Its name gives the kind, and its text gives the reason.
 The name alone suffices, because a full disk may have no room for the text.
@@ -18,7 +18,7 @@ from typing import Final
 
 from trouped.base.records import frozen
 from trouped.policy.egress import Marker
-from trouped.storage.fs.failures import DivergedError, describe_damage, is_damage
+from trouped.storage.fs.failures import DAMAGE_MANUAL, DivergedError, describe_damage, is_damage
 from trouped.storage.fs.files import OsFiles
 
 QUARANTINE_EXIT_CODE: Final = 65  # EX_DATAERR
@@ -58,8 +58,8 @@ class Quarantine:
     def advice(self) -> str:
         """What the operator can do."""
         return (
-            "Replace the member, or restore a backup. If you have repaired the files, or if no "
-            f"other copy is left, delete {self.path} and start the member again."
+            "Replace the member, or restore a backup. If no other copy is left, run `troupectl "
+            f"snapshot salvage --data-dir {self.member_dir.parent} FILE`. See {DAMAGE_MANUAL}."
         )
 
     def write(self) -> None:

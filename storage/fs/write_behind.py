@@ -8,6 +8,7 @@ write the data out as it is produced (with sync_file_range) avoids the burst.
 from __future__ import annotations
 
 import ctypes
+import errno
 import os
 import time
 from pathlib import Path
@@ -15,7 +16,8 @@ from typing import Final
 
 _WRITE: Final = 2
 _WRITE_AND_WAIT: Final = 1 | _WRITE | 4
-_libc: Final = ctypes.CDLL(None)
+_libc: Final = ctypes.CDLL(None, use_errno=True)
+_UNSUPPORTED: Final = (errno.ENOSYS, errno.EINVAL, errno.EOPNOTSUPP, errno.EPERM, errno.EINTR)
 _PIECE_BYTES: Final = 4 << 20
 _SHORT_SECONDS: Final = 0.0005
 """A piece whose writeback took less than this had no dirty pages."""
@@ -63,6 +65,9 @@ def write_in_pieces(descriptor: int) -> None:
 
     After each piece is written, this sleeps for as long as the piece took. After one second in
     total, writeback of the rest of the file is started all at once.
+
+    Raises OSError, which the caller must treat as a failed sync. Waiting for a write uses up the
+    kernel's report of its failure, so the next sync would succeed.
     """
     size = os.fstat(descriptor).st_size
     end = time.monotonic() + _SECONDS_MAX
@@ -71,7 +76,9 @@ def write_in_pieces(descriptor: int) -> None:
         if begun >= end:
             begin_writing(descriptor, start, size)
             return
-        _sync_file_range(descriptor, start, start + _PIECE_BYTES, _WRITE_AND_WAIT)
+        is_written = _sync_file_range(descriptor, start, start + _PIECE_BYTES, _WRITE_AND_WAIT)
+        if not is_written and (code := ctypes.get_errno()) not in _UNSUPPORTED:
+            raise OSError(code, os.strerror(code))
         took = time.monotonic() - begun
         if took > _SHORT_SECONDS:
             time.sleep(took)

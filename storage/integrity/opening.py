@@ -1,59 +1,68 @@
-"""The checks and repairs that come before any process opens a member's database."""
+"""The quick check that comes before any process opens a member's database.
+
+It takes the same time for any amount of data. It does not judge the database, but only finds a
+*doubt*: a reason to verify all of it (settling.py).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import os
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from trouped.storage.db.checksum_markers import are_checksums_current, mark_checksums
-from trouped.storage.db.database import CURRENT, DamagedDatabaseError, exists, generation
+from trouped.storage.db.checkpoint_record import recorded_checkpoint
+from trouped.storage.db.checksum_markers import has_markers
+from trouped.storage.db.database import CURRENT, FIRST_FILE, exists, generation
 from trouped.storage.fs.checksum_vfs import can_checksum
-from trouped.storage.fs.files import Files
+from trouped.storage.fs.failures import UNUSABLE, describe_damage, is_damage
+from trouped.storage.fs.identity import file_identity
 from trouped.storage.integrity.pages import Pages
-from trouped.storage.integrity.sqlite_wal import check_sqlite_wal
+from trouped.storage.integrity.sqlite_wal import (
+    applied_index,
+    check_sqlite_wal,
+    claimed_index,
+    index_in_file,
+    open_stopped,
+)
 
-_CHUNK_BYTES: Final = 1 << 20
+_EMPTY_BYTES_MAX: Final = 64 << 10
 
 
-def prepare_database(directory: Path, files: Files) -> None:
-    """Check what page checksums cannot, and update those that an older release has left stale.
+def find_doubt(directory: Path) -> str:
+    """Return why the database's files may not belong together, or "" if they do.
 
-    Raises DatabaseError, OSError or apsw.Error. An interrupted update starts over next time.
+    Raises DatabaseError, OSError or apsw.Error if that cannot be checked.
     """
     if not exists(directory):
-        return
-    current = directory / generation(directory)
-    if not current.exists():
-        raise DamagedDatabaseError(f"{directory / CURRENT} names {current.name!r}, a missing file")
-    with _opened(current, files) as descriptor:
-        Pages(partial(files.pread, descriptor))
-    check_sqlite_wal(current)
-    if not can_checksum():
-        mark_checksums(directory, files, current=False)
-    elif not are_checksums_current(directory):
-        # A received snapshot may still be installed. An unfinished rewrite has term 0.
-        for path in {current, *directory.glob("db.[1-9]*[0-9]")}:
-            _update_checksums(path, files)
-        mark_checksums(directory, files, current=True)
-
-
-def _update_checksums(path: Path, files: Files) -> None:
-    with _opened(path, files) as descriptor:
-        pages = Pages(partial(files.pread, descriptor))
-        if pages.has_checksums:
-            for offset in range(0, files.size(descriptor), _CHUNK_BYTES):
-                data = files.pread(descriptor, _CHUNK_BYTES, offset)
-                pages.update_checksums(data, offset, files, descriptor)
-            files.fdatasync(descriptor)
-
-
-@contextmanager
-def _opened(path: Path, files: Files) -> Iterator[int]:
-    descriptor = files.open(path)
+        has_data = any(
+            path.name != FIRST_FILE or path.stat().st_size > _EMPTY_BYTES_MAX or claimed_index(path)
+            for path in directory.glob("db.*[0-9]")
+        )  # without data, the creation of the database was interrupted
+        return f"the file {CURRENT} has been lost" if has_data else ""
     try:
-        yield descriptor
-    finally:
-        files.close(descriptor)
+        return _doubt_about(directory / generation(directory))
+    except UNUSABLE as error:
+        if not is_damage(error):
+            raise
+        return describe_damage(error)
+
+
+def _doubt_about(path: Path) -> str:
+    record = recorded_checkpoint(path.parent)
+    if not path.exists():
+        return f"{CURRENT} names {path.name!r}, a missing file"
+    if record is None or (can_checksum() and not has_markers(path.parent)):
+        return "the files have been copied, or used by an older release"
+    if record.identity != file_identity(path):
+        return "the files have been copied"
+    with path.open("rb") as file:
+        Pages(partial(os.pread, file.fileno()))
+    if index_in_file(path) < record.index_in_file:
+        return f"{path.name} is older than its last checkpoint"
+    with closing(open_stopped(path)) as connection:
+        check_sqlite_wal(path, connection)
+        if applied_index(connection) < record.index_with_wal:
+            return f"{path.name}-wal is missing, or older than the last checkpoint"
+    return ""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import struct
+from collections.abc import Callable, Iterator
+from functools import cached_property
 from typing import Final
 
 from trouped.storage.db.database import DamagedDatabaseError
@@ -14,6 +16,7 @@ _PAGE_SIZES: Final = tuple(1 << bits for bits in range(9, 16))
 _MAGIC: Final = b"SQLite format 3\0"
 _PAGE_SIZE: Final = slice(16, 18)
 _RESERVED_AT: Final = 20
+_FIRST_TRUNK: Final = slice(32, 36)
 _LOCK_BYTE: Final = 1 << 30  # SQLite never uses the page at this offset
 _MAP_ENTRY_BYTES: Final = 5
 _FREE: Final = b"\2"
@@ -31,6 +34,7 @@ class Pages:
         self._read = read
         head = bytearray(read(PAGE_BYTES_MAX, 0).ljust(PAGE_BYTES_MAX, b"\0"))
         self.page_bytes = int.from_bytes(head[_PAGE_SIZE])
+        self._first_trunk = int.from_bytes(head[_FIRST_TRUNK])
         self._reserved = head[_RESERVED_AT]
         self.has_checksums = self._reserved == CHECKSUM_BYTES and can_checksum()
         is_valid = head.startswith(_MAGIC) and self.page_bytes in _PAGE_SIZES
@@ -43,12 +47,35 @@ class Pages:
             raise DamagedDatabaseError("the database's header is damaged")
 
     def damaged(self, data: bytes, offset: int) -> list[int]:
-        """Return the offsets of the damaged pages among `data`, which was read at `offset`."""
+        """Return the offsets of the damaged pages in use among `data`, read at `offset`."""
         found = wrong_checksums(data, self.page_bytes) if self.has_checksums else []
         for start in self._zero_pages(data):
             if self._kind(offset + start) not in (_FREE, *_OVERFLOW):
                 found.append(start)
-        return [offset + start for start in found]
+        return [offset + start for start in found if not self.is_unused(offset + start)]
+
+    def is_free(self, offset: int) -> bool:
+        """Return whether the pointer map says that a page belongs to the free list."""
+        return offset > 0 and self._kind(offset) == _FREE
+
+    def is_unused(self, offset: int) -> bool:
+        """Return whether SQLite will never read what a page holds now."""
+        return self.is_free(offset) and offset not in self._trunks
+
+    def free_list(self) -> Iterator[tuple[int, Iterator[int]]]:
+        """Yield the offset of each *trunk* of the free list, and of the pages that it names."""
+        size, number, seen = self.page_bytes, self._first_trunk, {0}
+        while number not in seen:
+            seen.add(number)
+            offset = (number - 1) * size
+            page = self._read(size, offset).ljust(size, b"\0")
+            number, count = struct.unpack_from(">II", page)
+            leaves = struct.iter_unpack(">I", page[8 : 8 + 4 * count])
+            yield offset, ((leaf - 1) * size for (leaf,) in leaves)
+
+    @cached_property
+    def _trunks(self) -> set[int]:
+        return {trunk for trunk, _ in self.free_list()}
 
     def has_zero_tail(self, data: bytes, offset: int) -> bool:
         """Return whether a row ends in a page of zeros among `data`, which rows.py must judge."""

@@ -1,7 +1,7 @@
 """Checks the part of the Raft log that a restart would read, while another process writes it.
 
-A record may be read while it is being written, and a segment while it is being recycled. A fault
-therefore counts only if a second reading finds it too.
+A record may be read while it is being written, and a segment while it is being recycled. The scrub
+therefore believes a fault only if a later step finds it too.
 """
 
 from __future__ import annotations
@@ -15,29 +15,25 @@ from trouped.storage.wal.record import SegmentHeader, SegmentReader, read_header
 from trouped.storage.wal.segment import SEGMENT_NAME
 
 
-def check_segment(directory: Path, files: Files, below: int | None) -> int | None:
-    """Check the newest segment with a number `below` the given one. Raises WalCorruptError.
-
-    Returns its number, or None if none is left. The Raft log must have been recovered.
-    """
-    fault = ""
-    with suppress(FileNotFoundError):  # the segment has been released, and so have older ones
-        while True:
-            try:
-                return _check(directory, files, below)
-            except WalCorruptError as error:
-                if str(error) == fault:
-                    raise
-                fault = str(error)
-    return None
+def segment_below(directory: Path, files: Files, below: int | None) -> int | None:
+    """Return the number of the newest segment `below` the given one, or None if none is left."""
+    numbers = _paths(directory, files)
+    return max((one for one in numbers if below is None or one < below), default=None)
 
 
-def _check(directory: Path, files: Files, below: int | None) -> int | None:
-    names = filter(None, map(SEGMENT_NAME.fullmatch, files.list(directory)))
-    paths = {int(name[1], 16): directory / name[0] for name in names}
-    number = max((one for one in paths if below is None or one < below), default=None)
-    if number is None:
-        return None
+def check_segment(directory: Path, files: Files, number: int) -> None:
+    """Read a segment of a recovered Raft log once. Raises WalCorruptError or OSError."""
+    with suppress(FileNotFoundError):  # the segment has been released
+        if number in (paths := _paths(directory, files)):
+            _check(paths, files, number)
+
+
+def _paths(directory: Path, files: Files) -> dict[int, Path]:
+    names = map(SEGMENT_NAME.fullmatch, files.list(directory) if files.exists(directory) else ())
+    return {int(name[1], 16): directory / name[0] for name in names if name}
+
+
+def _check(paths: dict[int, Path], files: Files, number: int) -> None:
     with ExitStack() as stack:
 
         def opened(path: Path) -> tuple[int, SegmentHeader]:
@@ -53,7 +49,7 @@ def _check(directory: Path, files: Files, below: int | None) -> int | None:
             (_, following), (_, newest) = opened(paths[number + 1]), opened(paths[max(paths)])
             is_covered = following.next_index <= newest.snapshot.index + 1
             if is_covered or following.sequence <= header.sequence:
-                return number
+                return
             reader.records(following.sequence)
             is_whole = reader.sequence == following.sequence
         else:
@@ -61,7 +57,7 @@ def _check(directory: Path, files: Files, below: int | None) -> int | None:
             remains = read_remains(
                 files, descriptor, reader.offset, sequence=reader.sequence, seed=header.seed
             )
-            is_whole = remains.proof is None
+            # The writer may have appended the record that was missing, and then the proof.
+            is_whole = remains.proof is None or bool(reader.records(reader.sequence + 1))
     if not is_whole:
         raise WalCorruptError(paths[number], reader.offset, "bad record")
-    return number

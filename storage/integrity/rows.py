@@ -24,7 +24,7 @@ def _columns(table: str) -> tuple[str, str]:
     return "id", f"length({KEY_COLUMNS[table]}) + length({checked_value(table)})"
 
 
-def check_slice(queries: Queries, table: str, below: Position, budget_bytes: int) -> Position:
+def _check_slice(queries: Queries, table: str, below: Position, budget_bytes: int) -> Position:
     """Check some rows, and return where to go on. Walking backwards, it never chases the writer."""
     if not queries.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (table,)).get:
         return None
@@ -46,7 +46,7 @@ def check_slice(queries: Queries, table: str, below: Position, budget_bytes: int
 def check_table(queries: Queries, table: str) -> Iterator[None]:
     """Check all rows of a table, and yield after each slice."""
     position = None
-    while (position := check_slice(queries, table, position, _SLICE_BYTES)) is not None:
+    while (position := _check_slice(queries, table, position, _SLICE_BYTES)) is not None:
         yield
 
 

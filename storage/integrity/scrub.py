@@ -1,123 +1,174 @@
 """Reads all of a member's data in small steps, so that damage is found before the data is needed.
 
-A *pass* has several stages: the database's pages, the Raft log, and the rows of each large table.
-Steps are sized so that a pass takes about PASS_SECONDS at most, which is half the time that the
-manual promises. The position is kept in a file, so a restart continues the pass.
+A *pass* has several stages: the database's pages, the Raft log, a walk of each large table and
+index, and the sums of the other tables. A step checks about STEP_BYTES, or one segment of the Raft
+log. Steps are paced so that a pass takes about PASS_SECONDS at most, which is half the time that
+the manual promises. The position is kept in a file, so a restart continues the pass.
+
+A step that fails is repeated. Only a failure that persists counts as damage.
 """
 
 from __future__ import annotations
 
-import errno
 import os
+import time
+from collections.abc import Callable, Generator
 from contextlib import closing, suppress
-from functools import partial
 from pathlib import Path
 from typing import Final
+from zlib import crc32
 
 import msgpack
 
-from trouped.storage.db.checksum_markers import are_checksums_current
-from trouped.storage.db.database import DamagedDatabaseError, DiskFullError, open_current
+from trouped.storage.db.database import DamagedDatabaseError, open_current
 from trouped.storage.db.queries import Queries
-from trouped.storage.fs.failures import is_disk_full
+from trouped.storage.db.table_sums import check_sums
+from trouped.storage.fs.failures import (
+    UNUSABLE,
+    describe_damage,
+    is_damage,
+    is_disk_full,
+    is_failed_read,
+)
 from trouped.storage.fs.uncached import UncachedFiles
-from trouped.storage.integrity import rows
-from trouped.storage.integrity.pages import PAGE_BYTES_MAX, Pages
-from trouped.storage.integrity.raft_log import check_segment
+from trouped.storage.integrity.cross_checks import WALKS, Position, check_revision, check_slice
+from trouped.storage.integrity.free_list import check_free_list
+from trouped.storage.integrity.live_pages import check_pages
+from trouped.storage.integrity.pages import Pages
+from trouped.storage.integrity.raft_log import check_segment, segment_below
 from trouped.storage.maintenance.checkpoint import Checkpointer
+from trouped.storage.maintenance.snapshot_pages import PinnedPages
 
 PASS_SECONDS: Final = 12 * 3600
 STEP_SECONDS: Final = 5
+"""The longest pause between two steps."""
+STAGE_SECONDS: Final = 1
 REST_SECONDS: Final = 600
 """The pause between two passes."""
-STEP_BYTES_MIN: Final = 256 << 10
-STAGES: Final = ("pages", "raft log", *rows.TABLES)
+STEP_BYTES: Final = 256 << 10
+READINGS: Final = 6
+"""The steps of a pass add up to at most this multiple of the database's size."""
+SUMS_SECONDS: Final = 0.02
+"""The length of a step of the sums. They need one transaction, so their steps follow at once."""
+ATTEMPTS: Final = 2
+PATIENT_ATTEMPTS: Final = 12
+"""The attempts while the disk returns errors, or while the raft node retires a segment."""
+STAGES: Final = ("pages", "raft log", *WALKS, "sums")
 POSITION_FILE: Final = "scrub"
-_UNREADABLE: Final = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)
+_CRC_BYTES: Final = 4
 
 
 class Scrub:
     """The scrub of one member. It runs on the thread that checkpoints the database."""
 
-    def __init__(self, member_dir: Path, wal_dir: Path) -> None:
+    def __init__(
+        self,
+        member_dir: Path,
+        wal_dir: Path,
+        warn: Callable[[str], None] = lambda problem: None,
+        retire: Callable[[int], None] = lambda number: None,
+    ) -> None:
+        """`retire(number)` asks the raft node to do without a damaged segment of the Raft log."""
         self._database = member_dir / "db"
         self._wal_dir = wal_dir
+        self._warn = warn
+        self._retire = retire
         self._path = member_dir / POSITION_FILE
         self._files = UncachedFiles()
-        self._stage, self._position = self._load()
+        self._failures = 0
+        self._segment: int | None = None  # the one that is being checked
+        self._sums: Generator[None, None, None] | None = None
+        self._stage, self._position, self.passed_at = self._load()
+        """`passed_at` is the Unix time at which the last pass ended, or 0."""
+
+    @property
+    def is_reading(self) -> bool:
+        """Whether a read transaction is open between steps."""
+        return self._sums is not None
 
     def step(self, checkpointer: Checkpointer) -> float:
         """Check the next part, and return the seconds until the next step. Raises on damage."""
         try:
             self._position = self._check(STAGES[self._stage], checkpointer)
-        except OSError as error:
-            if error.errno in _UNREADABLE:
-                raise DamagedDatabaseError(f"the disk cannot read the data: {error}") from error
-            raise
+        except (*UNUSABLE, OSError) as error:
+            if not (is_damage(error) or is_failed_read(error)):
+                raise
+            return self._failed(error)
+        if self.is_reading:
+            return 0
+        self._failures = 0
+        pause = min(STEP_SECONDS, PASS_SECONDS * STEP_BYTES / (READINGS * checkpointer.size()))
         if self._position is None:
-            self._stage = (self._stage + 1) % len(STAGES)
+            self._stage, pause = (self._stage + 1) % len(STAGES), STAGE_SECONDS
+            if not self._stage:
+                self.passed_at, pause = int(time.time()), REST_SECONDS
         self._save()
-        return REST_SECONDS if (self._stage, self._position) == (0, None) else STEP_SECONDS
+        return pause
 
-    def _check(self, stage: str, checkpointer: Checkpointer) -> rows.Position:
-        # A pass reads the database twice, as pages and as rows.
-        budget = max(STEP_BYTES_MIN, 2 * checkpointer.size() * STEP_SECONDS // PASS_SECONDS)
-        number = self._position if isinstance(self._position, int) else None
+    def _failed(self, error: Exception) -> float:
+        self._sums = None
+        self._failures += 1
+        is_patient = self._segment is not None or is_failed_read(error)
+        if self._failures >= (PATIENT_ATTEMPTS if is_patient else ATTEMPTS):
+            if is_damage(error):
+                raise error
+            raise DamagedDatabaseError(f"the disk cannot read the data: {error}") from error
+        self._warn(describe_damage(error))
+        if self._segment is not None and self._failures >= ATTEMPTS:
+            self._retire(self._segment)
+        return STEP_SECONDS if is_patient else 0
+
+    def _check(self, stage: str, checkpointer: Checkpointer) -> Position:
+        if stage == "sums":
+            self._continue_sums()
+            return None
+        if stage in WALKS:
+            with closing(open_current(self._database)[1]) as connection, connection:
+                return check_slice(Queries(connection), stage, self._position, STEP_BYTES)
+        number = self._position[0] if self._position else None
         if stage == "pages":
-            return self._check_pages(checkpointer, number or 0, budget // PAGE_BYTES_MAX)
-        if stage == "raft log":
-            return check_segment(self._wal_dir, self._files, number)
-        with closing(open_current(self._database)[1]) as connection:
-            return rows.check_slice(Queries(connection), stage, self._position, budget)
+            number = check_pages(checkpointer, self._files, number or 0, STEP_BYTES)
+        else:
+            number = self._check_segment_below(number)
+        return None if number is None else (number,)
 
-    def _check_pages(self, checkpointer: Checkpointer, first: int, count: int) -> int | None:
-        """Check blocks of PAGE_BYTES_MAX, which hold whole pages of any size; return the next one.
+    def _check_segment_below(self, below: int | None) -> int | None:
+        number = self._segment = segment_below(self._wal_dir, self._files, below)
+        if number is not None:
+            check_segment(self._wal_dir, self._files, number)
+        self._segment = None
+        return number
 
-        A page may look damaged because a checkpoint is writing it, has skipped it, or was cut off
-        by a power loss. It *is* damaged if a complete checkpoint changes nothing about that.
-        """
-        start, size = first * PAGE_BYTES_MAX, checkpointer.size()
-        length = min(count * PAGE_BYTES_MAX, size - start)
-        if length > 0 and (suspects := self._suspects(checkpointer, start, length)):
-            try:
-                if checkpointer.run().durable_index is None:
-                    return first
-            except DiskFullError:
-                return first
-            if damaged := suspects & self._suspects(checkpointer, start, length):
-                path, (offset, _) = self._database / checkpointer.generation, min(damaged)
-                raise DamagedDatabaseError(f"{path}: the page at offset {offset} is damaged")
-        return first + count if start + length < size else None
+    def _continue_sums(self) -> None:
+        self._sums = self._sums or _check_in_one_transaction(self._database)
+        end = time.monotonic() + SUMS_SECONDS
+        for _ in self._sums:
+            if time.monotonic() >= end:
+                return
+        self._sums = None
 
-    def _suspects(
-        self, checkpointer: Checkpointer, start: int, length: int
-    ) -> set[tuple[int, bytes]]:
-        """Return the offset and content of each page in a range that looks damaged."""
-        pages = Pages(partial(os.pread, checkpointer.descriptor))
-        pages.has_checksums &= are_checksums_current(self._database)
-        data = self._files.pread(checkpointer.descriptor, length, start)
-        size = checkpointer.size()  # a defragmentation may have given up the last pages
-        return {
-            (offset, data[offset - start : offset - start + pages.page_bytes])
-            for offset in pages.damaged(data, start)
-            if offset < size
-        }
-
-    def _load(self) -> tuple[int, rows.Position]:
+    def _load(self) -> tuple[int, Position, int]:
         with suppress(FileNotFoundError, ValueError):  # the file is not synced
-            match msgpack.unpackb(self._path.read_bytes()):
-                case [stage, int(number)] if stage in STAGES and 0 <= number < 1 << 63:
-                    return STAGES.index(stage), number
-                case [stage, bytes() | None as position] if stage in STAGES:
-                    return STAGES.index(stage), position
-        return 0, None
+            data = self._path.read_bytes()
+            if crc32(data[_CRC_BYTES:]) == int.from_bytes(data[:_CRC_BYTES]):
+                stage, position, passed_at = msgpack.unpackb(data[_CRC_BYTES:])
+                return STAGES.index(stage), position, passed_at
+        return 0, None, 0
 
     def _save(self) -> None:
+        data = msgpack.packb((STAGES[self._stage], self._position, self.passed_at))
         try:
             # Emptying the file first would make ext4 write it to the disk at once.
             with open(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
-                file.write(msgpack.packb((STAGES[self._stage], self._position)))
+                file.write(crc32(data).to_bytes(_CRC_BYTES) + data)
                 file.truncate()
         except OSError as error:
             if not is_disk_full(error):
                 raise
+
+
+def _check_in_one_transaction(directory: Path) -> Generator[None, None, None]:
+    with closing(PinnedPages(directory)) as pinned:
+        check_revision(pinned.queries)
+        yield from check_sums(pinned.queries.execute)
+        yield from check_free_list(Pages(pinned.read))

@@ -11,6 +11,7 @@ https://www.sqlite.org/walformat.html.
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import Final
@@ -31,22 +32,51 @@ _INDEX: Final = struct.Struct("=16xI12x8s56xI")  # the frames, the salt, the che
 _APPLIED: Final = "SELECT applied_index FROM progress"
 
 
-def check_sqlite_wal(path: Path) -> None:
-    """Raise DamagedDatabaseError if the WAL of the database `path` has lost checkpointed frames."""
+def open_stopped(
+    path: Path, *, with_wal: bool = True, page_checksums: bool = True
+) -> apsw.Connection:
+    """Open a database without changing or creating a file. Raises DatabaseError or apsw.Error."""
+    has_frames = any(_head(Path(f"{path}-wal"), _HEADER.size))
+    opener = open_exclusive if with_wal and has_frames else open_snapshot
+    return opener(path, page_checksums=page_checksums)
+
+
+def applied_index(connection: apsw.Connection) -> int:
+    """Return the applied index. Raises DamagedDatabaseError if there is none."""
+    try:
+        index = connection.execute(_APPLIED).get
+    except (apsw.SQLError, ValueError) as error:
+        raise DamagedDatabaseError(f"the database is incomplete: {error}") from error
+    if not isinstance(index, int):
+        raise DamagedDatabaseError("the table progress is malformed")
+    return index
+
+
+def index_in_file(path: Path) -> int:
+    """Return the applied index without the WAL. It is 0 if the file is unreadable by itself."""
+    return _index_if_readable(lambda: open_snapshot(path, is_partial=True))
+
+
+def claimed_index(path: Path) -> int:
+    """Return the highest applied index that can be read from a database that may be damaged."""
+    return max(index_in_file(path), _index_if_readable(lambda: open_stopped(path)))
+
+
+def check_sqlite_wal(path: Path, connection: apsw.Connection) -> None:
+    """Raise DamagedDatabaseError if the WAL has lost checkpointed frames.
+
+    `connection` is from `open_stopped(path)`.
+    """
     header = _head(Path(f"{path}-wal"), _HEADER.size)
     salt, *sums = _HEADER.unpack(header)
     if struct.pack("<II", *sums) != checksum(header[:_CHECKSUMMED_BYTES]):
         raise DamagedDatabaseError(f"the header of {path}-wal is damaged")
     if not any(header):
         return
-    try:
-        with closing(open_exclusive(path)) as connection:
-            applied_index = connection.execute(_APPLIED).get
-            frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
-    except (apsw.BusyError, apsw.SQLError) as error:  # another program has it open, or made it
-        raise DatabaseError(f"{path} can't be checked: {error}") from error
-    if frames < _checkpointed_frames(path, salt) or applied_index < _checkpointed_index(path):
-        raise DamagedDatabaseError(f"{path}-wal is damaged after frame {frames}")
+    index = applied_index(connection)
+    frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_NOOP)
+    if frames < _checkpointed_frames(path, salt) or index < index_in_file(path):
+        raise DamagedDatabaseError(f"{path}-wal is outdated, or damaged after frame {frames}")
 
 
 def _checkpointed_frames(path: Path, salt: bytes) -> int:
@@ -55,12 +85,12 @@ def _checkpointed_frames(path: Path, salt: bytes) -> int:
     return int(min(frames, copied)) if known_salt == salt else 0
 
 
-def _checkpointed_index(path: Path) -> int:
+def _index_if_readable(opening: Callable[[], apsw.Connection]) -> int:
     try:
-        with closing(open_snapshot(path)) as connection:
-            return int(connection.execute(_APPLIED).get or 0)
+        with closing(opening()) as connection:
+            return applied_index(connection)
     except (DatabaseError, apsw.Error):
-        return 0  # after an unfinished checkpoint, the file need not be readable by itself
+        return 0
 
 
 def _head(path: Path, length: int) -> bytes:

@@ -9,20 +9,25 @@ may have skipped pages.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 import apsw
 
 from trouped.base.records import frozen
+from trouped.storage.db.checkpoint_record import record_checkpoint
 from trouped.storage.db.database import (
+    DatabaseError,
     DiskFullError,
     generation,
     open_checkpointer,
     sqlite_wal_bytes,
 )
 from trouped.storage.db.queries import Queries
-from trouped.storage.fs.failures import is_disk_full
+from trouped.storage.fs.deleted_files import write_back
+from trouped.storage.fs.failures import FailedSyncError, is_disk_full
+from trouped.storage.fs.files import OsFiles
 from trouped.storage.fs.write_behind import begin_writing_at, descriptor_of, write_in_pieces
 
 WRITE_OUT_BYTES: Final = 256 << 10
@@ -48,6 +53,7 @@ class Checkpointer:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self._files = OsFiles()
         self._open()
 
     @property
@@ -61,6 +67,11 @@ class Checkpointer:
         self._execute = Queries(self._connection).execute
         self._descriptor = descriptor_of(self._directory / self._generation)
         self._page_bytes: int = self._connection.pragma("page_size")
+        self.has_checksums: bool = self._connection.pragma("checksum_verification") == "1"
+        self._path = path = self._directory / self._generation
+        used = (self._directory, path, Path(f"{path}-wal"), Path(f"{path}-shm"))
+        self._inodes = {one: self._files.inode(one) for one in used}
+        self._durable_index = 0
         self._bytes_left = 0
         self._written_out = 0
 
@@ -103,10 +114,34 @@ class Checkpointer:
         if log < 0:
             return Checkpoint(None, 0, self._bytes_left)
         self._bytes_left = sqlite_wal_bytes(log - copied, self._page_bytes)
-        write_in_pieces(self._descriptor)
+        try:
+            write_in_pieces(self._descriptor)
+        except OSError as error:
+            raise FailedSyncError(f"cannot write {self._path}: {error}") from error
+        if log == copied:
+            self._durable_index = index
+        record_checkpoint(self._path, self._durable_index, index)
         if log != copied:
             return Checkpoint(None, 0, self._bytes_left)
         return Checkpoint(index, term, 0)
+
+    def check_names(self, note_progress: Callable[[], None]) -> None:
+        """Raise DatabaseError if another program has deleted or replaced a file of the database.
+
+        A deleted database file is first written back. The Raft log has whatever that copy lacks.
+        """
+        lost = [path for path, inode in self._inodes.items() if self._files.inode(path) != inode]
+        if not lost:
+            return
+        problem = f"{lost[0]} was deleted or replaced while the member was using it"
+        self.run()
+        if self._path in lost:
+            try:
+                inode = self._inodes[self._directory]
+                write_back(self._descriptor, self._path, inode, self._files, note_progress)
+            except OSError as error:
+                raise DatabaseError(f"{problem}, and cannot be written back: {error}") from error
+        raise DatabaseError(f"{problem}. Its data has been saved: start the member again")
 
     def reopen(self) -> bool:
         """Reconnect if the database file has been replaced; return whether it has."""
@@ -116,6 +151,7 @@ class Checkpointer:
         self._connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         self.close()
         self._open()
+        record_checkpoint(self._path)  # a last checkpoint may have recorded the replaced file
         return True
 
     def write_out(self, size: int) -> None:

@@ -41,6 +41,7 @@ from trouped.storage.db.page_size import choose_page_bytes, sample_history
 from trouped.storage.db.row_checksums import CHECKSUMS, lacks_row_checksums, write_checksums
 from trouped.storage.db.schema import ROW_CHECKSUMS, V2_EXISTS, has_table
 from trouped.storage.db.store import SqliteStore
+from trouped.storage.db.table_sums import keeps_sums
 from trouped.storage.db.zero_tails import zero_tail_index
 from trouped.storage.fs.failures import DISK_ERRORS
 from trouped.storage.fs.files import Files
@@ -245,6 +246,8 @@ class Rewrite:
             copy.execute(sql)
             if kind == "table":
                 copy.execute(f'INSERT INTO main."{name}" SELECT * FROM source."{name}"')
+        if keeps_sums(self._store.execute):
+            copy.execute("UPDATE main.progress SET checksums_after = 0")
         if copy.execute(V2_EXISTS).get:
             for _ in check_table(self._store, "v2_node"):
                 report_progress()

@@ -30,7 +30,7 @@ import apsw
 
 from trouped.base.records import frozen
 from trouped.raft.state import ConfState
-from trouped.storage.db.checksum_markers import MARKERS, are_checksums_current
+from trouped.storage.db.checksum_markers import MARKERS
 from trouped.storage.db.database import (
     DamagedDatabaseError,
     DatabaseError,
@@ -39,6 +39,7 @@ from trouped.storage.db.database import (
 )
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.store import load_conf_state
+from trouped.storage.fs.checksum_vfs import can_checksum
 from trouped.storage.fs.files import Files
 from trouped.storage.integrity.pages import Pages
 
@@ -136,7 +137,7 @@ def verify(
     """
     if (size := path.stat().st_size) != announced.size:
         raise SnapshotError(f"{size} bytes instead of {announced.size}")
-    if checksum is None or not are_checksums_current(path.parent):
+    if checksum is None or not can_checksum():
         checksum = yield from _hash_and_update(path, files)
     if checksum != announced.checksum:
         raise SnapshotError("the checksum differs")

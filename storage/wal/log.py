@@ -20,6 +20,7 @@ from time import monotonic_ns
 
 from trouped.raft.errors import CompactedError, UnavailableError
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
+from trouped.storage.fs.deleted_files import write_back
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.read_ahead import ReadAhead
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError, WalSyncError
@@ -102,6 +103,7 @@ class Wal:
         self._start = 0  # the offset of the first record after the segment's header, if known
         self._next = following
         self._directory = segments[-1].path.parent
+        self._directory_inode = files.inode(self._directory)
         self.retained = RetainedSegments(
             self._directory, files, segment_bytes, following, segments[0].number
         )
@@ -408,6 +410,40 @@ class Wal:
             if not retain:
                 self.retained.drop(len(self.retained))
         return removed
+
+    def end_segment(self, number: int) -> None:
+        """If `number` is the last segment, durably start a new one. Raises as append() does."""
+        if number == self._segments[-1].number:
+            self.sync()
+            self._roll()
+            self.sync()
+
+    def is_end_named(self) -> bool:
+        """Return whether the path of the segment that is being written still exists."""
+        return self.files.exists(self._segments[-1].path)
+
+    def is_named(self, turn: int) -> bool:
+        """Return whether one segment's path still leads to its file. The segments take turns."""
+        segment = self._segments[turn % len(self._segments)]
+        return self.files.inode(segment.path) == self.files.inode(segment.descriptor)
+
+    def write_back_deleted(self) -> list[str]:
+        """Write the segments that have been deleted again; return their names.
+
+        Raises WalDiskError if that fails, or if other files have taken their place.
+        """
+        self.sync()
+        lost = [one for turn, one in enumerate(self._segments) if not self.is_named(turn)]
+        for segment in lost:
+            try:
+                write_back(segment.descriptor, segment.path, self._directory_inode, self.files)
+                deleted, segment.descriptor = segment.descriptor, self.files.open(segment.path)
+            except OSError as error:
+                self._error = WalDiskError(f"wal: {segment.path} is gone: {error.strerror}")
+                raise self._error from error
+            self.files.close(deleted)
+        self._descriptor = self._segments[-1].descriptor
+        return [segment.path.name for segment in lost]
 
     def close(self) -> None:
         """Sync and close. After a disk error, only close."""

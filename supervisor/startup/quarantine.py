@@ -5,16 +5,17 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping
+from typing import Final
 
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
-from trouped.storage.fs.checksum_vfs import can_checksum
-from trouped.storage.fs.factory import default_files
-from trouped.storage.fs.failures import DISK_ERRORS, UNUSABLE, is_damage
 from trouped.storage.fs.quarantine import Cause, Quarantine, recorded_quarantine
-from trouped.storage.integrity.opening import prepare_database
 from trouped.supervisor.config.config import Config
+from trouped.supervisor.startup.data_check import is_whole
 from trouped.supervisor.startup.set_aside import REPLACING
+
+HAS_LIFTED: Final = "TROUPED_HAS_LIFTED_QUARANTINE"
+"""Set for `start_again` if this process has already lifted a quarantine."""
 
 
 def is_quarantined(config: Config) -> bool:
@@ -32,19 +33,25 @@ def is_quarantined(config: Config) -> bool:
         raise StartError(f'cannot use data dir "{config.data_dir}": {error}') from None
 
 
-def check_database(config: Config, sink: LogSink) -> None:
-    """Check the database before any actor opens it, and raise if it is damaged.
+def lift_if_whole(config: Config, sink: LogSink) -> bool:
+    """Verify data that is in quarantine for damage; return whether the quarantine was lifted.
 
-    Any other error is left to the actors, which wait for space or exit with the reason.
+    A process does this only once, so a fault that the verification misses causes no endless loop.
     """
-    if not can_checksum():
-        sink.log("warn", "page checksums are off: this apsw lacks cksumvfs; install PyPI's wheel")
+    if os.environ.pop(HAS_LIFTED, "") or (config.member_dir / REPLACING).exists():
+        return False
     try:
-        prepare_database(config.member_dir / "db", default_files())
-    except (*UNUSABLE, *DISK_ERRORS, OSError) as error:
-        if is_damage(error):
-            raise
-        sink.log("warn", "cannot check the database", error=str(error))
+        found = recorded_quarantine(config.member_dir)
+        if found is None or found.cause is not Cause.DAMAGED:
+            return False
+        sink.log("info", "verifying the data, in which damage was reported", error=found.reason)
+        if not is_whole(config, sink):
+            return False
+        found.path.unlink()
+    except OSError as error:
+        raise StartError(f'cannot use data dir "{config.data_dir}": {error}') from None
+    sink.log("warn", "the data is whole; lifted its quarantine", advice="Check the disk.")
+    return True
 
 
 def secure_record(config: Config, sink: LogSink, found: Quarantine | None = None) -> bool:
@@ -66,8 +73,8 @@ def secure_record(config: Config, sink: LogSink, found: Quarantine | None = None
 
 
 def start_again(sink: LogSink, lock_fd: int, environ: Mapping[str, str]) -> None:
-    """Run the member's command again in this process, so that the member replaces itself."""
-    sink.log("info", "starting again to replace this member")
+    """Run the member's command again in this process, to verify its data or replace it."""
+    sink.log("info", "starting again to verify the data, or to replace this member")
     sink.flush()
     os.set_inheritable(lock_fd, False)
     os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environ)

@@ -16,7 +16,7 @@ from trouped.daemon.log_sink import LogSink, fatal
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.net.listen import BoundSocket, bind_urls
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
-from trouped.storage.fs.quarantine import quarantine_for
+from trouped.storage.fs.quarantine import Cause, quarantine_for
 from trouped.supervisor.config.command_line import FlagValues
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
@@ -30,6 +30,7 @@ from trouped.supervisor.startup.container import (
     warn_if_memory_is_short,
     warn_if_unreachable,
 )
+from trouped.supervisor.startup.data_check import check_database
 from trouped.supervisor.startup.data_directory import (
     check_data_dir,
     check_wal_not_left_behind,
@@ -43,8 +44,9 @@ from trouped.supervisor.startup.data_directory import (
 from trouped.supervisor.startup.inodes import check_inodes
 from trouped.supervisor.startup.member import serve
 from trouped.supervisor.startup.quarantine import (
-    check_database,
+    HAS_LIFTED,
     is_quarantined,
+    lift_if_whole,
     secure_record,
     start_again,
 )
@@ -121,6 +123,7 @@ def start(config: Config, sink: LogSink) -> int:
     # lock.
     bound = _bind(config, *CLIENT_PURPOSES, "peer")
     lock_fd = _lock(config, sink)
+    has_lifted = lift_if_whole(config, sink)
     if is_replaced := is_quarantined(config):
         config = _replace(config, sink, bound)
     environ, found = dict(os.environ), None
@@ -139,8 +142,10 @@ def start(config: Config, sink: LogSink) -> int:
         finally:
             remove_run_directory(run_dir)
     is_recorded = code == STORAGE_EXIT_CODE and secure_record(config, sink, found)
-    if is_recorded and config.manage_members and not was_asked_to_stop:
-        start_again(sink, lock_fd, environ)
+    # An actor reports damage after a single bad read, so a verification has to confirm it.
+    is_unconfirmed = not (found or has_lifted) and (config.member_dir / Cause.DAMAGED).exists()
+    if is_recorded and (config.manage_members or is_unconfirmed) and not was_asked_to_stop:
+        start_again(sink, lock_fd, environ | ({HAS_LIFTED: "1"} if has_lifted else {}))
     return code
 
 

@@ -30,6 +30,7 @@ from trouped.kv.store import Result
 from trouped.kv.version import CLUSTER_VERSION, RELEASE
 from trouped.raft.conf_change import ConfChange, ConfChangeType, next_conf_state
 from trouped.storage.db.table_sums import RowSum
+from trouped.storage.integrity.cross_checks import check_all, check_revision
 
 SESSION: Final = (1 << 64) - 1
 MEMBER_ID: Final = 1
@@ -81,6 +82,9 @@ class Replica(Backend):
             one.value(lambda: None) for one in (store.row_sum, RowSum(store.execute))
         )
         assert kept == recomputed, "a restart would change the state hash"
+        check_revision(store)
+        for _ in check_all(store):
+            pass
         return applied.results
 
     def move_mark(self) -> None:

@@ -74,6 +74,16 @@ class SimFiles:
         """See Files."""
         del self._open[descriptor]
 
+    def exists(self, path: Path) -> bool:
+        """See Files."""
+        return str(path) in self._live.things
+
+    def inode(self, file: Path | int) -> int | None:
+        """See Files."""
+        if isinstance(file, int):
+            return id(self._open[file])
+        return id(self._live.things[str(file)]) if self.exists(file) else None
+
     def size(self, descriptor: int) -> int:
         """See Files."""
         return len(self._open[descriptor].cache)

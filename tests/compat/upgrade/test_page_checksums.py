@@ -12,7 +12,7 @@ import pytest
 from tests.support.cluster_faults.timing import FAST
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
-from trouped.storage.db.checksum_markers import are_checksums_current
+from trouped.storage.db.checksum_markers import has_markers
 from trouped.storage.db.database import PAGE_BYTES, generation, open_writer
 from trouped.storage.fs.checksum_vfs import wrong_checksums
 
@@ -36,7 +36,7 @@ def test_a_downgrade_and_an_upgrade(tmp_path: Path, released: Callable[[str], st
             found = cluster.client(member).answer(pb.RangeRequest(key=b"k"), 30.0).message
             assert found.kvs[0].value == value
             assert member.terminate() == 0
-            assert are_checksums_current(directory)
+            assert has_markers(directory)
             assert not is_stale()
 
         member.binary = old

@@ -53,7 +53,6 @@ def test_damage_that_a_read_meets_keeps_the_member_down_until_repaired(tmp_path:
         assert (done.returncode, b"is damaged" in done.stdout) == (1, True), done
 
         path.write_bytes(whole)
-        (member.data_dir / "member" / "damaged").unlink()
         member.start()
         assert cluster.client(member).answer(READ, 30.0, wait=True).message.kvs[0].value == VALUE
 
@@ -78,12 +77,54 @@ def test_the_only_member_neither_moves_its_data_nor_founds_a_cluster(tmp_path: P
     with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
         (member,) = cluster.members
         path = fill_and_stop(cluster, member)
+        flip_in(path, VALUE)
         Quarantine(member.data_dir / "member", Cause.DAMAGED, "a bad page").write()
         member.spawn()
 
         assert exit_code(member) == STORAGE_EXIT_CODE
         assert "cannot replace itself" in member.log
         assert path.exists()
+
+
+@pytest.mark.long
+def test_a_report_of_damage_that_is_not_confirmed_costs_only_a_restart(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, flags=FAST) as cluster:
+        (member,) = cluster.members
+        cluster.client(member).put(READ.key, VALUE)
+        report = Quarantine(member.data_dir / "member", Cause.DAMAGED, "one failed read")
+
+        report.write()
+
+        wait_logged(cluster, member, "lifted its quarantine")
+        cluster.wait_for(member.serves, "the member serves again", 120)
+        report.write()
+        assert exit_code(member) == STORAGE_EXIT_CODE
+        member.start()
+        assert cluster.client(member).answer(READ, 30.0, wait=True).message.kvs[0].value == VALUE
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_running_member_heals_its_raft_log(tmp_path: Path, is_deleted: bool) -> None:
+    with Cluster(tmp_path, 1, flags=FAST) as cluster:
+        (member,) = cluster.members
+        cluster.client(member).put(READ.key, VALUE)
+        cluster.client(member).put(b"later", b"")
+        (segment,) = member.data_dir.glob("member/wal/*.wal")
+
+        if is_deleted:
+            segment.unlink()
+            cluster.client(member).put(b"last", b"")
+        else:
+            flip_in(segment, VALUE)
+            with cluster.frozen(member, "snapshotter"):  # its scrub may be past the Raft log
+                (member.data_dir / "member" / "scrub").unlink(missing_ok=True)
+                cluster.kill_actor(member, "snapshotter")
+            wait_logged(cluster, member, "released the Raft log up to a damaged segment")
+
+        member.kill()
+        member.start()
+        assert cluster.client(member).answer(READ, 30.0, wait=True).message.kvs[0].value == VALUE
 
 
 @pytest.mark.long

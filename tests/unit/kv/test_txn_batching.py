@@ -139,14 +139,14 @@ def loads_values(statement: str) -> bool:
 @pytest.mark.parametrize(
     ("make", "selects", "inserts", "value_reads"),
     [
-        (lambda number: PutRequest(key=key(number)), 1, 2, 0),
-        (compare_and_put, 1, 2, 0),
-        (compare_and_delete, 1, 2, 0),
-        (transfer, 1, 4, 0),
-        (contended, 1, 2, 0),
-        (lock, 2 + COUNT, 2, COUNT),  # the keys, the lease, and each txn's range
-        (campaign, 2, 2, 0),
-        (put_and_list_keys, 2 * COUNT, 2, 0),
+        (lambda number: PutRequest(key=key(number)), 1, 3, 0),
+        (compare_and_put, 1, 3, 0),
+        (compare_and_delete, 1, 3, 0),
+        (transfer, 1, 6, 0),
+        (contended, 1, 3, 0),
+        (lock, 2 + COUNT, 3, COUNT),  # the keys, the lease, and each txn's range
+        (campaign, 2, 3, 0),
+        (put_and_list_keys, 2 * COUNT, 3, 0),
     ],
     ids=[
         "put",

@@ -37,7 +37,7 @@ def test_every_snapshot_counter_is_exported(tmp_path: Path) -> None:
         sample.value
         for family in snapshot_families(shm)
         for sample in family.samples
-        if not family.name.endswith("_seconds")
+        if family.type != "histogram"
     }
 
     own = {SnapshotterMetric.CHECKPOINTS, SnapshotterMetric.DURABLE_INDEX}

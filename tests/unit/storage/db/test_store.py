@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import ctypes
+import errno
 import os
 import shutil
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -15,9 +18,10 @@ from trouped.etcdpb.rpc_pb2 import PutRequest, RangeRequest
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.machine import Machine
 from trouped.storage.db import database
-from trouped.storage.db.database import PAGE_BYTES, DiskFullError
+from trouped.storage.db.database import PAGE_BYTES, DiskFullError, create
 from trouped.storage.db.schema import signed, unsigned
 from trouped.storage.fs import write_behind
+from trouped.storage.fs.failures import UNUSABLE, is_disk_full, is_failed_sync
 from trouped.storage.fs.write_behind import begin_writing_at, descriptor_of
 from trouped.storage.maintenance import checkpoint
 from trouped.storage.maintenance.checkpoint import WRITE_OUT_BYTES, Checkpointer
@@ -247,7 +251,9 @@ def test_a_file_is_written_piece_by_piece_for_a_second_at_most(
 ) -> None:
     pieces: list[tuple[int, int]] = []
     monkeypatch.setattr(
-        write_behind, "_sync_file_range", lambda _, start, end, flags: pieces.append((start, end))
+        write_behind,
+        "_sync_file_range",
+        lambda _, start, end, flags: pieces.append((start, end)) or True,
     )
     monkeypatch.setattr(write_behind, "_PIECE_BYTES", 10)
     with (tmp_path / "file").open("wb") as file:
@@ -257,6 +263,21 @@ def test_a_file_is_written_piece_by_piece_for_a_second_at_most(
         write_behind.write_in_pieces(file.fileno())
 
     assert pieces == [(0, 10), (10, 20), (20, 30), (0, 30)]
+
+
+@pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
+def test_a_failed_writeback_is_a_failed_sync(tmp_path: Path, monkeypatch, code: int) -> None:
+    def fail(*_: int) -> bool:
+        ctypes.set_errno(code)
+        return False
+
+    create(tmp_path)
+    monkeypatch.setattr(write_behind, "_sync_file_range", fail)
+    with closing(Checkpointer(tmp_path)) as checkpointer, pytest.raises(UNUSABLE) as caught:
+        checkpointer.run()
+
+    assert is_failed_sync(caught.value)
+    assert not is_disk_full(caught.value)
 
 
 def test_concurrent_checkpointers_are_not_an_error(tmp_path: Path) -> None:

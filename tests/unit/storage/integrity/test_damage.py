@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import io
 import shutil
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable
+from contextlib import closing
 from hashlib import sha256
 from pathlib import Path
 
@@ -14,17 +14,15 @@ import pytest
 
 from tests.support.durability.damage import flip, flip_in, zero_page_with
 from tests.support.kv.driver import SqliteDriver
+from tests.support.storage.checks import raises_damage, scrub, start
 from trouped.etcdpb.rpc_pb2 import PutRequest, RangeRequest
 from trouped.raft.state import ConfState, Entry, HardState
 from trouped.storage.bolt.dump import dump
 from trouped.storage.db import database
 from trouped.storage.db.checksum_markers import MARKERS
 from trouped.storage.db.database import FIRST_FILE, generation
-from trouped.storage.fs.failures import UNUSABLE, is_damage
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.fs.quarantine import quarantine_for, recorded_quarantine
-from trouped.storage.integrity.opening import prepare_database
-from trouped.storage.integrity.scrub import REST_SECONDS, Scrub
 from trouped.storage.maintenance.checkpoint import Checkpointer
 from trouped.storage.maintenance.rewrite import Rewrite
 from trouped.storage.maintenance.snapshot import Announced, read_metadata, verify
@@ -53,24 +51,10 @@ def directory(tmp_path: Path) -> Path:
     return fill(tmp_path / "db")
 
 
-@contextmanager
-def raises_damage() -> Iterator[None]:
-    with pytest.raises(UNUSABLE) as caught:
-        yield
-    assert is_damage(caught.value), caught.value
-
-
 def read(directory: Path) -> None:
     with closing(SqliteDriver(directory)) as driver:
         found = driver.range(RangeRequest(key=b"a", range_end=b"\0"))
     assert {kv.key: kv.value for kv in found.kvs} == VALUES
-
-
-def scrub(directory: Path) -> None:
-    """Run a whole pass, with a restart after each step."""
-    with closing(Checkpointer(directory)) as checkpointer:
-        while Scrub(directory.parent, directory.parent / "wal").step(checkpointer) != REST_SECONDS:
-            pass
 
 
 def snapshot(directory: Path) -> None:
@@ -107,7 +91,7 @@ def test_healthy_data_passes_before_and_after_a_rewrite(directory: Path) -> None
 @pytest.mark.parametrize("reader", READERS)
 def test_damage_is_noticed(directory: Path, reader: Step, damage, text: bytes) -> None:
     damage(directory / FIRST_FILE, text)
-    prepare_database(directory, FILES)
+    start(directory)
     with raises_damage():
         reader(directory)
     assert generation(directory) == FIRST_FILE
@@ -147,26 +131,39 @@ def test_a_flip_cannot_turn_the_checks_off(
 ) -> None:
     flip(directory / name, offset, bit)
     with raises_damage():
-        prepare_database(directory, FILES)
+        start(directory)
 
 
 def write_without_checksums(path: Path) -> None:
     with closing(apsw.Connection(str(path), vfs="unix")) as connection:
         connection.execute("UPDATE progress SET applied_term = 2")
+        connection.execute("INSERT INTO meta VALUES ('prune_place', 0)")
 
 
 @pytest.mark.parametrize("marker", MARKERS)
 def test_an_older_releases_writes_are_no_damage(directory: Path, marker: str) -> None:
     (directory / marker).unlink()
     write_without_checksums(directory / FIRST_FILE)
-    backup(directory)
 
-    prepare_database(directory, FILES)
+    start(directory)
 
     scrub(directory)
     flip_in(directory / FIRST_FILE, b"THE END")
     with raises_damage():
         read(directory)
+
+
+@pytest.mark.parametrize("marker", MARKERS)
+@pytest.mark.parametrize("has_run_older", [False, True])
+def test_a_missing_marker_excuses_no_damage(directory: Path, marker: str, has_run_older) -> None:
+    (directory / marker).unlink()
+    if has_run_older:
+        write_without_checksums(directory / FIRST_FILE)
+    flip_in(directory / FIRST_FILE, b"THE END")
+
+    for step in (start, read):
+        with raises_damage():
+            step(directory)
 
 
 def test_an_older_leaders_snapshot_gets_valid_checksums(directory: Path) -> None:
@@ -196,15 +193,15 @@ def test_a_flip_in_the_sqlite_wal_never_mixes_two_states(
         killed = shutil.copytree(directory, directory.with_name("killed"))
     if not keeps_shm:
         (killed / f"{FIRST_FILE}-shm").unlink()
-    prepare_database(killed, FILES)
+    start(killed)
     wal = killed / f"{FIRST_FILE}-wal"
     flip(wal, wal.read_bytes().index(text))
 
     if text == b"ONLY LOGGED":  # the Raft log still has this entry
-        prepare_database(killed, FILES)
+        start(killed)
     else:
         with raises_damage():
-            prepare_database(killed, FILES)
+            start(killed)
 
 
 @pytest.mark.parametrize("index", [1, 9])

@@ -88,7 +88,7 @@ def test_a_file_stays_as_long_as_another_process_has_it_open(tmp_path: Path) -> 
     assert purge(directory, 11, FILES, own=name) == ["db.0-0"]
 
     assert FILES.list(directory) == sorted(
-        ["CURRENT", *MARKERS, name, name + "-shm", name + "-wal"]
+        ["checkpointed", "CURRENT", *MARKERS, name, name + "-shm", name + "-wal"]
     )
     reader.close()
 

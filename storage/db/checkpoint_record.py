@@ -1,0 +1,51 @@
+"""Records which database file a member last used, and how far its checkpoints had come.
+
+SQLite cannot tell whether a database file and a WAL belong together. They do if both are the very
+files that the member has left behind, and neither has gone back. Otherwise a start verifies the
+database (integrity/opening.py). The record is not synced, since losing it costs only that time.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+from struct import Struct
+from typing import Final, NamedTuple
+
+from trouped.storage.fs.identity import file_identity
+
+CHECKPOINT_RECORD: Final = "checkpointed"
+_RECORD: Final = Struct("<QqQQ")
+
+
+class CheckpointRecord(NamedTuple):
+    """The identity of a database file, and lower bounds of its applied index."""
+
+    identity: tuple[int, int]
+    index_in_file: int
+    index_with_wal: int
+
+
+def record_checkpoint(path: Path, index_in_file: int = 0, index_with_wal: int = 0) -> None:
+    """Write the record for a database file, unless that is gone or the disk is full."""
+    try:
+        record = _RECORD.pack(*file_identity(path), index_in_file, index_with_wal)
+        flags = os.O_WRONLY | os.O_CREAT
+        with open(os.open(path.with_name(CHECKPOINT_RECORD), flags, 0o600), "wb") as file:
+            file.write(record)
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.ENOENT):
+            raise
+
+
+def recorded_checkpoint(directory: Path) -> CheckpointRecord | None:
+    """Return the record, if there is one. Raises OSError."""
+    try:
+        record = (directory / CHECKPOINT_RECORD).read_bytes()
+    except FileNotFoundError:
+        return None
+    if len(record) < _RECORD.size:
+        return None
+    inode, born_ns, index_in_file, index_with_wal = _RECORD.unpack_from(record)
+    return CheckpointRecord((inode, born_ns), index_in_file, index_with_wal)

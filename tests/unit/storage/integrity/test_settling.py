@@ -1,0 +1,107 @@
+"""A start notices files that do not belong together, and repairs them if the Raft log allows."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.support.storage.checks import content_after_replay, start, visible
+from tests.support.storage.stopped_member import TERM, MemberFiles
+from trouped.raft.state import SnapshotMetadata
+from trouped.storage.db.database import CURRENT, FIRST_FILE, DamagedDatabaseError, create
+from trouped.storage.integrity.opening import find_doubt
+from trouped.storage.maintenance.checkpoint import Checkpointer
+
+
+@pytest.fixture
+def files(tmp_path: Path) -> MemberFiles:
+    files = MemberFiles(tmp_path / "data")
+    for number in range(120):
+        files.put(b"k/%03d" % number + b"." * 50, b"old")
+    files.release_log()
+    return files
+
+
+def leave_older_file(files: MemberFiles, meanwhile=lambda: None):
+    """Kill the member, and put an older database file under its WAL. Return the right content."""
+    directory = files.data_dir / "member/db"
+    older = (directory / FIRST_FILE).read_bytes()
+    files.put(b"k/000" + b"." * 50, b"new")
+    meanwhile()
+    with closing(Checkpointer(directory)) as checkpointer:
+        checkpointer.run()
+    files.put(b"k/119" + b"." * 50, b"new")
+    wal = (directory / f"{FIRST_FILE}-wal").read_bytes()
+    content = files.stop()
+    assert not find_doubt(directory)
+    (directory / FIRST_FILE).write_bytes(older)
+    (directory / f"{FIRST_FILE}-wal").write_bytes(wal)
+    return visible(content)
+
+
+@pytest.mark.parametrize("is_copied", [False, True])
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_an_older_database_file_is_repaired(files, tmp_path, is_copied, has_snapshot) -> None:
+    def record_snapshot() -> None:
+        if has_snapshot:
+            machine = files.machine
+            files.wal.save_snapshot(
+                SnapshotMetadata(machine.applied_index, TERM, machine.conf_state)
+            )
+
+    content = leave_older_file(files, record_snapshot)
+    member = (files.copy(tmp_path / "copy") if is_copied else files.data_dir) / "member"
+
+    start(member / "db")
+
+    assert content_after_replay(member / "db") == content
+    assert (member / "mismatched-1" / f"{FIRST_FILE}-wal").exists()
+
+
+def test_without_the_entries_the_files_are_refused_and_left_alone(files) -> None:
+    def release_entries() -> None:
+        files.wal.end_segment(files.wal.numbers[-1])
+        files.release_log()
+
+    leave_older_file(files, release_entries)
+    directory = files.data_dir / "member/db"
+    before = {path: path.read_bytes() for path in directory.iterdir()}
+
+    with pytest.raises(DamagedDatabaseError, match="does not reach back far enough"):
+        start(directory)
+
+    assert {path: path.read_bytes() for path in directory.iterdir()} == before
+
+
+def test_a_repair_does_not_go_back_to_an_older_raft_log(files, tmp_path) -> None:
+    copy = files.copy(tmp_path / "copy", "wal")
+    leave_older_file(files)
+
+    with pytest.raises(DamagedDatabaseError, match="the Raft log ends at index"):
+        start(files.copy(copy, "db") / "member/db")
+
+
+def test_a_database_survives_the_loss_of_current(files) -> None:
+    content, directory = files.stop(), files.data_dir / "member/db"
+    (directory / CURRENT).unlink()
+
+    start(directory)
+
+    assert content_after_replay(directory) == content
+
+
+def test_an_interrupted_creation_raises_no_doubt(tmp_path: Path) -> None:
+    create(tmp_path)
+    (tmp_path / CURRENT).unlink()
+    assert not find_doubt(tmp_path)
+
+
+def test_a_copy_at_the_same_path_raises_a_doubt(files, tmp_path: Path) -> None:
+    files.stop()
+    copy = files.copy(tmp_path / "copy")
+    shutil.rmtree(files.data_dir)
+    shutil.copytree(copy, files.data_dir)
+    assert find_doubt(files.data_dir / "member/db") == "the files have been copied"
