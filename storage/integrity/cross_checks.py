@@ -57,7 +57,7 @@ _REVISION: Final = f"(h.id >> {SUB_BITS})"
 # the rows of the previous revision.
 _IS_LINKED: Final = f"""
     (SELECT id FROM key WHERE key = h.key) >= h.id
-    AND (h.prev = 0 OR h.version = 1 OR {_REVISION} <= :compacted
+    AND (h.prev = 0 OR h.prev >> {SUB_BITS} <= :compacted
         OR EXISTS (SELECT 1 FROM history WHERE id = h.prev AND key = h.key))
     AND ({_REVISION} - 1 <= :gapless_after
         OR (SELECT max(id) FROM history WHERE id < h.id) >> {SUB_BITS} >= {_REVISION} - 1)

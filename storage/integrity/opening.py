@@ -1,6 +1,6 @@
 """The quick check that comes before any process opens a member's database.
 
-It takes the same time for any amount of data. It does not judge the database, but only finds a
+It reads only the SQLite WAL and a few pages. It does not judge the database, but only finds a
 *doubt*: a reason to verify all of it (settling.py).
 """
 

@@ -5,8 +5,8 @@ SQLite WAL then mix two states, although every page has a valid checksum.
 
 A repair starts from the newest *base* that is whole and that the Raft log can continue: a database
 file with its WAL, one without, or else an empty database. It applies the committed entries after
-the base. The files that it replaces go to `DATA-DIR/member/mismatched-N`. An interrupted repair
-leaves the doubt in place, so the next start repeats it.
+the base. The files that it replaces go to `DATA-DIR/member/mismatched-N`. The next start continues a
+repair that was interrupted.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from trouped.kv.machine import Machine
 from trouped.raft.conf_change import decode, next_conf_state
 from trouped.raft.errors import CompactedError
 from trouped.raft.state import Entry, EntryType
+from trouped.storage.archive.journal import JournaledStore
 from trouped.storage.db.checkpoint_record import CHECKPOINT_RECORD
 from trouped.storage.db.checksum_markers import has_markers, mark_checksums
 from trouped.storage.db.database import (
@@ -64,7 +65,10 @@ class Settling:
         files: Files,
         warn: Callable[[str], None] = lambda message: None,
         note_progress: Callable[[], None] = lambda: None,
+        *,
+        keeps_journal: bool = False,
     ) -> None:
+        self._store_class = JournaledStore if keeps_journal else SqliteStore
         self._directory = directory
         self._files = files
         self._warn = warn
@@ -164,7 +168,7 @@ class Settling:
 
     def _apply_log(self, wal: Wal) -> None:
         (self._directory / CHECKPOINT_RECORD).unlink(missing_ok=True)
-        with closing(SqliteStore(open_writer(self._directory))) as store:
+        with closing(self._store_class(open_writer(self._directory))) as store:
             machine = Machine(store, report_progress=self._note_progress)
             first = machine.applied_index + 1
             for entries in _committed(wal, first):
@@ -197,7 +201,8 @@ def _committed(wal: Wal, first: int) -> Iterator[list[Entry]]:
 
 def _can_continue(wal: Wal, index: int) -> bool:
     """Return whether the entries after `index` lead up to those that a start replays."""
-    return index + sum(map(len, _committed(wal, index + 1))) >= wal.snapshot.index
+    reached = index + sum(map(len, _committed(wal, index + 1)))
+    return wal.snapshot.index <= reached <= wal.last_index
 
 
 def _has_member(path: Path, member_id: int, *, with_wal: bool = True) -> bool:

@@ -20,6 +20,7 @@ from trouped.storage.db.checkpoint_record import record_checkpoint
 from trouped.storage.db.database import (
     DatabaseError,
     DiskFullError,
+    exists,
     generation,
     open_checkpointer,
     sqlite_wal_bytes,
@@ -131,7 +132,9 @@ class Checkpointer:
         A deleted database file is first written back. The Raft log has whatever that copy lacks.
         """
         lost = [path for path, inode in self._inodes.items() if self._files.inode(path) != inode]
-        if not lost:
+        if not lost or (
+            exists(self._directory) and generation(self._directory) != self._generation
+        ):
             return
         problem = f"{lost[0]} was deleted or replaced while the member was using it"
         self.run()

@@ -93,4 +93,6 @@ def _settling(config: Config, sink: LogSink, files: Files) -> Settling:
     def warn(message: str) -> None:
         sink.log("warn", message, manual=DAMAGE_MANUAL)
 
-    return Settling(config.member_dir / "db", files, warn, note_progress)
+    return Settling(
+        config.member_dir / "db", files, warn, note_progress, keeps_journal=bool(config.backup_url)
+    )
