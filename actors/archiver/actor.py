@@ -6,7 +6,8 @@ child process (snapshot_job.py), so a destination that hangs does not make the a
 Owns      the file `member/backup-state` (memory.py); one upload of a segment and one of a snapshot
           at a time. Its position is in the archive, not in the member.
 Receives  Tick. Leadership and the current revision come from shared memory. They are only hints,
-          because a former leader cannot harm the archive (storage/archive).
+          because a former leader cannot harm the archive (storage/archive). How far peers have
+          confirmed the data comes from there too (policy/egress.py).
 Sends     nothing. The compactor reads the archived revision from shared memory.
 Crashes   on any other message, and on an unexpected error of its thread. A failure of the
           destination is logged, counted and retried instead.
@@ -22,13 +23,17 @@ from typing import Any, Final
 from trouped.actors.archiver.failures import Failures
 from trouped.actors.archiver.memory import Memory
 from trouped.actors.archiver.snapshot_job import SnapshotJob
-from trouped.actors.archiver.uploader import POLL_MS, Standing, Uploader
+from trouped.actors.archiver.standing import Standing
+from trouped.actors.archiver.uploader import LAST_CONFIRMATION_MS, POLL_MS, Uploader
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.archiver_state import ArchiverStateWriter
+from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.transport_state import TransportState
+from trouped.policy.egress import Outlet
 from trouped.storage.archive.changes import Mark
 from trouped.storage.archive.clock import Clock
 from trouped.storage.archive.segment import Position
@@ -54,6 +59,8 @@ class Archiver(Actor):
         self._raft = RaftState(self.shm)
         self._applier = ApplierState(self.shm)
         self._gateway = GatewayState(self.shm, "gateway-0")
+        self._transport = TransportState(self.shm)
+        self._egress = Egress(self.shm, context.data_dir)
         self._shared = ArchiverStateWriter(self.shm)
         self._clock = Clock()
         member_dir, url = context.data_dir / "member", context.config.backup_url
@@ -101,11 +108,14 @@ class Archiver(Actor):
     def on_stop(self) -> None:
         """Wait for the upload of the last changes, and warn if it does not succeed in time."""
         self._stopping.set()
+        deadline = time.monotonic() + QUICK_STOP_SECONDS + LAST_UPLOAD_SECONDS
         self._thread.join(QUICK_STOP_SECONDS)
+        if self._uploader.unconfirmed():  # normal after a write, so it deserves no warning
+            self._thread.join(LAST_CONFIRMATION_MS / 1000)
         if self._thread.is_alive() and (shortfall := self._uploader.shortfall()):
             # Said now, because a service manager may kill the member during the wait.
             self.log.warning("the backup is behind; delaying the stop", **shortfall)
-            self._thread.join(LAST_UPLOAD_SECONDS)
+            self._thread.join(deadline - time.monotonic())
             if not self._uploader.shortfall():
                 self.log.info("the backup has caught up")
         if shortfall := self._uploader.shortfall():
@@ -129,6 +139,10 @@ class Archiver(Actor):
         return Standing(
             *(raft.cluster_id, raft.member_id, raft.term, raft.leader, bool(raft.is_leader)),
             *(revision, bool(self._gateway.ready)),
+            archivable_index=self._egress.archivable_index,
+            is_confirmed=self._egress.confirmed_index > 0,
+            is_doubted=not self._egress.allows(Outlet.ARCHIVE),
+            outvoted_index=self._transport.peer_outvoted_index,
         )
 
     def _upload(self) -> None:

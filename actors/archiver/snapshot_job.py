@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.archiver.failures import Failures
+from trouped.actors.archiver.standing import Standing
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.helper_process import failure_reason, start_helper
 from trouped.storage.archive.dating import Dating
@@ -41,6 +44,7 @@ class SnapshotJob:
         self._dating = dating
         self._clock = dating.clock
         self._process: subprocess.Popen[bytes] | None = None
+        self._channel: socket.socket | None = None
         self._started_by: ArchiveWriter | None = None
         self._offset_ms: int | None = None
         self._started_ms = self._slow_ms = self._retry_at_ms = 0
@@ -49,6 +53,8 @@ class SnapshotJob:
         self._seen_ms = 0
         self.taken_ms: int | None = None
         """The steady time of the current chain's newest snapshot, if that is known."""
+        self.awaited_index = 0
+        """The Raft index that peers must confirm before the process uploads, or 0."""
         self.failures = Failures(actor, self._clock)
 
     @property
@@ -56,10 +62,11 @@ class SnapshotJob:
         """Whether a snapshot is being made."""
         return self._process is not None
 
-    def poll(self, writer: ArchiveWriter) -> None:
+    def poll(self, writer: ArchiveWriter, standing: Standing) -> None:
         """Collect a finished snapshot, and start one if it is due. Raises ArchiveError."""
-        if writer.head is None:
+        if writer.head is None or writer.is_set_aside:
             return
+        self._confirm(standing.archivable_index)
         if self._process is not None and self._process.poll() is not None:
             self._collect(self._process, writer)
         now_ms = self._clock.steady_ms()
@@ -68,8 +75,10 @@ class SnapshotJob:
         if not writer.has_snapshot:
             self.taken_ms = None
         is_due = self.taken_ms is None or now_ms >= self.taken_ms + self._interval_ms
+        if self._newest and self._newest.position.raft_index < standing.outvoted_index:
+            is_due = True  # the outvoted member may have made it, with a fault that no hash showed
         if self._process is None:
-            if is_due and now_ms >= self._retry_at_ms:
+            if is_due and now_ms >= self._retry_at_ms and not standing.is_doubted:
                 self._start(writer, writer.head)
         elif now_ms >= self._slow_ms:
             self._slow_ms = now_ms + SLOW_MS
@@ -92,6 +101,22 @@ class SnapshotJob:
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.communicate()
+        self._close_channel()
+
+    def _confirm(self, archivable_index: int) -> None:
+        """Take the process's Raft index, and answer once that may be archived."""
+        if self._channel is None:
+            return
+        with suppress(BlockingIOError, ConnectionError):  # `_collect` reports a process that died
+            self.awaited_index = self.awaited_index or int(self._channel.recv(32) or 0)
+            if 0 < self.awaited_index <= archivable_index:
+                self._channel.send(b"1")
+                self._close_channel()
+
+    def _close_channel(self) -> None:
+        if self._channel is not None:
+            self._channel.close()
+        self._channel, self.awaited_index = None, 0
 
     def _found(self, snapshot: Snapshot | None, offset_ms: int) -> None:
         """Note the newest snapshot. One from the future has an unknown age, and is replaced."""
@@ -109,6 +134,7 @@ class SnapshotJob:
         try:
             self._process = self.spawn(Job(head.sequence, head.time_ms, self._offset_ms, *expiry))
         except OSError as error:
+            self._close_channel()
             self.failures.add(_FAILED, str(error))
             self._pause()
 
@@ -122,11 +148,17 @@ class SnapshotJob:
             os.getpid(),
             json.dumps(job),
         )
-        return start_helper(PROGRAM, *arguments, stderr=subprocess.PIPE)
+        self._channel, other_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        self._channel.setblocking(False)
+        with other_end:
+            return start_helper(
+                PROGRAM, *arguments, stdin=other_end.fileno(), stderr=subprocess.PIPE
+            )
 
     def _collect(self, process: subprocess.Popen[bytes], writer: ArchiveWriter) -> None:
         """Report the outcome, and tell the writer of a snapshot that was stored."""
         self._process = None
+        self._close_channel()
         output, errors = process.communicate()
         snapshot, offset_ms = parse_snapshot(output.decode(errors="replace")), self._offset_ms
         if snapshot is None:

@@ -4,6 +4,10 @@ The archive must be a prefix of the member's history. The member must also not b
 original still runs. It is no copy if the archive knows a session that was opened in this very data
 directory, as after a failover or a restart. Otherwise it makes a claim (storage/archive/claims.py).
 
+An archive that is no prefix can still be this cluster's, if a former leader has archived wrong
+results of the same Raft log. A leader that can prove that makes a claim too, and asks the other
+voters to set the tail aside (correction.py).
+
 A full destination refuses the claim too. If no other member writes meanwhile, the leader deletes
 expired snapshots, one at a time, until the claim fits.
 """
@@ -13,14 +17,19 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from trouped.actors.archiver.correction import Correction
 from trouped.actors.archiver.memory import Memory
+from trouped.actors.archiver.standing import Standing
+from trouped.base.records import replaced
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import view_of
 from trouped.storage.archive.claims import Claim, copy_name, list_copies, make_claim
 from trouped.storage.archive.clock import Clock
-from trouped.storage.archive.end import End, check_history, find_end
+from trouped.storage.archive.end import WAS_SET_ASIDE, End, check_history, find_end
 from trouped.storage.archive.errors import ArchiveError, UnreadableError
 from trouped.storage.archive.retention import Retention, make_room
+from trouped.storage.archive.review import Difference, may_share_raft_log, shares_raft_log
+from trouped.storage.archive.segment import Header
 
 CLAIM_MS: Final = 5_000
 COPY_CLAIM_MS: Final = 15_000
@@ -32,21 +41,31 @@ UNREADABLE_MS: Final = 30_000
 class Takeover:
     """A leader's attempts to become the archive's writer."""
 
-    def __init__(self, directory: Path, memory: Memory, clock: Clock, retention: Retention) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        memory: Memory,
+        clock: Clock,
+        retention: Retention,
+        correction: Correction,
+    ) -> None:
         self._directory = directory
         self._memory = memory
         self._clock = clock
         self._retention = retention
+        self._correction = correction
         self._refused: tuple[End, int] | None = None  # where claims have failed, and since when
         self._claimed: tuple[int, int] | None = None  # the last segment, and the end of the wait
         self._unreadable_ms: int | None = None
+        self.awaited = ""
+        """What the last attempt has to wait for."""
 
     def reset(self) -> None:
         """Forget a claim. Silence proves nothing unless the destination has worked throughout."""
         self._claimed = None
 
-    def attempt(self, bucket: Bucket, cluster_id: int) -> End | None:
-        """Return the end to continue from; None while a claim is open. Raises ArchiveError."""
+    def attempt(self, bucket: Bucket, standing: Standing) -> End | None:
+        """Return the end to continue from; None while `awaited` is due. Raises ArchiveError."""
         claimed, self._claimed = self._claimed, None
         end, copies = self._find_end(bucket), list_copies(bucket)
         if end.segment is None:
@@ -58,11 +77,52 @@ class Takeover:
                     f"of a running cluster's data, as {copy_name(barred)} records; give it its own "
                     "--backup-url"
                 )
-            check_history(view, cluster_id, end.segment)
-            self._memory.saw(view, end.segment.header)
-            if self._memory.is_known_to(view, end.segment.header):
-                return end
+            head, refusal = end.segment.header, None
+            try:
+                check_history(view, standing.cluster_id, end.segment)
+            except ArchiveError as error:
+                may_vote = self._correction.may_vote(standing) and len(view.voters()) > 1
+                if not (may_vote and may_share_raft_log(view, standing.cluster_id, head)):
+                    raise
+                refusal = error
+            else:
+                self._memory.saw(view, head)
+                if self._memory.is_known_to(view, head):
+                    return end
             claim = Claim(view.session, list(view.open_sessions().values()))
+        if refusal is None:
+            return end if self._is_unanswered(bucket, end, claim, claimed) else None
+        difference = self._wrong_result(bucket, standing, head, refusal)
+        if difference is None:
+            self.awaited = "its comparison with the backup, whose end differs from its data"
+            return None
+        is_unanswered = self._is_unanswered(bucket, end, claim, claimed)
+        if not self._correction.has_majority(bucket, standing, difference):
+            self.awaited = "a majority to agree that the end of the backup is wrong"
+        elif is_unanswered:
+            self._correction.set_aside(bucket, head, difference)
+            return replaced(end, damage=WAS_SET_ASIDE)
+        return None
+
+    def _wrong_result(
+        self, bucket: Bucket, standing: Standing, head: Header, refusal: ArchiveError
+    ) -> Difference | None:
+        """Return the first difference once it is known. Raises `refusal` if this may be a copy."""
+        review = self._correction.review(bucket, head)
+        if not review.is_finished:
+            return None
+        with view_of(self._directory) as view:
+            session = view.open_sessions().get(standing.member_id)
+            difference = review.difference
+            if not (session and difference and shares_raft_log(view, session, head, difference)):
+                raise refusal
+        return difference
+
+    def _is_unanswered(
+        self, bucket: Bucket, end: End, claim: Claim, claimed: tuple[int, int] | None
+    ) -> bool:
+        """Make or keep up a claim, and return whether its wait is over. Raises ArchiveError."""
+        self.awaited = "a sign that another copy of this data is writing the backup"
         if claimed is None:
             first = self._claim(bucket, end, claim)
             is_suspect = self._memory.was_copied or first.session != claim.session
@@ -74,7 +134,7 @@ class Takeover:
                 "copy of a data directory, give it its own --backup-url"
             )
         self._claimed = claimed
-        return end if self._clock.steady_ms() >= claimed[1] else None
+        return self._clock.steady_ms() >= claimed[1]
 
     def _claim(self, bucket: Bucket, end: End, claim: Claim) -> Claim:
         """Return the first claim to the next segment. Raises ArchiveError."""

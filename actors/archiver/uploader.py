@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+from trouped.actors.archiver.correction import Correction
 from trouped.actors.archiver.failures import Failures
 from trouped.actors.archiver.memory import Memory
 from trouped.actors.archiver.observer import CHECK_MS, Observer
 from trouped.actors.archiver.snapshot_job import SnapshotJob
+from trouped.actors.archiver.standing import Standing
 from trouped.actors.archiver.takeover import Takeover
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.actors.runtime.base import Actor
 from trouped.storage.archive.bucket import Bucket
-from trouped.storage.archive.changes import View, view_of
+from trouped.storage.archive.changes import LAST_INDEX, View, view_of
+from trouped.storage.archive.end import WAS_SET_ASIDE
 from trouped.storage.archive.errors import ArchiveError, NameTakenError
 from trouped.storage.archive.retention import Retention
 from trouped.storage.archive.segment import Header
@@ -23,21 +26,10 @@ from trouped.storage.archive.writer import Appended, ArchiveWriter
 POLL_MS: Final = 200
 RETRY_MS: Final = 1_000
 CLAIM_POLL_MS: Final = 1_000
+LAST_CONFIRMATION_MS: Final = 1_000
+"""How long a stop waits for confirmation. Peers that are stopping too will never give it."""
 LOST_RACES_MAX: Final = 3
 """A former leader can win the race for a segment, but not again and again."""
-
-
-class Standing(NamedTuple):
-    """What the member's other actors publish. All of it may be out of date."""
-
-    cluster_id: int
-    member_id: int
-    term: int
-    leader: int
-    is_leader: bool
-    revision: int
-    is_ready: bool
-    """Whether the first gateway has opened its session since the member started."""
 
 
 class Uploader:
@@ -59,18 +51,22 @@ class Uploader:
         self._memory = memory
         self._clock = clock = memory.dating.clock
         self._snapshots = snapshots
-        self._standing = standing
+        self._published = standing
         self._open_bucket = open_bucket
         retention = Retention(
             round(1000 * self._config.backup_retention_seconds),
             round(1000 * self._config.backup_snapshot_interval_seconds),
         )
-        self._takeover = Takeover(directory, memory, clock, retention)
+        self._correction = Correction(actor, directory, memory)
+        self._takeover = Takeover(directory, memory, clock, retention, self._correction)
         self._observer = Observer(directory, memory, clock, self._interval_ms)
         self._failures = Failures(actor, clock)
         self._bucket: Bucket | None = None
         self._writer: ArchiveWriter | None = None
-        self._leads = self._was_follower = False
+        self._led_term = 0  # 0 on a follower
+        self._was_follower = False
+        self._inherited: Header | None = None  # the last segment of an earlier writer
+        self._stopping_ms: int | None = None
         self._owes_upload = False  # it has led, and has neither seen a successor nor finished
         self._restorable: Header | None = None
         self._due_ms = self._claims_due_ms = self._lost_races = 0
@@ -81,29 +77,51 @@ class Uploader:
         """Return the end of the archive, and why it does not advance. Thread-safe."""
         writer = self._writer
         head = writer.head if writer is not None else None
-        failures = self._failures if self._failures.reason else self._snapshots.failures
+        tasks = self._failures, self._correction.failures, self._snapshots.failures
+        failures = next((one for one in tasks if one.reason), self._failures)
         return {
             "chain": head.chain if head else None,
             "segment": head.sequence if head else None,
             "archived_revision": head.end.revision if head else None,
             "makes_snapshot": self._snapshots.running,
-            "waiting_for": self._waiting,
+            "waiting_for": self._waiting or self.unconfirmed(),
             "failure": failures.message if failures.reason else "",
             "error": failures.reason,
         }
+
+    def unconfirmed(self) -> str:
+        """Describe the confirmation that an upload is waiting for, if any. Thread-safe."""
+        writer = self._writer
+        index = (writer.awaited_index if writer else 0) or self._snapshots.awaited_index
+        if not index:
+            return ""
+        cause = ", which differs from a peer's" if self._published().is_doubted else ""
+        return f"peers to confirm its data at Raft index {index}{cause}"
+
+    def _standing(self) -> Standing:
+        """Return the standing. Late in a stop, all data that is not in doubt may be archived."""
+        standing, since_ms = self._published(), self._stopping_ms
+        if standing.is_doubted or (since_ms is None and standing.term != self._led_term):
+            return standing._replace(archivable_index=0)
+        if since_ms is not None and self._clock.steady_ms() >= since_ms + LAST_CONFIRMATION_MS:
+            return standing._replace(archivable_index=LAST_INDEX)
+        return standing
 
     def step(self) -> None:
         """Do what is due. Call this every POLL_MS, or every --backup-interval if that is less."""
         standing = self._standing()
         if standing.leader:
             self._owes_upload = standing.leader == standing.member_id
-        if standing.is_leader != self._leads:
-            self._leads, self._writer, self._due_ms = standing.is_leader, None, 0
+        if (led_term := standing.term if standing.is_leader else 0) != self._led_term:
+            # A follower's data can be replaced, so nothing that was read outlives its term.
+            self._led_term, self._writer, self._due_ms = led_term, None, 0
+            self._inherited = None
+            self._correction.reset()
             self._snapshots.stop()
             self._takeover.reset()
             self._observer.reset()
             self._failures.clear()
-        if self._leads:
+        if self._led_term:
             self._try(lambda: self._lead(standing))
         else:
             self._stand_by(standing)
@@ -114,10 +132,11 @@ class Uploader:
         A leader that has lost its quorum uploads too, because it may never get a successor.
         """
         standing = self._standing()
+        self._stopping_ms = self._stopping_ms or self._clock.steady_ms()
         self._owes_upload = self._owes_upload or standing.is_leader
         if self._owes_upload:
             self._try(lambda: self._upload_rest(standing))
-        return not self._owes_upload or self._writer is None
+        return not self._owes_upload or self._writer is None or standing.is_doubted
 
     def _upload_rest(self, standing: Standing) -> None:
         if self._writer is None and self._is_ready(standing):
@@ -125,16 +144,18 @@ class Uploader:
         if (writer := self._writer) is None:
             return
         try:
+            if writer.awaited_index:  # that segment may lack the last changes
+                self._append(writer)
             while self._append(writer):
                 pass
         except NameTakenError:
             if self._standing().leader not in (0, standing.member_id):
                 self._owes_upload = False  # the successor is writing
             raise
-        if writer.has_snapshot:
+        if not writer.has_snapshot:
+            self._snapshots.poll(writer, self._standing())
+        elif not writer.awaited_index:
             self._owes_upload = False
-        else:
-            self._snapshots.poll(writer)
 
     def shortfall(self) -> dict[str, Any]:
         """Return log fields if a stop at this moment may leave changes unarchived. Thread-safe."""
@@ -145,11 +166,12 @@ class Uploader:
             if head is not None and view.is_archived(head):
                 return {}
             revision = view.position.revision
-        waiting = self._waiting and f"the archiver is waiting for {self._waiting}"
+        stats = self.stats()
+        waiting = stats["waiting_for"] and f"the archiver is waiting for {stats['waiting_for']}"
         return {
             "revision": revision,
             "last_archived_revision": head.end.revision if head else None,
-            "reason": self.stats()["error"] or waiting or "the upload has not finished",
+            "reason": stats["error"] or waiting or "the upload has not finished",
         }
 
     def _stand_by(self, standing: Standing) -> None:
@@ -159,6 +181,7 @@ class Uploader:
         self._was_follower = self._was_follower or standing.leader != standing.member_id
         self._due_ms = now_ms + CHECK_MS
         try:
+            self._correction.answer(self._opened(), standing)
             self._observer.check(self._opened(), standing.cluster_id)
         except ArchiveError as error:
             self._failures.add("this member could not continue the backup", str(error))
@@ -177,14 +200,27 @@ class Uploader:
             if now_ms >= self._claims_due_ms:
                 self._claims_due_ms = now_ms + CLAIM_POLL_MS - POLL_MS // 2
                 is_due = writer.look_for_claim() or is_due
-            if is_due:
-                self._due_ms = now_ms + self._interval_ms - POLL_MS // 2
+            if is_due or writer.awaited_index:
+                if not writer.awaited_index:
+                    self._due_ms = now_ms + self._interval_ms - POLL_MS // 2
                 while self._append(writer) and self._standing().is_leader:
-                    self._snapshots.poll(writer)
+                    self._snapshots.poll(writer, self._standing())
         finally:  # even if the destination is full, because this job deletes what has expired
-            self._snapshots.poll(writer)
-            if writer.has_snapshot:
+            self._snapshots.poll(writer, self._standing())
+            if writer.has_snapshot and not writer.is_set_aside:
                 self._restorable = writer.head
+        self._review(writer, self._standing())
+
+    def _review(self, writer: ArchiveWriter, standing: Standing) -> None:
+        """Look for wrong results before the takeover, which has compared only the last row."""
+        correction, bucket = self._correction, self._opened()
+        if not (self._inherited and writer.head and correction.may_vote(standing)):
+            return
+        review = correction.review(bucket, self._inherited)
+        difference = review.difference if review.is_finished else None
+        if difference and correction.has_majority(bucket, standing, difference):
+            correction.set_aside(bucket, writer.head, difference)
+            self._writer, self._due_ms = None, 0
 
     def _is_ready(self, standing: Standing) -> bool:
         """Return whether the database has a history to compare with the archive."""
@@ -215,12 +251,18 @@ class Uploader:
 
     def _take_over(self, standing: Standing) -> ArchiveWriter | None:
         bucket = self._opened()
-        end = self._takeover.attempt(bucket, standing.cluster_id)
+        end = self._takeover.attempt(bucket, standing)
         if end is None:
-            self._waiting = "a sign that another copy of this data is writing the backup"
+            self._waiting = self._takeover.awaited
             self._due_ms = self._clock.steady_ms() + RETRY_MS
             return None
         self._claims_due_ms = 0
+        if end.damage == WAS_SET_ASIDE:
+            self._inherited = self._restorable = None
+            self._snapshots.stop()
+            self._correction.reset()
+        elif self._memory.dating.offset_of(end.head) is None or self._inherited is None:
+            self._inherited = end.head
         return ArchiveWriter(bucket, self._directory, standing.cluster_id, end, self._memory.dating)
 
     def _is_compacted(self, writer: ArchiveWriter, standing: Standing) -> bool:
@@ -231,9 +273,12 @@ class Uploader:
             return view.compact_revision > writer.head.end.revision
 
     def _append(self, writer: ArchiveWriter) -> bool:
-        """Upload one segment; return whether more changes are waiting."""
+        """Upload one segment; return whether more changes can follow at once."""
         previous, memory = writer.head, self._memory
-        appended = writer.append(memory.marks.after(previous.end) if previous else ())
+        marks = memory.marks.after(previous.end) if previous else ()
+        appended = writer.append(marks, self._standing().archivable_index)
+        if appended is None:
+            return False
         self._report_changes(previous, appended)
         revision = appended.head.end.revision
         memory.sequence, memory.was_copied, self._lost_races = appended.head.sequence, False, 0

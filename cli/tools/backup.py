@@ -96,7 +96,7 @@ def show_chains(bucket: Bucket, arguments: Arguments) -> None:
     for chain in chains:
         if chain is not chains[0]:
             print("gap: the revisions between these chains cannot be restored")
-        print(_described(chain))
+        print(_described(chain), *_set_aside(chain), sep="\n")
         if chain.holes:
             print(f"  missing or damaged segments: {chain.holes}; run `troupectl backup verify`")
 
@@ -111,6 +111,7 @@ def _summary(chain: Chain) -> dict[str, int | str]:
         "last_time": format_time(max(time_ms, first_ms)),
         "snapshots": len(chain.snapshots),
         "missing_segments": chain.holes,
+        "set_aside_segments": len(chain.set_aside),
     }
 
 
@@ -121,6 +122,13 @@ def _described(chain: Chain) -> str:
         "chain {chain}: revisions {first_revision} to {last_revision}, "
         "{first_time} to {last_time}, snapshots: {snapshots}"
     ).format_map(_summary(chain))
+
+
+def _set_aside(chain: Chain) -> list[str]:
+    if not chain.set_aside:
+        return []
+    first, last = chain.set_aside[0], chain.set_aside[-1]
+    return [f"  segments {first} to {last} are set aside: they differ from the majority's data"]
 
 
 @_on_bucket
@@ -134,7 +142,8 @@ def verify(bucket: Bucket, _: Arguments) -> None:
             lines = _ProgressLines(bar)
             problems = problems_of(bucket, chain, scratch, lines, _meter(bar), overall.update)
         verdict = ": DAMAGED" if problems else ": OK" if chain.snapshots else ""
-        print(_described(chain) + verdict, *(f"  {problem}" for problem in problems), sep="\n")
+        notes = [*(f"  {problem}" for problem in problems), *_set_aside(chain)]
+        print(_described(chain) + verdict, *notes, sep="\n")
         failed += bool(problems)
     if failed:
         raise CommandError(f"damaged chains: {failed} of {len(chains)}")

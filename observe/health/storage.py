@@ -203,6 +203,8 @@ def _backup(name: str, backup: Backup) -> Iterator[Finding]:
     elif lag >= allowed:
         cause = f"{name}'s backup was last up to date {seconds(lag)} ago"
         cause += f"; it waits for {backup['waiting_for']}" if backup.get("waiting_for") else ""
+        if backup.get("waiting_for", "").startswith(("peers", "a majority")):
+            remedy = "Start the members that are down, and resolve any difference in their data."
         yield Finding(Kind.BACKUP_STALE, severity, name, "backup stale", effect, cause, remedy)
     elif age > 2 * backup["snapshot_interval_seconds"] + ABANDONED_SECONDS:
         effect = "A restore takes ever longer"

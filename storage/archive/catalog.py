@@ -11,7 +11,8 @@ from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.errors import ArchiveError, DamagedError
 from trouped.storage.archive.periods import list_periods
 from trouped.storage.archive.segment import Header, last_sequence, list_sequences, read_segment
-from trouped.storage.archive.snapshots import Snapshot, list_snapshots
+from trouped.storage.archive.set_aside import list_tails, valid_snapshots
+from trouped.storage.archive.snapshots import Snapshot
 from trouped.storage.archive.timeline import Timeline, timeline_of
 
 UNREADABLE_SEGMENTS_MAX: Final = 3
@@ -29,6 +30,8 @@ class Chain:
     snapshots: Sequence[Snapshot]
     holes: int
     """The number of segments that are missing after the first snapshot, or damaged at the end."""
+    set_aside: range
+    """The segments after `last_sequence` that a majority has found wrong."""
     timeline: Timeline
 
     @property
@@ -60,25 +63,31 @@ class Chain:
 
 def list_chains(bucket: Bucket, now_ms: int = 0) -> list[Chain]:
     """Return the chains, oldest first. Raises ArchiveError, also if the archive is empty."""
-    snapshots = remaining = list_snapshots(bucket)
+    tails = list_tails(bucket)
+    snapshots = remaining = valid_snapshots(bucket, tails)
     sequences = list_sequences(bucket)
     listed = max([0, *sequences[-1:], *(snapshot.sequence for snapshot in snapshots[-1:])])
     last = newest = last_sequence(bucket, listed)
     sequences += range(listed + 1, last + 1)
     if not last:
         raise ArchiveError("there is no backup at this URL")
-    found: list[tuple[int, int, Header | None, list[Snapshot], int]] = []
+    found: list[tuple[int, int, Header | None, list[Snapshot], int, range]] = []
     while last and (remaining or not found):
         floor = remaining[-1].chain if remaining else 0
         present = [number for number in sequences if floor <= number < last]
         head = _last_intact(bucket, [*present, last])
         number = head.chain if head is not None else floor
+        wrong = [max(number, tail.sequence) for tail in tails if number <= tail.last_chain]
+        if set_aside := range(min(wrong, default=last + 1), last + 1):
+            last = set_aside.start - 1
+            present = [one for one in present if number <= one < last]
+            head = _last_intact(bucket, [*present, last]) if last >= number else None
         own = [snapshot for snapshot in remaining if snapshot.chain == number]
         remaining = [snapshot for snapshot in remaining if snapshot.chain < number]
         first = own[0].sequence if own else last
         intact_to = head.sequence if head is not None else 0
         holes = last - first - sum(first < one <= intact_to for one in (*present, last))
-        found.append((number, last, head, own, holes))
+        found.append((number, last, head, own, holes, set_aside))
         last = max(0, number - 1)
     records = list_periods(bucket, newest)
     timeline = timeline_of(records, snapshots, found[0][2], now_ms or clock.now_ms())

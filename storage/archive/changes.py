@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -20,7 +20,7 @@ from trouped.storage.db.database import open_current
 from trouped.storage.db.migration import load_migration
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import signed, unsigned
-from trouped.storage.db.store import meta
+from trouped.storage.db.store import load_conf_state, meta
 from trouped.storage.db.zero_tails import VALUE
 
 SEGMENT_BYTES: Final = 4 << 20
@@ -75,7 +75,7 @@ class View:
         self.session = unsigned(
             queries.execute("SELECT id FROM sessions ORDER BY place DESC LIMIT 1").get or 0
         )
-        self._pruned_to = meta(queries, "prune_target", -1)
+        self.pruned_to = meta(queries, "prune_target", -1)
 
     def has_session(self, session: int) -> bool:
         """Return whether this cluster has ever opened a session. The journal must exist."""
@@ -101,6 +101,31 @@ class View:
             self._queries.execute(statement, (self.session_place(session), *position)).fetchall()
         )
 
+    def session_span(self, session: int) -> tuple[Position, Position | None]:
+        """Return where a known session was opened, and where the next was; zeros if unknown."""
+        columns = "revision, raft_index" if has_session_positions(self._queries) else "0, 0"
+        opened, *following = self._queries.execute(
+            f"SELECT {columns} FROM journal_sessions WHERE place >= ? ORDER BY place LIMIT 2",
+            (self.session_place(session),),
+        )
+        return Position(*opened), Position(*following[0]) if following else None
+
+    def voters(self) -> set[int]:
+        """Return the IDs of the voting members."""
+        return set(load_conf_state(self._queries).voters)
+
+    def rows(self, after: int, last: int) -> Generator[Row]:
+        """Yield the rows that pruning has left of the revisions in (after, last]."""
+        statement = f"{_COLUMNS} WHERE id >= ? AND id < ? ORDER BY id"
+        limits = row_id(after + 1), row_id(last + 1)
+        with closing(self._queries.execute(statement, limits)) as cursor:
+            yield from map(Row._make, cursor)
+
+    def has_put(self, first: int, last: int) -> bool:
+        """Return whether the history has a put in the revisions from `first` to `last`."""
+        statement = "SELECT 1 FROM history WHERE id >= ? AND id < ? AND version LIMIT 1"
+        return bool(self._queries.execute(statement, (row_id(first), row_id(last + 1))).fetchall())
+
     def migration(self, has_source: bool = False) -> MigrationState:
         """Return the state of a live migration (see `load_migration`)."""
         return load_migration(self._queries, has_source)
@@ -120,7 +145,7 @@ class View:
 
     def last_row_crc(self, revision: int) -> int | None:
         """Return a checksum of a revision's last row; None if it may have been pruned."""
-        if self._pruned_to > revision:
+        if self.pruned_to > revision:
             return None
         rows = self._queries.execute(
             f"{_COLUMNS} WHERE id >= ? AND id < ? ORDER BY id DESC LIMIT 1",
@@ -135,7 +160,7 @@ class View:
         as it has not been pruned. All that precedes a revision that cannot be archived is returned
         first, so that only the next call raises the error.
         """
-        if self._pruned_to > start.revision:
+        if self.pruned_to > start.revision:
             raise GapError("the history was compacted")
         if self.journal_start is None or self.journal_start > start:
             raise GapError("the member has no record of the changes to leases and users")

@@ -17,18 +17,21 @@ from trouped.storage.archive.segment import (
     read_segment,
     segment_exists,
 )
+from trouped.storage.archive.set_aside import list_tails
 from trouped.storage.archive.snapshots import Snapshot, list_snapshots
 
 DAMAGED_SEGMENTS_MAX: Final = 100
+WAS_SET_ASIDE: Final = "a majority has set the end of the backup aside"
 
 
 @frozen
 class End:
-    """The last segment's number, and the last intact segment. `damage` says why they differ."""
+    """The last segment's number, and the last intact segment."""
 
     sequence: int = 0
     segment: Segment | None = None
     damage: str = ""
+    """Why that segment's chain cannot be continued."""
     snapshot: Snapshot | None = None
     """The newest snapshot."""
 
@@ -62,6 +65,8 @@ def find_end(bucket: Bucket, known: int = 0, *, skips_unreadable: bool = False) 
         else:
             if failure is not None and not skips_unreadable:
                 raise UnreadableError(str(failure))
+            if any(tail.has_segment(segment.header) for tail in list_tails(bucket)):
+                damage = WAS_SET_ASIDE
             return End(last, segment, damage, snapshot)
     if last:
         raise failure or ArchiveError(f"{damage}, as are the later ones; use a new --backup-url")

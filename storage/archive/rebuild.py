@@ -77,9 +77,11 @@ def choose_chain(chains: Sequence[Chain], target: Target) -> Chain:
         and moment.period.sequence <= chain.last_sequence
         and (target.time_ms <= time_ms or moment.precedes(chain.last_sequence))
     )
-    is_open_ended = chain is chains[-1] and target.revision == NEVER
+    is_open_ended = chain is chains[-1] and target.revision == NEVER and not chain.set_aside
     if not (target.revision <= revision or is_in_time or is_open_ended or chain.lacks_end):
         where = "ends earlier" if chain is chains[-1] else "has a gap there, or lacks a snapshot"
+        if chain.set_aside:
+            where = "has a gap there, because wrong data was set aside"
         raise ArchiveError(
             f"the backup {where}: the last restorable revision before that point is {revision}, "
             f"of {format_time(time_ms)}"

@@ -16,6 +16,7 @@ from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.claims import CLAIMS, claim_name
 from trouped.storage.archive.periods import list_records
 from trouped.storage.archive.segment import list_sequences, segment_name
+from trouped.storage.archive.set_aside import list_objections, list_tails, valid_snapshots
 from trouped.storage.archive.snapshots import Snapshot, list_snapshots
 
 
@@ -41,24 +42,27 @@ def expire(bucket: Bucket, retention: Retention, newest: Snapshot, age_ms: int) 
     """Delete what has expired, given a snapshot that is at least `age_ms` old. Raises ArchiveError.
 
     Snapshots are deleted before segments, so that an interruption leaves no snapshot without the
-    segments that follow it.
+    segments that follow it. What is set aside expires too, but never replaces a valid snapshot.
     """
-    snapshots = [snapshot for snapshot in list_snapshots(bucket) if snapshot <= newest]
+    tails = list_tails(bucket)
+    snapshots = [snapshot for snapshot in valid_snapshots(bucket, tails) if snapshot <= newest]
     if not retention.period_ms or not snapshots:
         return
     oldest = retention.oldest_needed(snapshots, age_ms)
     if oldest is None:
         return
-    bucket.delete([snapshot.name for snapshot in snapshots if snapshot < oldest])
+    bucket.delete([snapshot.name for snapshot in list_snapshots(bucket) if snapshot < oldest])
     bucket.delete([segment_name(one) for one in list_sequences(bucket) if one < oldest.sequence])
     begun = [record for record in list_records(bucket) if record.sequence <= oldest.sequence]
     bucket.delete([record.name for record in begun if record.sequence < begun[-1].sequence])
     bucket.delete([name for name in bucket.names(CLAIMS) if name < claim_name(oldest.sequence)])
+    bucket.delete([one.name for one in list_objections(bucket) if one.sequence < oldest.sequence])
+    bucket.delete([tail.name for tail in tails if tail.last_chain < oldest.chain])
 
 
 def make_room(bucket: Bucket, retention: Retention, newest: Snapshot, age_ms: int) -> None:
     """Like `expire`, but delete only the oldest snapshot if that has expired."""
-    snapshots = [snapshot for snapshot in list_snapshots(bucket) if snapshot <= newest]
+    snapshots = [one for one in valid_snapshots(bucket, list_tails(bucket)) if one <= newest]
     if not retention.period_ms or not snapshots:
         return
     needed = retention.oldest_needed(snapshots, age_ms)

@@ -4,6 +4,9 @@ Its arguments are URL DIRECTORY RAFT_LOG PARENT and a `Job` as JSON. The archive
 separate process at low priority, so that segments are not delayed. It prints the snapshot's name
 once that is stored, and reports an error as one line on standard error.
 
+Standard input is a socket. The program sends the snapshot's Raft index there, and uploads nothing
+until the archiver answers that peers have confirmed it.
+
 The snapshot is first written to a nameless file next to the database, so that a slow destination
 keeps no read transaction open. If the volume has no room for that file, the snapshot is uploaded as
 it is read. The program ends if the member needs the space that it holds (bolt/headroom.py).
@@ -14,6 +17,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import socket
 import sys
 import threading
 import time
@@ -36,6 +40,7 @@ from trouped.storage.bolt.headroom import EXHAUSTED, POLL_SECONDS, Headroom
 from trouped.storage.bolt.save import lower_priority, spill
 from trouped.storage.fs.gradual_removal import free_gradually
 
+CONFIRMATION_SECONDS: Final = 60
 _CLEANUP_SECONDS: Final = 0.05
 
 
@@ -59,7 +64,14 @@ class SnapshotProgram:
     """One run of the program. Its methods raise ArchiveError and OSError."""
 
     def __init__(
-        self, bucket: Bucket, directory: Path, raft_log: Path, parent: int, job: Job, clock: Clock
+        self,
+        bucket: Bucket,
+        directory: Path,
+        raft_log: Path,
+        parent: int,
+        job: Job,
+        clock: Clock,
+        await_confirmation: Callable[[int], None],
     ) -> None:
         self._bucket = bucket
         self._directory = directory
@@ -67,6 +79,7 @@ class SnapshotProgram:
         self._parent = parent
         self._job = job
         self._clock = clock
+        self._await_confirmation = await_confirmation
 
     def run(self, stored: Callable[[Snapshot], object]) -> None:
         """Add a snapshot, announce it with `stored`, and delete what has expired."""
@@ -100,6 +113,7 @@ class SnapshotProgram:
             time_ms = self._clock.steady_ms() + offset_ms
             snapshot = Snapshot(head.sequence, head.chain, Position(*position), max(0, time_ms))
             try:
+                self._await_confirmation(snapshot.position.raft_index)
                 self._read_head()  # the export may have taken minutes
                 self._bucket.create(snapshot.name, self._while_parent_lives(chunks))
             finally:
@@ -146,6 +160,19 @@ def _giving_way(headroom: Headroom) -> Iterator[None]:
         done.set()
 
 
+def _ask_archiver(index: int) -> None:
+    """Wait until the state at a Raft index may be archived. Raises ArchiveError."""
+    with socket.socket(fileno=os.dup(0)) as archiver:
+        archiver.settimeout(CONFIRMATION_SECONDS)
+        try:
+            archiver.send(b"%d" % index)
+            answer = archiver.recv(1)
+        except TimeoutError:
+            raise ArchiveError(f"peers have not confirmed the data at Raft index {index}") from None
+    if not answer:
+        sys.exit("the archiver has exited")
+
+
 def main() -> None:
     """Run the program."""
     url, directory, raft_log, parent, job = sys.argv[1:]
@@ -159,6 +186,7 @@ def main() -> None:
             int(parent),
             Job(*json.loads(job)),
             Clock(),
+            _ask_archiver,
         )
         program.run(lambda snapshot: os.write(1, snapshot.name.encode()))
     except ArchiveError as error:

@@ -1,7 +1,8 @@
 """Appends a member's changes to an archive, one segment at a time.
 
-Nothing is queued: each segment is read from the database just before its upload, and the read
-transaction ends before the upload begins. A slow destination therefore holds nothing back.
+Nothing is queued: each segment is read from the database, and uploaded as soon as peers have
+confirmed the state that it was read from. The read transaction ends before that, so neither a slow
+destination nor a slow peer holds anything back.
 """
 
 from __future__ import annotations
@@ -14,18 +15,20 @@ from typing import Final
 from trouped.base.records import frozen, replaced
 from trouped.kv.replay import Revisions
 from trouped.storage.archive.bucket import Bucket
-from trouped.storage.archive.changes import GapError, Mark, View, view_of
+from trouped.storage.archive.changes import LAST_INDEX, GapError, Mark, View, view_of
 from trouped.storage.archive.claims import bar_copy, read_claim
 from trouped.storage.archive.dating import Dating
-from trouped.storage.archive.end import End
+from trouped.storage.archive.end import WAS_SET_ASIDE, End
 from trouped.storage.archive.errors import ArchiveError, DamagedError, NameTakenError
 from trouped.storage.archive.segment import (
     Batch,
     Header,
+    Position,
     encode_segment,
     read_segment,
     segment_name,
 )
+from trouped.storage.archive.set_aside import list_tails
 from trouped.storage.archive.snapshots import list_snapshots
 
 PROBE: Final = "probe/conditional-write"
@@ -48,6 +51,16 @@ class Appended:
     """How far the clock was stepped since the previous segment."""
 
 
+@frozen
+class _Draft:
+    """The next segment, whose times are still steady times."""
+
+    header: Header
+    batches: Sequence[Batch]
+    gap: str
+    read_at: Mark
+
+
 class ArchiveWriter:
     """Continues an archive from its last segment. After any ArchiveError, create a new writer."""
 
@@ -64,6 +77,8 @@ class ArchiveWriter:
         self._head_bytes = 0
         self._is_probed = self._is_claimed = False
         self._checked_ms = dating.clock.steady_ms()
+        self._draft: _Draft | None = None
+        self._confirmed = Position(0, 0)
         self.head = end.head
         self.snapshot = end.snapshot
         """The archive's newest snapshot."""
@@ -72,6 +87,17 @@ class ArchiveWriter:
     def has_snapshot(self) -> bool:
         """Whether the current chain has a snapshot, without which it cannot be restored."""
         return bool(self.head and self.snapshot and self.snapshot.chain == self.head.chain)
+
+    @property
+    def is_set_aside(self) -> bool:
+        """Whether `head` is part of a wrong tail, and no new chain has begun yet."""
+        return self._damage == WAS_SET_ASIDE
+
+    @property
+    def awaited_index(self) -> int:
+        """The Raft index that peers must confirm before the next upload; 0 if there is none."""
+        draft = self._draft
+        return draft.read_at.position.raft_index if draft else 0
 
     def find_snapshot(self) -> None:
         """Look up the newest snapshot again. Raises ArchiveError."""
@@ -91,22 +117,52 @@ class ArchiveWriter:
         self._is_claimed = True
         return True
 
-    def append(self, marks: Sequence[Mark]) -> Appended:
+    def append(self, marks: Sequence[Mark], confirmed_index: int = LAST_INDEX) -> Appended | None:
         """Write the next segment, unless nothing has changed. Raises ArchiveError.
 
+        None means that the segment waits for `awaited_index`, and is kept for the next call.
         NameTakenError means that another member, or a retry of this request, wrote it first.
         """
-        self._check_destination()
-        previous, dating = self.head, self._dating
-        with view_of(self._directory) as view:
-            newest = Mark(view.position, dating.clock.steady_ms())
-            header, batches, gap = self._next_segment(view, [*marks, newest])
-        is_behind = header.end < view.position
-        complete_ms = header.time_ms if is_behind else newest.time_ms
-        is_news = batches or gap or self._is_claimed or dating.needs_segment(previous)
+        draft, previous = self._draft or self._read_draft(marks), self.head
+        header, read_at = draft.header, draft.read_at
+        is_news = draft.batches or draft.gap or self._is_claimed
+        is_news = is_news or self._dating.needs_segment(previous)
         if previous and not is_news and header.session == previous.session:
-            return Appended(previous, 0, False, complete_ms)
-        header, batches, record = dating.date(previous, header, batches)
+            self._draft = None
+            self._check_destination()
+            return Appended(previous, 0, False, read_at.time_ms)
+        if read_at.position.raft_index <= confirmed_index:
+            self._confirmed = read_at.position  # so a backlog waits once, and not per segment
+        if header.end > self._confirmed or not confirmed_index:
+            self._draft = draft
+            self._answer_claim(draft)
+            return None
+        self._draft = None
+        is_behind = header.end < read_at.position
+        complete_ms = header.time_ms if is_behind else read_at.time_ms
+        head, step_ms = self._upload(header, draft.batches)
+        return Appended(head, self._head_bytes, is_behind, complete_ms, draft.gap, step_ms)
+
+    def _read_draft(self, marks: Sequence[Mark]) -> _Draft:
+        with view_of(self._directory) as view:
+            newest = Mark(view.position, self._dating.clock.steady_ms())
+            return _Draft(*self._next_segment(view, [*marks, newest]), newest)
+
+    def _answer_claim(self, draft: _Draft) -> None:
+        """Write an empty segment before the draft, so that a copy cannot use the wait."""
+        head, header = self.head, draft.header
+        if head is None or self._damage or not self._is_claimed:
+            return
+        time_ms = (draft.batches[0] if draft.batches else header).time_ms
+        self._upload(head._replace(sequence=header.sequence, time_ms=time_ms, start=head.end), ())
+        sequence = header.sequence + 1
+        header = header._replace(sequence=sequence, chain=sequence if draft.gap else header.chain)
+        self._draft = replaced(draft, header=header)
+
+    def _upload(self, header: Header, batches: Sequence[Batch]) -> tuple[Header, int]:
+        """Date and store a segment. Return its header, and the step of the clock before it."""
+        self._check_destination()
+        header, batches, record = self._dating.date(self.head, header, batches)
         if record is not None:
             with suppress(NameTakenError):  # by an earlier attempt
                 self._bucket.create(record.name, [b"1\n"])
@@ -114,8 +170,7 @@ class ArchiveWriter:
         self._bucket.create(segment_name(header.sequence), [data])
         self.head, self._sequence, self._head_bytes = header, header.sequence, len(data)
         self._damage, self._is_claimed = "", False
-        appended = Appended(header, len(data), is_behind, complete_ms, gap)
-        return replaced(appended, step_ms=record.step_ms or 0) if record else appended
+        return header, (record.step_ms or 0) if record else 0
 
     def _next_segment(self, view: View, marks: Sequence[Mark]) -> tuple[Header, list[Batch], str]:
         """Continue the chain if possible, or else start one. All times are still steady times."""
@@ -146,6 +201,7 @@ class ArchiveWriter:
         if is_due:
             self._checked_ms = now_ms
             self._check_snapshot()
+            self._check_tails()
         if self._identity is not None and self._bucket.identity() != self._identity:
             raise ArchiveError("the destination has been replaced, mounted or unmounted")
         if is_due or self._head_bytes <= SMALL_SEGMENT_BYTES:
@@ -169,6 +225,12 @@ class ArchiveWriter:
             self.find_snapshot()
             if not self.has_snapshot:
                 raise ArchiveError("the backup's snapshots have disappeared from the destination")
+
+    def _check_tails(self) -> None:
+        """Raise ArchiveError if a former leader has set this chain aside since the takeover."""
+        head = None if self._damage else self.head
+        if head and any(tail.has_segment(head) for tail in list_tails(self._bucket)):
+            raise ArchiveError(WAS_SET_ASIDE)
 
     def _check_head(self) -> None:
         """Raise ArchiveError unless the destination still has the last segment."""

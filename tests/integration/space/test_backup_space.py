@@ -97,7 +97,8 @@ def create(name, chunks):
 member, bucket = Path(sys.argv[1], "member"), SimpleNamespace(create=create)
 SnapshotProgram._read_head = lambda self: SimpleNamespace(sequence=1, chain=1)
 directories = member / "db", member / "wal"
-SnapshotProgram(bucket, *directories, os.getppid(), Job(1, 0, 0), Clock()).add_snapshot(0)
+program = SnapshotProgram(bucket, *directories, os.getppid(), Job(1, 0, 0), Clock(), lambda _: None)
+program.add_snapshot(0)
 """
 
 

@@ -25,6 +25,7 @@ from trouped.actors.archiver.memory import FILE_NAME
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op
 from trouped.storage.archive.catalog import list_chains
+from trouped.storage.archive.changes import LAST_INDEX
 from trouped.storage.archive.errors import ArchiveError
 from trouped.storage.archive.snapshots import list_snapshots, parse_snapshot
 from trouped.storage.archive.verify import problems_of
@@ -75,6 +76,7 @@ class Model:
             *[self.started_copy, self.failing_store] * 2,
             *(self.disrupt, self.compaction, self.rolled_back),
             *(self.swapped_destination, self.unshared_destination),
+            *[self.wrong_leader, self.slow_peers] * (len(self.cluster.members) > 1),
         ]
         with closing(self.world):
             self.settle()
@@ -201,6 +203,28 @@ class Model:
         self.cluster.put()
         self.cluster.compact()
 
+    def wrong_leader(self):
+        """A leader archives a wrong result without waiting for its peers, and is outvoted."""
+        self.is_away = True
+        wrong = [(Op.PUT, pb.PutRequest(key=b"wrong")), (Op.TXN, pb.TxnRequest())]
+        self.cluster.leader.misapply(*self.chance.choice(wrong))
+        self.cluster.put()
+        self.cluster.put(b"later")
+        self.wait(2, 25)
+        self.cluster.outvote_leader().start()
+        self.wait(0, 10)
+        self.disrupt()
+        self.world.run(45)
+        self.is_away = False
+
+    def slow_peers(self):
+        """Confirmations come seconds late."""
+        for _ in range(5):
+            self.cluster.archivable_index, revision = len(self.cluster.log), self.cluster.revision
+            self.wait(1, 6)
+            assert self.archived() <= revision, "unconfirmed data was archived"
+        self.cluster.archivable_index = LAST_INDEX
+
     def started_copy(self):
         """Copies of the directories are started elsewhere, and then outlast an outage."""
         self.writers = [self.cluster] if self.chance.random() < 0.3 else []
@@ -254,7 +278,8 @@ class Model:
             member.actor.warnings.clear()
         self.wait(8, 25)
         assert other.store.objects == before, "another cluster's archive was changed"
-        assert "another history" in self.cluster.warnings(), "the swap was not reported"
+        error = self.cluster.leader.uploader.stats()["error"]  # a repeated warning is not logged
+        assert "another history" in self.cluster.warnings() + error, "the swap was not reported"
         for member in self.cluster.members:
             member.link.store = self.store
 

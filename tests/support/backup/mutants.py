@@ -12,14 +12,14 @@ from trouped.storage.archive.timeline import Moment
 _POLL = SnapshotJob.poll
 
 
-def _scheduled_by_time_of_day(self, writer):
+def _scheduled_by_time_of_day(self, writer, standing):
     clock = self._clock
     if self.running or not writer.has_snapshot:
-        _POLL(self, writer)
+        _POLL(self, writer, standing)
         return
     self._latest_ms = max(writer.snapshot.time_ms, getattr(self, "_latest_ms", 0))
     if clock.steady_ms() + clock.offset_ms() >= self._latest_ms + self._interval_ms:
-        _POLL(self, writer)
+        _POLL(self, writer, standing)
 
 
 def _expired_by_time_of_day(self, snapshots, age_ms):

@@ -115,6 +115,7 @@ class Source:
             os.getppid(),
             job,
             self.clock,
+            lambda _index: None,
         )
         return program.add_snapshot(job.offset_ms)
 

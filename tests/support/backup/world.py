@@ -19,11 +19,13 @@ from tests.support.backup.fakes import SECOND, FakeClock, MemoryBucket, Time
 from tests.support.backup.source import CLUSTER_ID, restored, state_of
 from trouped.actors.archiver.memory import FILE_NAME, Memory
 from trouped.actors.archiver.snapshot_job import SnapshotJob
-from trouped.actors.archiver.uploader import Standing, Uploader
+from trouped.actors.archiver.standing import Standing
+from trouped.actors.archiver.uploader import Uploader
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.machine import Machine
-from trouped.storage.archive.changes import Mark
+from trouped.raft.state import ConfState
+from trouped.storage.archive.changes import LAST_INDEX, Mark
 from trouped.storage.archive.errors import ArchiveError
 from trouped.storage.archive.journal import JournaledStore
 from trouped.storage.archive.segment import Position
@@ -84,6 +86,8 @@ class Cluster:
         self.log, self.term, self.leader = [], 0, None
         self.history = []
         """(true time, revision, state) after each change."""
+        self.archivable_index, self.is_confirmed, self.outvoted_index = LAST_INDEX, size > 1, 0
+        """What the comparison of state hashes would say. Tests set it."""
         world.clusters.append(self)
 
     def start(self, leader=0):
@@ -128,6 +132,15 @@ class Cluster:
         value = f"{self.name} {len(self.log)}".encode()
         return self.apply(Op.PUT, pb.PutRequest(key=key, value=value))
 
+    def outvote_leader(self):
+        """Stop the leader and elect the next member. Return the former, now without data."""
+        wrong = self.leader
+        wrong.stop()
+        wrong.misapplied.clear()
+        shutil.rmtree(wrong.folder)
+        self.elect(self.members[wrong.id % len(self.members)])
+        return wrong
+
     def compact(self):
         """Compact to the current revision, and prune at once."""
         self.apply(Op.COMPACT, pb.CompactionRequest(revision=self.revision))
@@ -154,8 +167,11 @@ class Cluster:
         return "\n".join(line for member in self.members for line in member.actor.warnings)
 
     def _record(self):
-        state = state_of(self.leader.folder / "db")
-        self.history.append((self.world.time.now_ms + 1, self.revision, state))
+        right = next(
+            one for one in (self.leader, *self.members) if one.machine and not one.misapplied
+        )
+        state = state_of(right.folder / "db")
+        self.history.append((self.world.time.now_ms + 1, right.machine.revision, state))
 
     def _append(self, data):
         self.log.append((self.term, data))
@@ -173,7 +189,8 @@ class Member:
         self.actor = FakeActor(self.world.config)
         self.link = Link(self.world, cluster.store)
         self.database = self.machine = self.uploader = None
-        self.is_busy = False
+        self.is_busy = self.is_doubted = False
+        self.misapplied = {}
         self.deposed_in = 0
         """If not 0, the member is cut off, and believes that it still leads in this term."""
 
@@ -181,6 +198,9 @@ class Member:
         """Open the database, and apply the entries that it lacks."""
         self.folder.mkdir(exist_ok=True)
         self.database = JournaledStore(open_or_create(self.folder / "db"))
+        self.database.begin()
+        self.database.save_conf_state(ConfState(tuple(one.id for one in self.cluster.members)))
+        self.database.commit()
         self.machine = Machine(self.database)
         self.catch_up()
 
@@ -215,12 +235,18 @@ class Member:
             self.cluster.elect(self)
         self.start()
 
+    def misapply(self, op, request):
+        """Apply this request in place of the cluster's next one."""
+        batch = encode_batch(0, 0, 0, bytes([op]), [request.SerializeToString()])
+        self.misapplied[len(self.cluster.log) + 1] = batch
+
     def catch_up(self):
         """Apply the cluster's new entries, if the member runs and hears of them."""
         if self.machine is not None and not self.deposed_in:
             self.database.begin()
             for term, data in self.cluster.log[self.machine.applied_index :]:
-                self.machine.apply(self.machine.applied_index + 1, term, data)
+                index = self.machine.applied_index + 1
+                self.machine.apply(index, term, self.misapplied.get(index, data))
             self.machine.flush()
             self.database.commit()
 
@@ -245,7 +271,17 @@ class Member:
     def _standing(self):
         leader = self if self.deposed_in else self.cluster.leader
         raft = self.deposed_in or self.cluster.term, leader.id, leader is self
-        return Standing(CLUSTER_ID, self.id, *raft, self.machine.revision, is_ready=True)
+        return Standing(
+            CLUSTER_ID,
+            self.id,
+            *raft,
+            self.machine.revision,
+            is_ready=True,
+            archivable_index=self.cluster.archivable_index,
+            is_confirmed=self.cluster.is_confirmed and not self.misapplied,
+            is_doubted=self.is_doubted,
+            outvoted_index=self.cluster.outvoted_index,
+        )
 
 
 class FakeActor:
@@ -275,6 +311,14 @@ class InlineSnapshotJob(SnapshotJob):
         super().__init__(member.actor, directory, member.memory.dating)
         self._member = member
 
+    def poll(self, writer, standing):
+        self._archivable_index = standing.archivable_index
+        super().poll(writer, standing)
+
+    def _require_confirmation(self, index):
+        if index > self._archivable_index:
+            raise ArchiveError("peers have not confirmed the data")
+
     def spawn(self, job):
         member, names, error = self._member, [], ""
         program = SnapshotProgram(
@@ -284,6 +328,7 @@ class InlineSnapshotJob(SnapshotJob):
             os.getppid(),
             job,
             member.clock,
+            self._require_confirmation,
         )
         try:
             program.run(lambda snapshot: names.append(snapshot.name))
