@@ -326,7 +326,6 @@ class SegmentReader:
         With `step_bytes`, only the records within that many bytes are returned, but at least one.
         """
         found: list[Record] = []
-        self._read_ahead = step_bytes or self._read_ahead
         size, own_seed = self._files.size(self._descriptor), self._seed
         chunk, base, offset = memoryview(b""), 0, self.offset
         number, before, durable = self.sequence, self.previous, self.durable
@@ -336,7 +335,7 @@ class SegmentReader:
             if start > len(chunk):
                 if step_bytes and found:
                     break
-                chunk, base = self._chunk(0, offset), offset
+                chunk, base = self._chunk(HEADER_BYTES, offset, step_bytes), offset
                 position, start = 0, HEADER_BYTES
                 if len(chunk) < HEADER_BYTES:
                     break
@@ -349,7 +348,7 @@ class SegmentReader:
             if end > len(chunk):
                 if offset + HEADER_BYTES + length > size or (step_bytes and found):
                     break
-                chunk, base = self._chunk(end - position, offset), offset
+                chunk, base = self._chunk(end - position, offset, step_bytes), offset
                 position, start = 0, HEADER_BYTES
                 end = HEADER_BYTES + length
             if zlib.crc32(chunk[position + _COVERED : end]) != crc:
@@ -368,8 +367,8 @@ class SegmentReader:
         self.previous, self.durable = before, durable
         return found
 
-    def _chunk(self, length: int, offset: int) -> memoryview:
-        length = max(length, self._read_ahead)
+    def _chunk(self, length: int, offset: int, step_bytes: int) -> memoryview:
+        length = max(length, step_bytes or self._read_ahead)
         self._read_ahead = CHUNK_BYTES
         return memoryview(self._files.pread(self._descriptor, length, offset))
 

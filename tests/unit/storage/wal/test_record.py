@@ -63,6 +63,13 @@ def test_a_file_cut_anywhere_yields_its_complete_records(
             assert read_remains(*file, 0, sequence=missing, seed=HEADER.seed) == (end, proof)
 
 
+@pytest.mark.parametrize(("step_bytes", "counts"), [(1, [1, 1, 1, 1]), (200, [1, 2, 1, 0])])
+def test_a_record_larger_than_a_step_is_read_alone(step_bytes: int, counts: list[int]) -> None:
+    reader = SegmentReader(*a_file(b"".join(encoded(batches(500, 1, 1, 500)))), PATH, HEADER)
+
+    assert [len(reader.records(step_bytes=step_bytes)) for _ in counts] == counts
+
+
 def test_records_of_another_segment_or_position_are_not_read() -> None:
     file = a_file(b"".join(encoded(batches(1, 1))))
 
