@@ -90,6 +90,7 @@ class LessorActor(Actor):
         self._is_resting = False  # whether the last tick found a leader without clocks
         self._expiry_paused_until = 0
         self._compensated_until = 0  # avoids counting a stall twice
+        self._postponed_at = 0  # postponing many leases is slow, and must not count as a new stall
         self._reader: LeaseReader | None = None
         self._generation = 0
         self._responses: dict[str, tuple[list[int], list[int]]] = {}
@@ -117,7 +118,7 @@ class LessorActor(Actor):
         elif message.deadline_ns and message.deadline_ns <= known.deadline_ns:
             return
         elif self._term and known.deadline_ns < (now := boottime_ns()):
-            self._compensate_stall(now, now - known.deadline_ns)
+            self._compensate_stall(now, now - max(known.deadline_ns, self._postponed_at))
         self._grant = message
         if not message.deadline_ns:
             self._demote()
@@ -170,7 +171,7 @@ class LessorActor(Actor):
                 self._expiry_paused_until, now + min(gap, self._extension_ns)
             )
             self._core.postpone(min(gap, now - self._compensated_until))
-            self._compensated_until = now
+            self._compensated_until, self._postponed_at = now, boottime_ns()
 
     def _transport_stall_ns(self, now: int) -> int:
         """Return for how long a stuck transport has held up other members' keep-alives, or 0."""
@@ -358,7 +359,8 @@ class LessorActor(Actor):
     def tick(self, _: Tick) -> None:
         """Detect a stall since the previous tick, and update the metrics."""
         now = boottime_ns()
-        own_stall_ns = 0 if self._is_resting else now - self._last_tick
+        worked_at = max(self._last_tick, self._postponed_at)
+        own_stall_ns = 0 if self._is_resting else now - worked_at
         self._compensate_stall(now, max(own_stall_ns, self._transport_stall_ns(now)))
         self._last_tick, self._is_resting = now, self._may_rest(now)
         self._file.at_work(now)

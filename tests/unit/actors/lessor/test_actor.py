@@ -259,6 +259,27 @@ def test_a_lease_that_expired_during_a_stall_can_still_be_kept_alive(
     assert bench.proposed() == []
 
 
+def test_slow_compensation_of_a_stall_causes_no_further_one(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def postpone_many_leases(_core: object, gap: int) -> None:
+        gaps.append(gap)
+        bench.now += SECOND_NS
+
+    gaps: list[int] = []
+    monkeypatch.setattr("trouped.policy.lease_expiry.Lessor.postpone", postpone_many_leases)
+    bench.lead(seconds=1)
+    bench.grant(1)
+    queued = [Grant(TERM, 0, bench.now + tenths * SECOND_NS // 10) for tenths in range(11, 30)]
+
+    bench.now += 3 * SECOND_NS
+    for grant in queued:
+        bench.actor.tick(Tick(0.0))
+        bench.actor.granted(grant)
+
+    assert gaps == [3 * SECOND_NS]
+
+
 def test_a_stall_does_not_save_a_lease_whose_revocation_is_in_flight(bench: Bench) -> None:
     bench.lead()
     bench.grant(1, ttl=2)
