@@ -22,8 +22,10 @@ import functools
 import hashlib
 import re
 from collections.abc import Callable, Generator
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, suppress
 from pathlib import Path
+from threading import Event
 from typing import Final
 
 import apsw
@@ -46,6 +48,8 @@ from trouped.storage.integrity.pages import Pages
 STEP_BYTES: Final = 1 << 20
 CHECKSUM_BYTES: Final = 32
 PROGRESS_STEPS: Final = 100_000  # of SQLite's virtual machine
+CHECK_STEP_SECONDS: Final = 0.1
+"""How long a step waits for the thread that checks a file's structure."""
 SPARE_BYTES: Final = 16 << 20
 """The free disk space that a snapshot must leave, because a full disk stops puts."""
 _INCOMING: Final = r"snapshot\.in\.(\d+)-(\d+)\.(\d+)\.([0-9a-f]{64})"
@@ -128,9 +132,7 @@ def verify(
     """Verify a received snapshot against the sender's description. Raises SnapshotError.
 
     This checks the SHA-256, the format, the structure of all tables (quick_check), and that the
-    index, term and configuration are those given to Raft. The structure check cannot yield, however
-    large the file is. It calls `report_progress()` periodically instead, to show that the process
-    is not stuck.
+    index, term and configuration are those given to Raft.
 
     `checksum` is the SHA-256 of the bytes as they were written, which saves reading them again. It
     is only for a file with current page checksums, by which quick_check notices any later change.
@@ -142,12 +144,8 @@ def verify(
     if checksum != announced.checksum:
         raise SnapshotError("the checksum differs")
     try:
-        connection = open_snapshot(path)
-        watch_progress(connection, report_progress)
-        try:
-            ((answer,),) = connection.execute("PRAGMA quick_check(1)").fetchall()
-        finally:
-            connection.close()
+        report_progress()
+        answer = yield from _quick_check(path)
         yield
         found = read_metadata(path)
     except UNREADABLE as error:
@@ -156,6 +154,20 @@ def verify(
         raise SnapshotError(f"quick_check: {answer}")
     if found != (announced.index, announced.term, conf_state):
         raise SnapshotError(f"holds {found}, not index {announced.index} of {announced.term}")
+
+
+def _quick_check(path: Path) -> Generator[None, None, str]:
+    """Return the answer of quick_check. It runs on a thread, because it cannot be divided."""
+    abandoned = Event()
+    with closing(open_snapshot(path)) as connection, ThreadPoolExecutor(1) as pool:
+        connection.set_progress_handler(abandoned.is_set, PROGRESS_STEPS)
+        check = pool.submit(lambda: connection.execute("PRAGMA quick_check(1)").get)
+        try:
+            while not wait([check], CHECK_STEP_SECONDS).done:
+                yield
+        finally:
+            abandoned.set()
+        return str(check.result())
 
 
 def watch_progress(connection: apsw.Connection, report_progress: Callable[[], None]) -> None:

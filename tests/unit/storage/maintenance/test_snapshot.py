@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from threading import Event
 
 import apsw
 import pytest
@@ -24,6 +25,7 @@ from trouped.raft.state import ConfState
 from trouped.storage.db.database import (
     DatabaseError,
     open_installed,
+    open_snapshot,
     parse_file_name,
     set_current,
     snapshot_name,
@@ -59,19 +61,31 @@ def check(what: Announced, directory: Path, conf_state: ConfState = CONF) -> Non
     finish(verify(directory / what.partial_name, what, conf_state, FILES))
 
 
-def test_long_verification_reports_progress(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_abandoned", [False, True])
+def test_slow_structure_check_does_not_block_the_caller(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_abandoned: bool
 ) -> None:
-    monkeypatch.setattr(trouped.storage.maintenance.snapshot, "PROGRESS_STEPS", 100)
+    def open_slow(path: Path) -> apsw.Connection:
+        connection = open_snapshot(path)
+        connection.exec_trace = lambda *_: may_run.wait(60)
+        return connection
+
+    may_run = Event()
     database = Database(tmp_path / "db")
     database.put(500)
     what = arrive(made(database), tmp_path / "other")
-    told = list[None]()
+    monkeypatch.setattr(trouped.storage.maintenance.snapshot, "CHECK_STEP_SECONDS", 0)
+    monkeypatch.setattr(trouped.storage.maintenance.snapshot, "open_snapshot", open_slow)
 
-    path = tmp_path / "other" / what.partial_name
-    finish(verify(path, what, CONF, FILES, lambda: told.append(None)))
+    steps = verify(tmp_path / "other" / what.partial_name, what, CONF, FILES)
+    for _ in range(100):
+        next(steps)
+    may_run.set()
 
-    assert len(told) > 3
+    if is_abandoned:
+        steps.close()
+    else:
+        finish(steps)
     database.close()
 
 
