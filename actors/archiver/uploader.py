@@ -25,6 +25,8 @@ from trouped.storage.archive.writer import Appended, ArchiveWriter
 
 POLL_MS: Final = 200
 RETRY_MS: Final = 1_000
+BACKLOG_MS: Final = 3_000
+"""The upload of a backlog makes way for the other duties this often."""
 CLAIM_POLL_MS: Final = 1_000
 LAST_CONFIRMATION_MS: Final = 1_000
 """How long a stop waits for confirmation. Peers that are stopping too will never give it."""
@@ -204,6 +206,9 @@ class Uploader:
                 if not writer.awaited_index:
                     self._due_ms = now_ms + self._interval_ms - POLL_MS // 2
                 while self._append(writer) and self._standing().is_leader:
+                    if self._clock.steady_ms() >= now_ms + BACKLOG_MS:
+                        self._due_ms = 0
+                        break
                     self._snapshots.poll(writer, self._standing())
         finally:  # even if the destination is full, because this job deletes what has expired
             self._snapshots.poll(writer, self._standing())

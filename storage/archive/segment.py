@@ -138,9 +138,16 @@ def segment_exists(bucket: Bucket, sequence: int) -> bool:
 
 
 def last_sequence(bucket: Bucket, listed: int) -> int:
-    """Return the last segment's number, given the last listed one. A listing can be out of date."""
-    while segment_exists(bucket, listed + 1):
-        listed += 1
+    """Return the last segment's number, given the last listed one. A listing can be out of date.
+
+    The search doubles its stride, so that it ends even if the writer is faster than this reader.
+    """
+    stride = 1
+    while segment_exists(bucket, listed + stride):
+        listed, stride = listed + stride, 2 * stride
+    while stride := stride // 2:
+        if segment_exists(bucket, listed + stride):
+            listed += stride
     return listed
 
 
