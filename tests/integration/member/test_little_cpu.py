@@ -19,7 +19,6 @@ import pytest
 
 import trouped
 from tests.support.cgroups import new_cgroup
-from tests.support.timing import timing_checks
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary, trouped_binary
 
@@ -31,8 +30,8 @@ end = time.monotonic() + float(sys.argv[1])
 while time.monotonic() < end: pass
 """
 LOADING: Final = "import asyncio, decimal, email.message, http.client, ssl, unittest.mock"
-LOADINGS_MAX: Final = 5.2
-"""The CPU limit for startup, in multiples of the time to run LOADING. A start needs 4.4 to 5.4."""
+LOADINGS_TARGET: Final = 5.2
+"""The target for a start's CPU time, in runs of LOADING. It varies too much to decide a test."""
 LOADINGS: Final = 3
 """Enough runs of LOADING in a row to be throttled many times, as a start is."""
 
@@ -125,10 +124,8 @@ def test_a_member_starts_and_serves_without_killing_actors(
             runs.append((took, used, used / loading_seconds(tmp_path, share)))
         took, used, loadings = map(median, zip(*runs, strict=True))
         summary = f"trouped: ready after {took:.1f} s, {used:.2f} s of CPU, {loadings:.1f} loadings"
+        summary += f" (target {LOADINGS_TARGET})" if is_compiled else " (not compiled)"
         if etcd is not None:
             took, used_by_etcd, _ = started(tmp_path / "theirs", etcd, share, 60.0)
             summary += f"; etcd: {took:.1f} s, {used_by_etcd:.2f} s"
     print(f"\nshare {share or 1}, {LOOPS * loops} loops beside it: {summary}")  # noqa: T201
-
-    with timing_checks():
-        assert loadings < LOADINGS_MAX or not is_compiled, summary
