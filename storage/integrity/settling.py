@@ -5,8 +5,8 @@ SQLite WAL then mix two states, although every page has a valid checksum.
 
 A repair starts from the newest *base* that is whole and that the Raft log can continue: a database
 file with its WAL, one without, or else an empty database. It applies the committed entries after
-the base. The files that it replaces go to `DATA-DIR/member/mismatched-N`. The next start continues a
-repair that was interrupted.
+the base. The files that it replaces go to `DATA-DIR/member/mismatched-N`. The next start continues
+a repair that was interrupted.
 """
 
 from __future__ import annotations

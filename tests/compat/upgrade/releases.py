@@ -11,7 +11,13 @@ import pytest
 
 from tests.support.packaging.environment import ROOT, Environment
 
-COMMITS: Final = {"0.1": "cc446c7", "0.2": "5e6e17c", "0.3": "c48c0bf", "0.4": "2a5d382"}
+COMMITS: Final = {
+    "0.1": "cc446c7",
+    "0.2": "5e6e17c",
+    "0.3": "c48c0bf",
+    "0.4": "2a5d382",
+    "0.5": "08fccc6",
+}
 WITH_BACKUP: Final = tuple(COMMITS)[2:]
 """The releases that have a continuous backup."""
 PROBED_MODULES: Final = dict.fromkeys(COMMITS, "trouped.supervisor.root") | {

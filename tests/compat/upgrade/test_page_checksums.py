@@ -14,7 +14,9 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.storage.db.checksum_markers import has_markers
 from trouped.storage.db.database import PAGE_BYTES, generation, open_writer
+from trouped.storage.db.row_checksums import lacks_row_checksums
 from trouped.storage.fs.checksum_vfs import wrong_checksums
+from trouped.storage.integrity.verification import verify_database
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 
@@ -38,6 +40,7 @@ def test_a_downgrade_and_an_upgrade(tmp_path: Path, released: Callable[[str], st
             assert member.terminate() == 0
             assert has_markers(directory)
             assert not is_stale()
+            assert "repairing" not in member.log
 
         member.binary = old
         member.restart()
@@ -51,3 +54,28 @@ def test_a_downgrade_and_an_upgrade(tmp_path: Path, released: Callable[[str], st
         subprocess.run(defrag, check=True)
         assert is_stale()
         upgrade()
+
+
+@pytest.mark.parametrize("version", ["0.4", "0.5"])
+def test_row_checksums_and_sums_survive_a_downgrade(tmp_path: Path, released, version) -> None:
+    with Cluster(tmp_path, 1, flags=FAST) as cluster:
+        (member,) = cluster.members
+        new, directory = member.binary, member.data_dir / "member" / "db"
+        for lease, binary in enumerate((released(version), new, new), 1):
+            client = cluster.client(member)
+            client.call(pb.LeaseGrantRequest(ID=lease, TTL=600), pb.LeaseGrantResponse)
+            client.put(b"kept %d" % lease, b"")
+            for _ in range(20):  # enough free space for a rewrite
+                revision = client.put(b"k", b"v" * (1 << 20))
+            client.call(
+                pb.CompactionRequest(revision=revision, physical=True), pb.CompactionResponse
+            )
+            client.call(pb.DefragmentRequest(), pb.DefragmentResponse)
+            member.binary = binary
+            member.restart()
+        assert member.terminate() == 0
+        assert "repairing" not in member.log
+
+    verify_database(directory / generation(directory))
+    with closing(open_writer(directory)) as connection:
+        assert not lacks_row_checksums(connection.execute)

@@ -81,8 +81,11 @@ def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
         pytest.param("0.3", "tls", marks=pytest.mark.slow),
         pytest.param("0.3", "keys", marks=pytest.mark.slow),
         ("0.4", "plaintext"),
-        ("0.4", "tls"),
+        pytest.param("0.4", "tls", marks=pytest.mark.slow),
         pytest.param("0.4", "keys", marks=pytest.mark.slow),
+        ("0.5", "plaintext"),
+        ("0.5", "tls"),
+        pytest.param("0.5", "keys", marks=pytest.mark.slow),
     ],
 )
 def test_upgrade_and_downgrade_under_load_lose_nothing(
