@@ -282,10 +282,6 @@ class MemberStatus(Protocol):
         """Whether the disk is full."""
 
     @property
-    def is_disputed(self) -> bool:
-        """Whether the member's data differs from a peer's, and may be the wrong one."""
-
-    @property
     def is_learner(self) -> bool:
         """Whether the member is a learner."""
 

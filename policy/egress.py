@@ -47,7 +47,7 @@ class Outlet(Enum):
     READ = auto()
     """Ranges, and the leader of an election."""
     WRITE = auto()
-    """Transactions and all changes to keys and leases, whose results depend on the data."""
+    """The results of transactions, and of all changes to keys and leases."""
     NEW_WATCH = auto()
     EVENTS = auto()
     """The events of open watches, including those of v2, locks and elections."""
@@ -87,7 +87,7 @@ class Rule(NamedTuple):
 RULES: Final = {
     Outlet.READ: Rule(Action.HOLD, Action.REFUSE),
     Outlet.WRITE: Rule(Action.HOLD, Action.REFUSE),
-    Outlet.NEW_WATCH: Rule(Action.HOLD, Action.REFUSE),
+    Outlet.NEW_WATCH: Rule(Action.PASS, Action.REFUSE),
     Outlet.EVENTS: Rule(Action.HOLD, Action.HOLD),
     Outlet.LEASES: Rule(Action.HOLD, Action.REFUSE),
     Outlet.USERS: Rule(Action.HOLD, Action.REFUSE),

@@ -15,6 +15,7 @@ from trouped.actors.gateway.admin.backups import Backups
 from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.kv.deferred import DeferredResponses
 from trouped.actors.gateway.kv.scans import Scans, slice_scheduler
+from trouped.actors.gateway.kv.write_queue import Receiver
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.metrics.histograms import hash_times
 from trouped.actors.metrics.layout import GatewayMetric
@@ -23,6 +24,7 @@ from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Dispatcher
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from trouped.kv.auth.permissions import check_range, check_txn
+from trouped.kv.store import Deferred
 from trouped.kv.write_reads import PAGED_RELEASE, loaded_ranges
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call
@@ -48,14 +50,24 @@ class GatewayBackend:
         self._status = resources.status
         self._defragments = resources.defragments
         self.scans = Scans(reader, self.header, slice_scheduler(self, reader), resources.memory)
-        local.proposals.deliver_deferred = DeferredResponses(
+        self._deferred = DeferredResponses(
             reader, self.scans, resources.memory, resources.shared, actor.later
-        ).start
+        )
+        local.proposals.deliver_deferred = self._deliver_deferred
         raft_log = Path(actor.context.config.wal_dir or resources.directory.with_name("wal"))
         self.backups = Backups(resources.directory, raft_log, actor.loop, actor.log)
+        self.scans.gate = self.backups.gate = resources.gate
         self._hash_took = hash_times(actor.shm, actor.name)
         self._state_hash_took = hash_times(actor.shm, actor.name, GatewayMetric.HASH)
         self._physical: list[tuple[int, Call, Callable[[], None]]] = []
+
+    def _deliver_deferred(
+        self, op: int, request: bytes, answer: Receiver, result: Deferred
+    ) -> None:
+        """Build a large response. That of a Call is a scan, which passes the gate by itself."""
+        start = partial(self._deferred.start, op, request)
+        if isinstance(answer, Call) or not self.local.withholds(answer, start, result):
+            start(answer, result)
 
     def misses_migration(self) -> bool:
         """Whether the cluster has become a copy of a source, which this gateway cannot serve."""

@@ -40,16 +40,16 @@ from trouped.kv.errors import (
     CORRUPT,
     NO_SPACE,
     REQUEST_TOO_MANY_REQUESTS,
+    TIMEOUT,
     Code,
     EtcdError,
     Status,
 )
-from trouped.kv.operations import Operation
 from trouped.kv.quota import TAKES_SPACE
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
 from trouped.net.grpc.rpcs import BY_OP, Access
-from trouped.policy.egress import Trust
+from trouped.policy.egress import Action
 from trouped.storage.read.reader import Reader, View
 from trouped.transport.peers.frame import MembershipStatus
 
@@ -67,8 +67,6 @@ NEEDS_CALLER: Final = {Op.AUTH} | {
     op for op, rpc in BY_OP.items() if rpc.access in (Access.USER, Access.KEYS)
 }
 """The operations for which the state machine needs to know the authenticated user."""
-VERDICT_POLL_SECONDS: Final = 0.1
-READS_KEYS: Final = Operation.RANGE | Operation.TXN | Operation.LEASE_TIME_TO_LIVE
 UNREAD: Final = (
     "trouped: request was applied, but its response was dropped "
     "because the client has too many unread responses"
@@ -90,6 +88,7 @@ class LocalDispatcher:
         self._loop = actor.loop
         self._status = status
         self._timeouts = timeouts
+        self._gate = resources.gate
         self.catch_ups = CatchUps(actor.later)
         self.reader = reader
         self.guard = resources.guard
@@ -137,7 +136,6 @@ class LocalDispatcher:
         self._no_space = False
         self._overloaded = False
         self._log_stalled = False
-        self._doubted = status.transport.trust > Trust.UNCONTESTED
         with reader.view() as view:
             self.guard.refresh(view)
 
@@ -149,6 +147,7 @@ class LocalDispatcher:
             self._timeouts.of_read,
             started=time.monotonic(),
             on_view=self.guard.refresh,
+            gate=self._gate,
             clock=time.monotonic,
         )
 
@@ -184,7 +183,6 @@ class LocalDispatcher:
         self._no_space = self._status.no_space
         self._overloaded = self._is_overloaded()
         self._log_stalled = self._status.is_log_stalled(time.monotonic_ns())
-        self._doubted = self._status.transport.trust > Trust.UNCONTESTED
 
     def _is_overloaded(self) -> bool:
         return self._status.committed_index - self._status.applied_index > UNAPPLIED_MAX
@@ -200,6 +198,9 @@ class LocalDispatcher:
         """Queue a write for the Raft log, unless the member is overloaded or out of space."""
         if (held := self.catch_ups.held) is not None:
             held.append(guarded(answer, self.propose, op, request, answer))
+            return
+        if self._gate.is_contested and self._gate.action(answer) is Action.REFUSE:
+            answer.fail(CORRUPT)
             return
         if op in TAKES_SPACE:
             if self._no_space and self._status.no_space:
@@ -251,10 +252,10 @@ class LocalDispatcher:
 
         The sole voter of a cluster skips ReadIndex, because its own database is always current. It
         does not skip it while its Raft log is stalled: it then behaves like a member that has lost
-        its quorum. A member whose data is in doubt serves no keys, but can still be administered.
+        its quorum.
         """
-        if self._doubted and isinstance(call, Call) and call.method.operation & READS_KEYS:
-            self._await_verdict(call, partial(self.read, call, serve, serializable=serializable))
+        if self._gate.is_contested and self._gate.action(call) is Action.REFUSE:
+            call.fail(CORRUPT)  # without waiting for a quorum
             return
         reads = self.reads
         if serializable:
@@ -266,13 +267,6 @@ class LocalDispatcher:
         fresh = serializable or (self._status.is_sole_voter and not self._log_stalled)
         reads.add(call, serve, serializable=fresh)
         self._actor.schedule_flush()
-
-    def _await_verdict(self, call: Call, read: Callable[[], None]) -> None:
-        """Delay a read while a majority may still confirm this member's data, then refuse it."""
-        if self._status.is_disputed:
-            call.fail(CORRUPT)
-        elif not call.closed:
-            self._actor.later(VERDICT_POLL_SECONDS, guarded(call, read))
 
     def catch_up(self, done: Callable[[], None]) -> bool:
         """Implement `Dispatcher.catch_up`."""
@@ -307,6 +301,8 @@ class LocalDispatcher:
 
     def deliver(self, answer: Receiver, revision: int, body: bytes) -> None:
         """Pass on a write's result, unless its client has too many unread responses."""
+        if self._gate.is_contested and self.withholds(answer, self.deliver, revision, body):
+            return
         try:
             if not isinstance(answer, Call):
                 answer.answered(revision, body)
@@ -317,7 +313,22 @@ class LocalDispatcher:
         except Exception as error:  # noqa: BLE001
             fail_request(answer, error)
 
+    def withholds(self, answer: Receiver, deliver: Callable[..., None], *result: object) -> bool:
+        """Return whether a result must wait for a verdict before `deliver(answer, *result)`.
+
+        The write may have taken effect, so a client that gets no result gets a timeout.
+        """
+
+        def resume() -> None:
+            if not answer.closed:
+                deliver(answer, *result)
+
+        return self._gate.stops(answer, resume, TIMEOUT)
+
     def _refuse(self, answer: Receiver, status: Status) -> None:
+        may_be_wrong = self._gate.is_contested and status != CORRUPT
+        if may_be_wrong and self.withholds(answer, self._refuse, status):
+            return
         try:
             answer.fail(status)
         except Exception as error:  # noqa: BLE001

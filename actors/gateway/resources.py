@@ -11,6 +11,7 @@ import time
 
 from trouped.actors.gateway.admin.defrag_calls import Defragments
 from trouped.actors.gateway.bulk_steps import BulkSteps
+from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.gateway.http.slow_requests import SAMPLE_SECONDS, SlowRequests
 from trouped.actors.gateway.listeners import Listeners
 from trouped.actors.gateway.other_gateway import OtherGateway
@@ -18,6 +19,7 @@ from trouped.actors.gateway.readiness import Readiness
 from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.actors.gateway.timeouts import Timeouts
 from trouped.actors.runtime.loop_actor import LoopActor
+from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.auth.authenticator import Authenticator
@@ -45,6 +47,8 @@ class Resources:
             from trouped.actors.gateway.faults.status import FaultyStatus
 
             self.status = FaultyStatus(shm, context)
+        egress = Egress(shm, context.data_dir)
+        self.gate = EgressGate(lambda: egress.trust, config.request_timeout_seconds)
         self.timeouts = Timeouts(self.status, config.election_timeout_ms / 1000)
         self.guard = Authenticator(
             tokens_of(config.auth_token, config.auth_token_ttl_seconds),

@@ -19,7 +19,7 @@ from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.runtime.loop_actor import TIMER_SECONDS
 from trouped.kv.errors import MIGRATION_NO_FLAG, EtcdError
-from trouped.policy.egress import Trust
+from trouped.policy.egress import Outlet
 
 SIZES_SECONDS: Final = 1.0
 """The interval between measurements of the database size, and so the longest rest."""
@@ -43,7 +43,7 @@ class Timers:
     def tick(self, now: float) -> None:
         """Run one round of the gateway's periodic work: retries, timeouts, watches and metrics."""
         local = self._components.local
-        local.check_member()
+        self._check_member(now)
         self._resources.timeouts.check_leader(now)
         local.transfers.poll(now)
         self._tick_session(now)
@@ -88,7 +88,7 @@ class Timers:
         return bool(
             not status.leader
             or status.is_learner
-            or status.transport.trust > Trust.UNCONTESTED
+            or self._resources.gate.is_contested
             or status.migration.is_copy
             or self._components.startup.must_poll(now)
             or self._components.client_faults is not None
@@ -96,9 +96,15 @@ class Timers:
 
     def catch_up(self, now: float) -> None:
         """After a rest, update the flags and clocks that requests expect to be a tick old."""
-        self._components.local.check_member()
+        self._check_member(now)
         self._resources.guard.now = boottime_ns() / 1e9
         self._components.watches.watch.tick(now)
+
+    def _check_member(self, now: float) -> None:
+        gate = self._resources.gate
+        self._components.local.check_member()
+        gate.poll(now)
+        self._components.hub.hold_events(is_held=not gate.allows(Outlet.EVENTS))
 
     def tick_tokens(self) -> None:
         """Advance the authenticator's clock, and renew and expire simple tokens."""

@@ -334,6 +334,7 @@ def _add_v2(resources: Resources, components: Components, endpoints: MemberEndpo
     routes = V2Routes(
         backend, backend.reader, status, stats, actor.count, resources.memory, unguarded=unguarded
     )
+    routes.egress_gate = resources.gate
     subscription = components.subscription
     subscription.v2 = routes
     routes.watches.on_first_watch = partial(actor.loop.call_soon, subscription.subscribe_if_needed)

@@ -12,7 +12,6 @@ from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.auth.state import FRESH
 from trouped.kv.migration.state import NO_MIGRATION
 from trouped.observe.member_view import is_stopped
-from trouped.policy.egress import Trust
 from trouped.storage.read.reader import Reader
 from trouped.transport.shm.table import SharedTable
 
@@ -177,11 +176,6 @@ class SharedMemberStatus:
         sync = self.raft.sync_since_ns
         is_overdue = any(since and since + STALL_NS < now_ns for since in (message, sync))
         return is_overdue and not is_stopped(process.pid)
-
-    @property
-    def is_disputed(self) -> bool:
-        """Whether the member's data differs from a peer's, and may be the wrong one."""
-        return self.transport.trust == Trust.DISPUTED
 
     @property
     def no_space(self) -> bool:

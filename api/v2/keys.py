@@ -21,7 +21,7 @@ from trouped.api.backend import Answer, Backend, View
 from trouped.api.v2.form import Parameters, read_parameters
 from trouped.api.v2.responses import ERRORS, error_text, file_text, get_texts
 from trouped.kv.batch import Op
-from trouped.kv.errors import CORRUPT, NO_SPACE, REQUEST_TOO_LARGE, Status
+from trouped.kv.errors import NO_SPACE, REQUEST_TOO_LARGE, Status
 from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.kv.v2.node import NEVER, ROOT, SECOND
 from trouped.kv.v2.request import (
@@ -40,6 +40,7 @@ from trouped.kv.v2.tree import why_missing
 from trouped.net.containment import guarded
 from trouped.net.http.http1 import form_of
 from trouped.net.http.messages import Request, Response
+from trouped.policy.egress import Outlet
 
 SHORT_PIECES: Final = 300
 SHORT_CHARACTERS: Final = 1 << 20
@@ -110,6 +111,7 @@ class PendingRequest:
     """An HTTP request that waits for a read view or for the result of its proposal."""
 
     __slots__ = ("_done", "_failed", "closed", "peer", "request")
+    outlet = Outlet.V2
 
     def __init__(
         self,
@@ -173,9 +175,6 @@ class KeysService:
 
     def handle(self, request: Request, path: bytes) -> None:
         """Serve a request for `path`, immediately or once its result is available."""
-        if self._status.is_disputed:
-            self.failed(request, CORRUPT)
-            return
         try:
             if self._status.auth_enabled and not self._unguarded:
                 raise V2Error(V2Code.UNAUTHORIZED, NO_USERS)
@@ -195,7 +194,7 @@ class KeysService:
         status = self._status
         return (
             status.lowest_release > V2_RELEASE
-            and not (status.no_space or status.is_disputed)
+            and not status.no_space
             and (self._unguarded or not status.auth_enabled)
         )
 

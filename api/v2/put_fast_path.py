@@ -16,6 +16,7 @@ from trouped.api.v2.form import FORM
 from trouped.kv.errors import Status
 from trouped.net.http.http1 import Http1Connection
 from trouped.net.http.messages import Request
+from trouped.policy.egress import Outlet
 
 if TYPE_CHECKING:
     from trouped.api.v2.keys import KeysService
@@ -35,6 +36,7 @@ _PERCENT, _AND, _PLUS, _SEMICOLON = b"%&+;"
 class Put(Request):
     """A fast-path PUT request. It is also the `Answer` that receives the proposal's result."""
 
+    outlet = Outlet.V2
     method = "PUT"
     raw_path = b""
     query_string = ""

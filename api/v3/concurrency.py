@@ -41,6 +41,7 @@ from trouped.kv.watch import Watcher, watched_range
 from trouped.net.containment import fail_request
 from trouped.net.grpc.call import Payload
 from trouped.net.grpc.connection import Call
+from trouped.policy.egress import Outlet
 
 SESSION_SECONDS: Final = 60  # etcd's session TTL when the caller provides no lease
 OPS_MAX: Final = 2  # operations per txn branch; no recipe needs more
@@ -187,6 +188,7 @@ class _StepAnswer:
     def __init__(self, runner: RecipeRunner, *, is_write: bool) -> None:
         self._runner = runner
         self.is_write = is_write
+        self.outlet = Outlet.WRITE if is_write else Outlet.READ
         self.closed = False
         self.peer = runner.call.peer
         self.identity = runner.call.identity

@@ -32,6 +32,7 @@ from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchRespon
 from trouped.kv.auth.state import NOBODY
 from trouped.kv.errors import (
     COMPACTED,
+    CORRUPT,
     PERMISSION_DENIED,
     REQUEST_TOO_MANY_REQUESTS,
     USER_EMPTY,
@@ -119,6 +120,8 @@ class WatchService:
         self.waiting: dict[WatchStream, None] = {}  # streams with a pending progress request
         self.on_denied: Callable[[Call, tuple[bytes, bytes], Status], None] = lambda *_: None
         """Called with the key and range end of a watcher that lacks or loses its permission."""
+        self.may_create: Callable[[], bool] = lambda: True
+        """Whether the member trusts its data enough for a new watcher."""
         self.new_stream: Callable[[WatchService, Call], WatchStream] = WatchStream
         self._progress_seconds = progress_seconds
         self._due: list[tuple[float, int, weakref.ref[WatchStream]]] = []
@@ -331,6 +334,9 @@ class WatchStream:
                 self._send_control(self._hub.revision, ended)
 
     def _create(self, request: WatchCreateRequest) -> None:
+        if not self._service.may_create():
+            self._refuse(CORRUPT.text)
+            return
         if request.start_revision < 0:
             self._refuse(COMPACTED.text)
             return

@@ -22,12 +22,14 @@ from math import inf
 from pathlib import Path
 from typing import IO, Final
 
+from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.runtime.helper_process import failure_reason, start_helper
 from trouped.base.records import frozen
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call
+from trouped.policy.egress import Outlet
 from trouped.storage.bolt.headroom import EXHAUSTED, POLL_SECONDS, Headroom
 from trouped.storage.bolt.pages import SHA_BYTES
 from trouped.storage.db.database import DatabaseError
@@ -57,6 +59,7 @@ class _Order:
     call: Call
     version: str
     authorize: Callable[[], None]
+    gate: EgressGate
 
 
 class Backups:
@@ -73,6 +76,7 @@ class Backups:
         self._freeing: list[_Backup] = []  # ended, but their files still take space
         self._waiting: deque[_Order] = deque()
         self._is_polling = False
+        self.gate = EgressGate()
         self.uses_large_buffers: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
@@ -88,7 +92,7 @@ class Backups:
         if len(self._waiting) >= WAITING_MAX:
             call.fail(REQUEST_TOO_MANY_REQUESTS)
             return
-        self._waiting.append(_Order(call, version, authorize))
+        self._waiting.append(_Order(call, version, authorize, self.gate))
         self._begin_waiting()
 
     def _begin_waiting(self) -> None:
@@ -245,6 +249,10 @@ class _Backup:
             self._loop.remove_reader(self._pipe.fileno())
             self.call.on_drain, self.stalled_since = self._resume, time.monotonic()
             return
+        if not self._order.gate.allows(Outlet.BACKUP):
+            self._loop.remove_reader(self._pipe.fileno())
+            self._order.gate.stops(self.call, self._after_verdict)
+            return
         left = self.size - SHA_BYTES - self._sent
         if blob := self._read(min(BLOB_BYTES, left) or SHA_BYTES):
             self._sent += len(blob)
@@ -254,6 +262,12 @@ class _Backup:
             self.call.send(response.SerializeToString())
             if self._sent == self.size:
                 self._end("")
+
+    def _after_verdict(self) -> None:
+        if not self.call.closed:
+            self._resume()
+        elif not self._pipe.closed:
+            self.abort()
 
     def _read_size(self) -> None:
         self.size = int.from_bytes(self._read(_SIZE_BYTES))

@@ -22,8 +22,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import field
+from functools import partial
 from typing import Final
 
+from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.runtime.batching import BatchWindow
 from trouped.api.auth.tokens import TokenAheadError
 from trouped.api.backend import W, Waiter
@@ -80,6 +82,7 @@ class Reads:
     """Times the slices."""
     schedule: Callable[[], None] = lambda: None
     """Asks for one call of `serve_backlog`."""
+    gate: EgressGate = field(default_factory=EgressGate)
     failed: int = 0
     """The number of batches of linearizable reads that have timed out.
 
@@ -210,6 +213,10 @@ class Reads:
     def _serve(self, view: View, call: Waiter, serve: Serve[Waiter], index: int | None) -> None:
         """Serve a read, unless it was abandoned. An exception fails only this read."""
         if call.closed:
+            return
+        if self.gate.is_contested and self.gate.stops(
+            call, partial(self.add, call, serve, serializable=index is None)
+        ):
             return
         try:
             serve(view, call)

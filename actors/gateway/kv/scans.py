@@ -19,15 +19,23 @@ from collections.abc import Callable
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.gateway.list_queue import ListRead, too_large
 from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.api.backend import Answer, Backend
 from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
-from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, RESPONSE_TOO_LARGE, EtcdError
+from trouped.kv.errors import (
+    CORRUPT,
+    REQUEST_TOO_MANY_REQUESTS,
+    RESPONSE_TOO_LARGE,
+    TIMEOUT,
+    EtcdError,
+)
 from trouped.net.client_names import client_of_first, connection_of
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
+from trouped.policy.egress import Action
 from trouped.policy.fair_queue import FairQueue
 from trouped.storage.read.reader import Reader, View
 from trouped.storage.read.scan import STEP_SECONDS, HashScan, Scan
@@ -122,6 +130,7 @@ class Scans:
         self._view: View | None = None
         self._view_deadline = 0.0
         self._began: dict[Call, float] = {}
+        self.gate = EgressGate()
         self.took: Callable[[bytes, float], None] = lambda path, seconds: None
         """Called with a call's method path and the seconds from its start to its last slice."""
         self.responded_large: Callable[[], None] = lambda: None
@@ -261,6 +270,8 @@ class Scans:
         read = job.read
         if call.closed:
             self._end(call, job)
+        elif self.gate.is_contested and self.gate.action(call) is not Action.PASS:
+            self._await_verdict(call, job)
         elif not job.ready():
             if read is not None:
                 self._lists.stall(read)
@@ -271,6 +282,16 @@ class Scans:
         else:
             self._work(call, job)
         self._schedule()
+
+    def _await_verdict(self, call: Call, job: Job) -> None:
+        def resume() -> None:
+            self._stalled -= 1
+            _push(self._jobs, call, job)
+            self._schedule()
+
+        job.close()
+        self._stalled += 1
+        self.gate.stops(call, resume, TIMEOUT if isinstance(job, _WriteResponseJob) else CORRUPT)
 
     def _work(self, call: Call, job: Job) -> None:
         try:

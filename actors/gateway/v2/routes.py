@@ -8,6 +8,7 @@ from html import escape
 from typing import Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
+from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.gateway.kv.scans import slice_scheduler
 from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.actors.gateway.v2.listings import V2Listings
@@ -22,6 +23,7 @@ from trouped.api.v2.members import NO_CREDENTIALS, MembersService, failure
 from trouped.api.v2.put_fast_path import PutFastPath
 from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, Request, Response
 from trouped.net.http.routes import HttpRoutes, clean_path
+from trouped.policy.egress import Outlet
 from trouped.storage.read.reader import Reader
 
 VERBS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "TRACE")
@@ -51,6 +53,7 @@ class V2Routes:
 
         With `unguarded`, every client is served even while v3 authentication is enabled.
         """
+        self.egress_gate = EgressGate()
         self._stats = stats
         self._status = status
         self._unguarded = unguarded
@@ -77,7 +80,8 @@ class V2Routes:
 
     def poll(self) -> None:
         """Deliver new events to watches and track the leader. Called after commits and per tick."""
-        self.watches.poll()
+        if self.egress_gate.allows(Outlet.EVENTS):
+            self.watches.poll()
         self._stats.poll()
 
     def _is_refused(self) -> bool:

@@ -117,7 +117,7 @@ class WatchHub:
         self.has_news = False
         """Whether there may be revisions that the synced watchers have not received."""
         self._announced: list[HistoryRow] = []  # all that news, or empty if it must be read
-        self._scheduled = False
+        self._scheduled = self._is_held = False
         self._auth: int | None = None
         self.on_first_watcher: Callable[[], object] = lambda: None
         self.after_read = after_read
@@ -325,6 +325,13 @@ class WatchHub:
         if self.has_news:
             self._schedule()
 
+    def hold_events(self, *, is_held: bool) -> None:
+        """Stop or resume all deliveries. Watchers keep their positions."""
+        was_held, self._is_held = self._is_held, is_held
+        if was_held and not is_held:
+            self.notice()  # a snapshot may have replaced the rows that were announced meanwhile
+            self._schedule()
+
     def reopen(self) -> None:
         """Switch to the new database file, if the old one has been replaced."""
         if self._reader.reopen():
@@ -332,7 +339,7 @@ class WatchHub:
 
     def read_now(self) -> None:
         """Deliver new events to the synced watchers, in at most LIVE_STEPS database reads."""
-        if not self.has_news or self._pause is not None:
+        if not self.has_news or self._pause is not None or self._is_held:
             return
         rows, self._announced, self.has_news = self._announced, [], False
         steps = 1
@@ -352,6 +359,8 @@ class WatchHub:
 
     def _run_scheduled(self) -> None:
         self._scheduled = False
+        if self._is_held:
+            return
         self.read_now()
         if not self._cursors_paused:
             self._catch_up()

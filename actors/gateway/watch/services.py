@@ -5,6 +5,8 @@ All three get their events from the gateway's watch hub (hub.py).
 
 from __future__ import annotations
 
+from functools import partial
+
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.watch.hub import WatchHub
 from trouped.actors.metrics.layout import GatewayMetric
@@ -12,6 +14,7 @@ from trouped.api.backend import Backend
 from trouped.api.v3.election import ElectionService
 from trouped.api.v3.lock import LockService
 from trouped.api.v3.watch import WatchService
+from trouped.policy.egress import Outlet
 from trouped.storage.read.events import EventReader
 from trouped.transport.shm.table import Cell
 
@@ -42,6 +45,8 @@ class WatchServices:
             max_request_bytes=config.max_request_bytes,
             progress_seconds=config.watch_progress_notify_interval_seconds,
         )
+        hub.hold_events(is_held=not resources.gate.allows(Outlet.EVENTS))
+        self.watch.may_create = partial(resources.gate.allows, Outlet.NEW_WATCH)
         self.lock = LockService(backend, hub)
         self.election = ElectionService(backend, hub)
         backend.guard.changed = self.watch.recheck_permissions

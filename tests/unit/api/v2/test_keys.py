@@ -17,7 +17,7 @@ from trouped.kv.v2.node import Node
 from trouped.kv.v2.rows import FIRST_INDEX
 from trouped.storage.db.v2_tree import LOOK_UP_BYTES
 
-READY = {"auth_enabled": False, "no_space": False, "is_disputed": False, "lowest_release": 3}
+READY = {"auth_enabled": False, "no_space": False, "lowest_release": 3}
 
 
 class Post:
@@ -56,7 +56,6 @@ def test_a_write_is_proposed() -> None:
 @pytest.mark.parametrize(
     ("status", "code", "text"),
     [
-        ({"is_disputed": True}, 500, b"etcdserver: corrupt cluster"),
         ({"lowest_release": 2}, 500, b"a member of an older release cannot apply this request"),
         ({"no_space": True}, 500, b"mvcc: database space exceeded"),
         ({"auth_enabled": True}, 401, b"Insufficient credentials"),
@@ -156,9 +155,7 @@ def test_batched_gets_return_the_same_as_single_gets(tmp_path: Path) -> None:
     paths = [b"/d/a", b"/d/none", b"/d", b"/d/large", b"/d/b", b"/d/a", b"/none/a", b""]
 
     def bodies(*batches: list[bytes]) -> list[bytes]:
-        backend = Backend(
-            None, SimpleNamespace(auth_enabled=False, is_disputed=False, committed_index=9, term=1)
-        )
+        backend = Backend(None, SimpleNamespace(auth_enabled=False, committed_index=9, term=1))
         unused: Any = None
         service = KeysService(backend, unused, unused, 1, lambda *_: None, unguarded=False)  # type: ignore[arg-type]
         gets = []
@@ -182,7 +179,7 @@ def test_a_directory_of_large_values_is_listed_incrementally(path: bytes, listed
     """Listing 140 such keys at once used to block the gateway for 6 s."""
     reads = LargeFiles()
     view = SimpleNamespace(v2=lambda: reads, applied_index=9)
-    backend, get = Backend(view, SimpleNamespace(auth_enabled=False, is_disputed=False)), Post()
+    backend, get = Backend(view, SimpleNamespace(auth_enabled=False)), Post()
     backend.member_status.committed_index = backend.member_status.term = 1
     get.method = "GET"  # type: ignore[misc]
     writes: list[Any] = []

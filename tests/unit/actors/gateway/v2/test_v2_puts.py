@@ -25,7 +25,6 @@ READY = {
     "auth_enabled": False,
     "no_space": False,
     "lowest_release": 3,
-    "is_disputed": False,
     "committed_index": 8,
     "term": 2,
     "cluster_id": 1,
