@@ -74,6 +74,8 @@ class Op(IntEnum):
     """The downgrade's target version as UTF-8, such as 3.6.0; empty to cancel the downgrade."""
     FOLLOW = 16
     """A step of a live migration: kv.migration.state.Step."""
+    REHASH = 17
+    """The next step of kv.rehash. The body is empty."""
 
 
 class BatchDecodeError(ValueError):

@@ -34,6 +34,7 @@ from trouped.etcdpb.rpc_pb2 import (
     PutRequest,
     TxnRequest,
 )
+from trouped.kv import rehash
 from trouped.kv.apply import apply_alarm, apply_compact, apply_delete_range, apply_put, takes_space
 from trouped.kv.auth.management import AuthManager, AuthOp
 from trouped.kv.auth.permissions import check_delete, check_lease, check_put, check_txn
@@ -190,6 +191,11 @@ class Machine:
     def hash(self) -> int:
         """CRC-32 over every row ever written to the history, up to the last `flush`."""
         return self.progress.hash
+
+    @property
+    def is_rehashing(self) -> bool:
+        """Whether `hash` covers only a part of the keys (rehash.py)."""
+        return bool(self._state.rehash.next_key)
 
     @property
     def conf_state(self) -> ConfState:
@@ -537,6 +543,14 @@ class Machine:
             self._migration.execute(data)
             self._note_refusals()
             return self.progress.revision
+        if op == Op.REHASH:
+            writer = self._writer
+            writer.sync()
+            state.rehash, writer.hash = rehash.step(
+                self._store, state.rehash, writer.hash, self.applied_index
+            )
+            self._store.save_rehash(state.rehash)
+            return revision
         if op == Op.CLUSTER_VERSION:
             state.cluster_version = data.decode()
             self._store.save_cluster_version(state.cluster_version)

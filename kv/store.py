@@ -152,6 +152,17 @@ class Lease:
     granted_index: int
 
 
+class Rehash(NamedTuple):
+    """How far the rolling hash has been computed again (rehash.py)."""
+
+    next_key: bytes = b""
+    """Empty unless a rehash is in progress."""
+    ended_index: int = 0
+
+
+NO_REHASH: Final = Rehash()
+
+
 @slotted
 class State:
     """The replicated metadata that the state machine keeps in memory as well as in the store.
@@ -175,6 +186,7 @@ class State:
     """The target version of a cluster downgrade; "" if there is none."""
     migration: bytes = b""
     """The state of a live migration (kv.migration.state); empty if there never was one."""
+    rehash: Rehash = NO_REHASH
 
 
 class Reads(Protocol):
@@ -290,6 +302,10 @@ class Store(Reads, AuthRows, Protocol):
 
     def save_migration(self, state: bytes) -> None:
         """Save the state of a live migration (State.migration)."""
+        ...
+
+    def save_rehash(self, rehash: Rehash) -> None:
+        """Save State.rehash."""
         ...
 
     def clear_keys(self) -> None:

@@ -29,6 +29,10 @@ class Marker(StrEnum):
     """The voters that the file lists have other data, and no majority has decided."""
     UNCONFIRMED = "unconfirmed-"
     """The data is a peer's snapshot, whose index ends the name. It confirms no other member."""
+    REPLACED = "replaced-"
+    """Names the database that the snapshot with this index has replaced, to keep it (copies.py)."""
+    BASELINE = "baseline"
+    """Holds the index from which all members hash equal data equally (hash_baseline.py)."""
 
 
 class Trust(IntEnum):

@@ -79,6 +79,7 @@ class StateComparison:
         self._hashes: dict[int, dict[int, int]] = {}  # by index and member; the latest report last
         self._judged: dict[int, int] = {}  # each member's highest index that had a majority
         self._is_copy: dict[int, bool] = {}
+        self._first_index = 0  # kept for a peer that stopped with this member, and returns late
 
     @property
     def confirmed_index(self) -> int:
@@ -109,8 +110,16 @@ class StateComparison:
                 hashes[member] = value
                 self._judge(index, hashes)
                 self._compare(index, hashes, now)
+            if member == self._own_id:
+                self._first_index = min(index, self._first_index or index)
         while len(self._hashes) > INDEXES_KEPT:
-            del self._hashes[next(iter(self._hashes))]
+            del self._hashes[next(index for index in self._hashes if index != self._first_index)]
+
+    def forget(self, peer: int) -> None:
+        """Drop a peer's samples, which no longer count."""
+        if self._is_copy.pop(peer, None) is not None:
+            for hashes in self._hashes.values():
+                hashes.pop(peer, None)
 
     def resume(self, peer: int, first_index: int, now: float) -> None:
         """Take a difference that was found before a restart. Call this before `record`."""

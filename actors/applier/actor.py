@@ -108,6 +108,8 @@ class Applier(Actor):
         self._load_machine()
         self._disk.reserve(self._store)
         self._publish_loaded_state()
+        if self._applied_index:  # peers that stopped with this member have this index too
+            self._sample_state()
 
     def have(self, sender: str) -> int:
         """Return the applied index to the raft node, which sends the entries after it."""
@@ -267,7 +269,7 @@ class Applier(Actor):
     def _sample_state(self) -> None:
         """Publish the hash of the committed state, which the transport compares with the peers'."""
         self._sampled_index = self._applied_index
-        if self._checks_state:
+        if self._checks_state and not self._machine.is_rehashing:
             row_sum = self._store.row_sum.value(self.note_progress)
             self._shared.add_sample(self._applied_index, state_hash(self._machine, row_sum))
 
@@ -374,7 +376,7 @@ class Applier(Actor):
 
         def switch() -> SqliteStore:
             if self._checks_state:
-                markers.mark_copied(self.context.data_dir, index)
+                markers.mark_copied(self.context.data_dir, index, has_data=self._applied_index > 0)
             connection = open_installed(self._directory, term, index)
             set_current(self._directory, snapshot_name(term, index))
             return self._store_class(connection)

@@ -321,6 +321,7 @@ def _add_key_routes(resources: Resources, routes: HttpRoutes, on_metrics_url: bo
 
     actor = resources.actor
     keys = KeyRoutes(actor.context.run_dir, resources.directory, actor.loop)
+    keys.gate = resources.gate
     keys.add_to(routes, on_metrics_url=on_metrics_url)
 
 

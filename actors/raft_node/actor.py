@@ -112,7 +112,7 @@ class RaftNode(Actor):
     def on_start(self) -> None:
         """Replay the Raft log, and build the core from it. Runs on the actor's thread."""
         config = self.context.config
-        recovered = recover(self.context, self.log, self._shared.wal_resume_at)
+        recovered = recover(self.context, self.log, self._shared.wal_resume_at, self.note_progress)
         self._id = recovered.member_id
         self._cluster_id = recovered.cluster_id
         self._node = make_core(

@@ -1,11 +1,12 @@
 """Finds the origin (policy/origin/) with which a raft node starts.
 
 A seed is derived from the data at the first start, and not written by the restore. It is therefore
-the same whichever release restored a member.
+the same whichever release restored a member, and from whichever backup of that data.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -29,13 +30,16 @@ def begin_origin(context: ActorContext) -> None:
     write_origin(data_dir, origin)
 
 
-def recover_origin(context: ActorContext, replay: Replay) -> Origin:
+def recover_origin(
+    context: ActorContext, replay: Replay, note_progress: Callable[[], None]
+) -> Origin:
     """Return the stored origin, after bringing it in line with the Raft log. Raises OSError."""
     data_dir = context.data_dir
     origin = stored = read_origin(data_dir)
     has_had_leader = (replay.entries[-1] if replay.entries else replay.snapshot).term > 1
     if origin == UNKNOWN and not has_had_leader and not has_join_info(data_dir):
-        origin = _of_restored(data_dir / "member" / "db") if replay.snapshot.index else EMPTY
+        database = data_dir / "member" / "db"
+        origin = _of_restored(database, note_progress) if replay.snapshot.index else EMPTY
     # A release before 0.5 leaves the file as it is when it runs.
     if (origin.is_blank and has_had_leader) or (origin == EMPTY and context.config.unsafe_rejoin):
         origin = origin._replace(stage=Stage.OPEN)
@@ -44,9 +48,11 @@ def recover_origin(context: ActorContext, replay: Replay) -> Origin:
     return origin
 
 
-def _of_restored(database: Path) -> Origin:
+def _of_restored(database: Path, note_progress: Callable[[], None]) -> Origin:
+    from trouped.storage.read.content_hash import content_hash  # imported late: needed once
+
     with closing(Reader(database)) as reader, reader.view() as view:
-        keys = view.hash, view.revision, view.compact_revision
+        keys = content_hash(database, note_progress), view.revision, view.compact_revision
         leases = sorted((one.id, one.ttl, one.remaining_ttl) for one in view.leases())
         users = view.auth, sorted(view.auth_rows(USERS_AND_ROLES).items())
         return restored(msgpack.packb((keys, leases, users, sorted(view.alarms()))))

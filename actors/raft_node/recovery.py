@@ -15,7 +15,7 @@ Rules:
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -71,7 +71,12 @@ class Recovered:
     origin: Origin = UNKNOWN
 
 
-def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered:
+def recover(
+    context: ActorContext,
+    log: Logger,
+    resume_at: int = 0,
+    note_progress: Callable[[], None] = lambda: None,
+) -> Recovered:
     """Open the Raft log. On a first start, create it from the flags or the join information.
 
     `resume_at` is the position in the Raft log's files from which replay may start (see Wal.open).
@@ -111,7 +116,7 @@ def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered
     if replay.cut_bytes and wal.last_index < applied_index:  # only synced entries are applied
         raise WalCorruptError(directory / wal.segments[-1], 0, "bad last record in the segment")
     stored = stored_state(replay, applied_index, conf_state)
-    origin = retry_while_disk_full(partial(recover_origin, context, replay), wait)
+    origin = retry_while_disk_full(partial(recover_origin, context, replay, note_progress), wait)
     log.info(
         "starting local member" if is_new else "restarting local member",
         **{"local-member-id": f"{member_id:x}", "cluster-id": f"{cluster_id:x}"},

@@ -10,18 +10,25 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from trouped.policy.egress import Marker
+from trouped.storage.db.database import generation
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.files import write_durably
+from trouped.storage.maintenance import kept_databases
 
 
 def present(data_dir: Path) -> set[Marker]:
-    """Return the markers that exist."""
-    found = {marker for marker in Marker if (data_dir / "member" / marker).exists()}
-    return found | {Marker.UNCONFIRMED} if copied_at(data_dir) else found
+    """Return the markers that exist, among those without an index in their names."""
+    return {marker for marker in Marker if (data_dir / "member" / marker).exists()}
 
 
-def mark_copied(data_dir: Path, index: int) -> None:
-    """Durably record that the snapshot at `index` is being installed. Raises OSError."""
+def mark_copied(data_dir: Path, index: int, *, has_data: bool) -> None:
+    """Durably record that the snapshot at `index` is being installed. Raises OSError.
+
+    The current database is kept, unless it is empty or an unconfirmed snapshot itself.
+    """
+    directory = data_dir / "member" / "db"
+    if has_data and not copied_at(data_dir):
+        kept_databases.keep(directory, generation(directory), index)
     write_durably(data_dir / "member" / f"{Marker.UNCONFIRMED}{index}", b"", default_files())
 
 
@@ -30,17 +37,36 @@ def copied_at(data_dir: Path) -> int:
     return max(_copies(data_dir), default=0)
 
 
-def confirm(data_dir: Path, index: int) -> None:
-    """Remove the markers of the snapshots up to `index`, and leave that of a later one."""
-    for marked, path in _copies(data_dir).items():
-        if marked <= index:
-            path.unlink()
+def confirm(data_dir: Path, index: int, *, is_independent: bool) -> list[Path]:
+    """Confirm the snapshots up to `index`, and return the databases that stay kept for them."""
+    directory = data_dir / "member" / "db"
+    confirmed = {marked: path for marked, path in _copies(data_dir).items() if marked <= index}
+    for marked, path in confirmed.items():
+        if is_independent:
+            kept_databases.release(directory, marked)
+        path.unlink()
+    kept = kept_databases.kept(directory)
+    return [directory / name for marked, name in kept.items() if marked in confirmed]
 
 
 def _copies(data_dir: Path) -> dict[int, Path]:
     found = data_dir.glob(f"member/{Marker.UNCONFIRMED}*")
     paths = {path.name.removeprefix(Marker.UNCONFIRMED): path for path in found}
     return {int(index): path for index, path in paths.items() if index.isdecimal()}
+
+
+def save_baseline(data_dir: Path, index: int) -> None:
+    """Record the cluster's baseline. Raises OSError."""
+    write_durably(
+        data_dir / "member" / Marker.BASELINE, b"%d %d\n" % (index, index), default_files()
+    )
+
+
+def load_baseline(data_dir: Path) -> int:
+    """Return the baseline, or 0. It is stored twice, since a wrong one could end all comparing."""
+    path = data_dir / "member" / Marker.BASELINE
+    first, _, second = (path.read_bytes() if path.exists() else b"").strip().partition(b" ")
+    return int(first) if first == second and first.isdigit() else 0
 
 
 def save_dispute(data_dir: Path, opponents: Mapping[int, int]) -> None:

@@ -41,6 +41,7 @@ from trouped.actors.peering.joining import log_directory
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
 from trouped.actors.snapshotter.peer_messages import (
@@ -54,6 +55,8 @@ from trouped.actors.snapshotter.peer_messages import (
 from trouped.actors.snapshotter.receiver import SnapshotReceiver
 from trouped.actors.snapshotter.sender import SnapshotSender
 from trouped.base.log_limit import LogLimit
+from trouped.policy.copies import surplus
+from trouped.policy.egress import Outlet
 from trouped.raft.messages import MsgSnap
 from trouped.storage.db.database import DamagedDatabaseError, DiskFullError, exists
 from trouped.storage.fs.factory import default_files
@@ -62,6 +65,7 @@ from trouped.storage.fs.files import scaled
 from trouped.storage.fs.quarantine import Cause
 from trouped.storage.integrity.scrub import STAGE_SECONDS, STEP_SECONDS, Scrub
 from trouped.storage.maintenance.checkpoint import Checkpointer
+from trouped.storage.maintenance.kept_databases import kept, release
 from trouped.storage.maintenance.snapshot import sort_leftovers
 from trouped.storage.maintenance.snapshot_purge import purge, replaced
 from trouped.transport.local.context import ActorContext
@@ -101,6 +105,7 @@ class Snapshotter(Actor):
         self._durable_index = 0
         self._copied = 0  # bytes of the SQLite WAL that the last checkpoint covered
         self._raft = RaftState(self.shm)
+        self._egress = Egress(self.shm, context.data_dir)
         self._applier = ApplierState(self.shm)
         self._generation = self._applier.generation
         self._raft_log_bytes_at_checkpoint = self._raft.wal_bytes
@@ -307,6 +312,8 @@ class Snapshotter(Actor):
     def _transfer(self, now: float) -> None:
         assert self._sender is not None
         assert self._receiver is not None
+        if len(self._sender) and not self._egress.allows(Outlet.RAFT_SNAPSHOT):
+            self._sender.cancel("this member's data is in doubt", now)
         times = [self._sender.tick(now), self._receiver.tick(now)]
         for when in times:
             if when is not None:
@@ -358,12 +365,23 @@ class Snapshotter(Actor):
             return False
         if self._scrub.is_reading or (self._sender is not None and self._sender.is_reading):
             return True  # locks do not reveal that this process is reading a replaced file
+        self._release_surplus(checkpointer.generation)
         applied = checkpointer.applied_index()  # must be read before CURRENT; see snapshot_purge
         removed = purge(self._directory, applied, self._files, checkpointer.generation)
         if removed:
             self.count(SnapshotterMetric.PURGED, len(removed))
             self.log.info("purged database files", files=removed)
-        return bool(replaced(self._directory, applied, self._files))
+        return bool(replaced(self._directory, applied, self._files) or kept(self._directory))
+
+    def _release_surplus(self, current: str) -> None:
+        """Give up the kept databases for which there is no room."""
+        if not (names := kept(self._directory)):
+            return
+        offered = self._receiver.offered_bytes if self._receiver is not None else 0
+        size = max(offered, (self._directory / current).stat().st_size)
+        for index in surplus(names, self._files.free_bytes(self._directory), size):
+            self.log.warning("no room to keep a replaced database", file=names[index])
+            release(self._directory, index)
 
     def stats(self) -> dict[str, Any]:
         """Return the checkpoint progress and the number of transfers in flight."""

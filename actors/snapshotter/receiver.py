@@ -137,6 +137,8 @@ class SnapshotReceiver:
         self._incoming: _Incoming | None = None
         self._undelivered: tuple[int, int, bytes] | None = None
         self.counts = ReceiverCounts()
+        self.offered_bytes = 0
+        """The size of the latest snapshot for which space was needed."""
         self.problem = ""
         """The reason for the latest rejection. The actor logs it, rate-limited, and clears it."""
 
@@ -294,6 +296,7 @@ class SnapshotReceiver:
                 self._leftover = announced
             else:
                 unlink_gradually(old, files)
+        self.offered_bytes = announced.size
         missing = announced.size - (path.stat().st_size if self._leftover else 0)
         if missing > 0 and files.free_bytes(self._directory) < missing + SPARE_BYTES:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

@@ -232,6 +232,12 @@ class SnapshotSender:
                 source.snapshot.close()
         return self._next_time(now)
 
+    def cancel(self, reason: str, now: float) -> None:
+        """Fail all transfers, including those that have not begun."""
+        self._refuse_waiting(reason)
+        for transfer in list(self._transfers.values()):
+            self._end(transfer, False, reason, now)
+
     def close(self) -> None:
         """Stop all work."""
         while self._sources:

@@ -6,7 +6,7 @@ Receives  PeerMessages from the raft node, the snapshotter, the lessor and the c
 Sends     PeerReceived to those four actors, one per batch and actor. PeerLinks to the raft node,
           naming the peers that have missed messages (at most once a tick) or are gone. PeerPlaces
           to the raft node, with the addresses for direct connections. ProposeChange to the raft
-          node, for --manage-members (joins.py), and Propose for a CORRUPT alarm (state_check.py).
+          node, for --manage-members (joins.py), and Propose for the comparison (state_check.py).
 Answers   debug queries from peers, and relays those of local processes (debug_service.py).
 Crashes   on any other message, on an address that it cannot bind, and on unreadable keys. Links
           recover within milliseconds, because the supervisor holds the listening socket and Raft
@@ -56,8 +56,9 @@ from trouped.actors.transport.debug_service import DebugService
 from trouped.actors.transport.identity import identity
 from trouped.actors.transport.joins import Joins
 from trouped.actors.transport.refusals import Refusals
-from trouped.actors.transport.state_check import StateCheck
+from trouped.actors.transport.state_check import ClusterFacts, StateCheck
 from trouped.base.records import replaced
+from trouped.kv.rehash import REHASH_RELEASE
 from trouped.policy.egress import UNLIMITED, Trust
 from trouped.storage.db.database import exists
 from trouped.storage.fs.failures import LostDataError
@@ -231,12 +232,26 @@ class Transport(Actor):
                 if not self._debug_relay.received(sender, payload):
                     self.count(TransportMetric.UNDELIVERED)
                 continue
+            if lane == Lane.SNAPSHOT and not self._is_compared(sender):
+                continue  # the snapshotters repeat their messages
             part = parts.setdefault(ACTOR_OF_LANE[Lane(lane)], Received([], [], []))
             part.senders.append(sender)
             part.lanes.append(lane)
             part.payloads.append(payload)
         for actor, part in parts.items():
             self._send_to_actor(actor, part)
+
+    def _is_compared(self, peer: int) -> bool:
+        """Compare with a peer before a snapshot can replace its data; return False to wait."""
+        check, peers, now = self._state_check, self._peers, time.monotonic()
+        assert peers is not None
+        link = peers.links.get(peer)
+        if check is None or link is None or not link.member.bootstrapped:
+            return True
+        if not check.has_seen(peer, link.state_report):
+            self._check_state(check, peers, now)
+        is_overdue = now >= (link.active_since or now) + check.grace_seconds
+        return is_overdue or not check.awaits_samples(peer)
 
     def _send_to_actor(self, actor: str, part: Received) -> None:
         message = PeerReceived(part.senders, part.lanes, part.payloads)
@@ -307,6 +322,8 @@ class Transport(Actor):
     def _check_state(self, check: StateCheck, peers: Peers, now: float) -> None:
         reports = {member: link.state_report for member, link in peers.links.items()}
         peers.state_report = check.exchange(reports, now)
+        # Release 0.5 takes any difference in hashes for one in data.
+        peers.state_report_release = 0 if check.has_baseline else REHASH_RELEASE
         if check.is_outvoted:  # a last ping gives the peers the evidence, so that they can name it
             peers.next_round = now
             peers.tick(now)
@@ -342,7 +359,7 @@ class Transport(Actor):
             with self._reader.view() as view:
                 index, past = view.applied_index, view.past()
                 version, release = view.cluster_version(), view.release()
-                migration, alarms = view.migration(), view.alarms()
+                migration, alarms, rehash = view.migration(), view.alarms(), view.rehash()
                 members = [
                     PeerMember(
                         member.id,
@@ -356,9 +373,17 @@ class Transport(Actor):
                 ]
             if self._peers is None and (members or has_join_info(self.context.data_dir)):
                 self._start(members)
-            if self._state_check is not None:
-                voters = [member.id for member in members if not member.is_learner]
-                self._state_check.set_cluster(voters, alarms, index)
+            if self._state_check is not None and self._peers is not None:
+                cluster = ClusterFacts(
+                    index=index,
+                    members=frozenset(member.id for member in members),
+                    voters=frozenset(member.id for member in members if not member.is_learner),
+                    alarms=alarms,
+                    rehash=rehash,
+                    release=min([release, *(link.release for link in self._peers.active())]),
+                    origin=self._peers.origins.own,
+                )
+                self._state_check.set_cluster(cluster)
             if self._peers is not None:
                 unknown_peers = self._accepted_unknown_peers(members, past.removed, now)
                 self._peers.cluster_version = pack_version(version) if version else 0

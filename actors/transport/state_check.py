@@ -7,7 +7,7 @@ writes until a majority agrees. The other actors learn the verdict through actor
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Collection, Mapping, Set
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,9 +15,15 @@ from trouped.actors.messages import Propose
 from trouped.actors.shared import markers
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.transport_state import TransportStateWriter
+from trouped.actors.transport.state_proposals import StateProposals
+from trouped.base.records import frozen
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType
-from trouped.kv.batch import Op, encode_batch
+from trouped.kv.rehash import REHASH_RELEASE
+from trouped.kv.store import NO_REHASH, Rehash
+from trouped.policy.copies import Confirmation, Copy
 from trouped.policy.egress import Trust, archivable_index
+from trouped.policy.hash_baseline import FROM_THE_START, Baseline
+from trouped.policy.origin.identity import UNKNOWN, Origin
 from trouped.policy.state_comparison import ALARM_ID, StateComparison, Verdict
 from trouped.policy.state_report import StateReport, compares, decode_report
 from trouped.storage.fs.failures import DivergedError
@@ -27,6 +33,20 @@ from trouped.transport.shm.table import SharedTable
 
 GRACE_PINGS: Final = 4
 """For how many rounds of pings two members that differ wait for a majority to decide."""
+
+
+@frozen(kw_only=True)
+class ClusterFacts:
+    """What a member knows about its cluster at an applied index."""
+
+    index: int = 0
+    members: frozenset[int] = frozenset()
+    voters: frozenset[int] = frozenset()
+    alarms: Collection[tuple[int, int]] = ()
+    rehash: Rehash = NO_REHASH
+    release: int = 0
+    """The release that all members support."""
+    origin: Origin = UNKNOWN
 
 
 class StateCheck:
@@ -44,55 +64,100 @@ class StateCheck:
         self._own_id = own_id
         self._data_dir = data_dir
         self._generation: int | None = None
-        self._copied_at = 0
+        self._copy: Copy | None = None
         self._applier = ApplierState(shm)
         self._shared = TransportStateWriter(shm)
-        self._propose = propose
         self._log = log
-        self._grace_seconds = GRACE_PINGS * PING_HEARTBEATS * timing.unit_ms / 1000
-        self._comparison = StateComparison(own_id, self._grace_seconds)
-        self._reports: dict[int, bytes] = {}
+        self.grace_seconds = GRACE_PINGS * PING_HEARTBEATS * timing.unit_ms / 1000
+        self._comparison = StateComparison(own_id, self.grace_seconds)
+        self._proposals = StateProposals(propose, self.grace_seconds)
+        self._cluster = ClusterFacts()
+        self._baseline = Baseline(own_id, 0)
+        self._saved_baseline = 0
+        self._unexplained: set[int] = set()
+        self._encoded: dict[int, bytes] = {}
+        self._reports: dict[int, StateReport] = {}
+        self._has_news = False
         self._fingerprint = b""
         self._named: set[int] = set()
         self._alarm_seen_at = 0  # an applied index, or 0 without the alarm
-        self._next_alarm = 0.0
         self._saved_opponents: dict[int, int] = {}
 
-    def set_cluster(
-        self, voters: Iterable[int], alarms: Iterable[tuple[int, int]], index: int
-    ) -> None:
-        """Take the voters and the alarms that the database lists at an applied index."""
-        self._comparison.set_voters(voters)
-        has_alarm = (ALARM_ID, AlarmType.CORRUPT) in alarms
-        self._alarm_seen_at = (self._alarm_seen_at or index) if has_alarm else 0
+    def set_cluster(self, cluster: ClusterFacts) -> None:
+        """Take the latest facts."""
+        self._has_news |= cluster != self._cluster
+        self._cluster = cluster
+        self._comparison.set_voters(cluster.voters)
+        has_alarm = (ALARM_ID, AlarmType.CORRUPT) in cluster.alarms
+        self._alarm_seen_at = (self._alarm_seen_at or cluster.index) if has_alarm else 0
 
     def exchange(self, reports: Mapping[int, bytes], now: float) -> bytes:
         """Take each peer's latest report, and return this member's."""
-        if not self._reports:
-            self._saved_opponents = markers.load_dispute(self._data_dir)
-            for peer, index in self._saved_opponents.items():
-                self._comparison.resume(peer, index, now)
-        own = self._reports.get(self._own_id, b"")
-        if 0 < self._copied_at <= self._comparison.confirmed_index:
-            markers.confirm(self._data_dir, self._copied_at)
-            self._copied_at, self._fingerprint = 0, b""
+        if not self._encoded:
+            self._load_markers(now)
+        own = self._encoded.get(self._own_id, b"")
         if (fingerprint := self._applier.samples_fingerprint()) != self._fingerprint:
             self._fingerprint = fingerprint
             own = self._own_report()
-        reports = {**reports, self._own_id: own}
-        for member, report in reports.items():
-            if report != self._reports.get(member):
-                samples, is_copy = decode_report(report)
-                self._comparison.record(member, samples, now, is_copy=is_copy)
-        self._reports = reports
+        encoded = {**reports, self._own_id: own}
+        if self._has_news or encoded != self._encoded:
+            self._encoded, self._has_news = encoded, False
+            self._reports = {member: decode_report(data) for member, data in encoded.items()}
+            self._compare(now)
+        if self._copy is not None:
+            self._confirm(self._copy, now)
         return own
+
+    def _load_markers(self, now: float) -> None:
+        self._baseline.index = self._saved_baseline = markers.load_baseline(self._data_dir)
+        self._saved_opponents = markers.load_dispute(self._data_dir)
+        for peer, index in self._saved_opponents.items():
+            self._comparison.resume(peer, index, now)
 
     def _own_report(self) -> bytes:
         samples = self._applier.samples()  # first, so that none is newer than the generation
         if (generation := self._applier.generation) != self._generation:
             self._generation = generation
-            self._copied_at = markers.copied_at(self._data_dir)
-        return StateReport(samples, bool(self._copied_at)).encode()
+            index = markers.copied_at(self._data_dir)
+            if self._copy is None or self._copy.index != index:
+                self._copy = Copy(index, self.grace_seconds) if index else None
+        return StateReport(samples, self._copy is not None).encode()
+
+    def _compare(self, now: float) -> None:
+        baseline, cluster = self._baseline, self._cluster
+        baseline.adopt(cluster.origin, cluster.rehash)
+        baseline.observe(self._reports, cluster.members)
+        for member, (samples, is_copy) in self._reports.items():  # this member is the last
+            if first := baseline.of(member):
+                counted = [sample for sample in samples if sample.applied_index >= first]
+                self._comparison.record(member, counted, now, is_copy=is_copy)
+            else:
+                self._comparison.forget(member)
+
+    def _confirm(self, copy: Copy, now: float) -> None:
+        confirmation = copy.judge(self._comparison, self._reports, now)
+        if confirmation is Confirmation.PENDING:
+            return
+        is_independent = confirmation is Confirmation.INDEPENDENT
+        for path in markers.confirm(self._data_dir, copy.index, is_independent=is_independent):
+            self._log.warning(
+                "no independent member can confirm a snapshot; keeping the replaced database",
+                path=str(path),
+            )
+        self._copy, self._fingerprint = None, b""
+
+    def has_seen(self, peer: int, report: bytes) -> bool:
+        """Return whether `exchange` has taken this report."""
+        return self._encoded.get(peer) == report
+
+    def awaits_samples(self, peer: int) -> bool:
+        """Return whether a peer takes part in the comparison, but has sent no samples yet."""
+        return compares(self._encoded.get(peer, b"")) and not self._reports[peer].samples
+
+    @property
+    def has_baseline(self) -> bool:
+        """Whether any difference from this member's hash is a difference in data."""
+        return bool(self._baseline.index)
 
     @property
     def is_outvoted(self) -> bool:
@@ -126,29 +191,48 @@ class StateCheck:
                 applied_index=outvoted[peer],
             )
         self._named = set(outvoted)
-        self._save_opponents()
+        self._rehash(now)
         self._publish_indexes(responding)
+        try:
+            self._save_markers()
+        except OSError as error:  # the next round tries again
+            self._log.error("failed to record the comparison with the peers", error=str(error))
+
+    def _rehash(self, now: float) -> None:
+        cluster = self._cluster
+        unexplained = self._baseline.unexplained() & cluster.members
+        for peer in unexplained - self._unexplained:
+            self._log.warning(
+                "a peer's state hash differs, perhaps only because it was restored separately; "
+                "the members will hash their keys again once all run release 0.6 or later",
+                **{"remote-peer-id": f"{peer:x}"},
+            )
+        self._unexplained = unexplained
+        if cluster.rehash.next_key or (unexplained and cluster.release >= REHASH_RELEASE):
+            self._proposals.rehash(self._applier.applied_index, now)
 
     def _publish_indexes(self, responding: Set[int]) -> None:
         comparison, voters = self._comparison, self._comparison.voters
         agreed = {
-            peer: comparison.agreed_index(peer) if compares(report) else None
-            for peer, report in self._reports.items()
-            if peer in voters and peer in responding
+            peer: comparison.agreed_index(peer) if self._can_confirm(peer) else None
+            for peer in voters & responding
         }
         self._shared.archivable_index = archivable_index(len(voters), agreed)
         self._shared.confirmed_index = comparison.confirmed_index if len(voters) > 1 else 0
 
-    def _save_opponents(self) -> None:
+    def _can_confirm(self, peer: int) -> bool:
+        takes_part = compares(self._encoded.get(peer, b"")) and not self._cluster.rehash.next_key
+        return takes_part and self._baseline.is_expected(peer)
+
+    def _save_markers(self) -> None:
         differences = self._comparison.differences
         opponents = {peer: differences[peer].first_index for peer in self._comparison.opponents()}
         if opponents != self._saved_opponents:
-            try:
-                markers.save_dispute(self._data_dir, opponents)
-            except OSError as error:  # the next round tries again
-                self._log.error("failed to record which peers' data differs", error=str(error))
-            else:
-                self._saved_opponents = opponents
+            markers.save_dispute(self._data_dir, opponents)
+            self._saved_opponents = opponents
+        if self._baseline.index not in (self._saved_baseline, FROM_THE_START):
+            self._saved_baseline = self._baseline.index  # no retry: a restart finds it again
+            markers.save_baseline(self._data_dir, self._baseline.index)
 
     def _dispute(self, now: float) -> None:
         if self._shared.trust != Trust.DISPUTED:
@@ -158,23 +242,17 @@ class StateCheck:
             )
         self._shared.trust = Trust.DISPUTED
         is_voter = self._own_id in self._comparison.voters  # a learner must not stop the cluster
-        if is_voter and not self._alarm_seen_at and now >= self._next_alarm:
-            self._propose_alarm(AlarmRequest.ACTIVATE, now)
+        if is_voter and not self._alarm_seen_at:
+            self._proposals.alarm(AlarmRequest.ACTIVATE, now)
 
     def _withdraw_alarm(self, now: float, responding: Set[int]) -> None:
         """End the alarm if a majority has agreed since, and no running voter still differs."""
         comparison = self._comparison
-        if not 0 < self._alarm_seen_at <= comparison.confirmed_index or now < self._next_alarm:
+        if not 0 < self._alarm_seen_at <= comparison.confirmed_index:
             return
-        if not comparison.differences.keys() & comparison.voters & responding:
+        differing = comparison.differences.keys() & comparison.voters & responding
+        if not differing and self._proposals.alarm(AlarmRequest.DEACTIVATE, now):
             self._log.info("the members agree again; withdrawing the CORRUPT alarm")
-            self._propose_alarm(AlarmRequest.DEACTIVATE, now)
-
-    def _propose_alarm(self, action: AlarmRequest.AlarmAction, now: float) -> None:
-        self._next_alarm = now + self._grace_seconds
-        alarm = AlarmRequest(action=action, memberID=ALARM_ID, alarm=AlarmType.CORRUPT)
-        batch = encode_batch(0, 0, 0, bytes([Op.ALARM]), [alarm.SerializeToString()])
-        self._propose(Propose(session=0, first_id=0, count=1, batch=batch))
 
     def describe(self, peer: int) -> dict[str, Any]:
         """Return what is known about a peer's state, for display. Any thread may call this."""

@@ -18,7 +18,7 @@ import msgpack
 
 from trouped.kv.auth.state import FRESH
 from trouped.kv.cluster import Member, Past
-from trouped.kv.store import SUB_BITS, HistoryRow, Latest, Progress, State, row_id
+from trouped.kv.store import SUB_BITS, HistoryRow, Latest, Progress, Rehash, State, row_id
 from trouped.raft.state import ConfState
 from trouped.storage.db.bulk_delete import delete_rows
 from trouped.storage.db.bulk_insert import BulkInsert
@@ -243,6 +243,7 @@ class SqliteStore(SessionTable):
             meta(self, AUTH, FRESH),
             load_downgrade(self),
             meta(self, "follow", b""),
+            load_rehash(self),
         )
 
     def save_progress(self, progress: Progress) -> None:
@@ -326,6 +327,10 @@ class SqliteStore(SessionTable):
     def save_migration(self, state: bytes) -> None:
         """Implement `Store.save_migration`."""
         self.set_meta("follow", state)
+
+    def save_rehash(self, rehash: Rehash) -> None:
+        """Implement `Store.save_rehash`."""
+        self.set_meta("rehash", msgpack.packb(rehash))
 
     def clear_keys(self) -> None:
         """Implement `Store.clear_keys`."""
@@ -454,6 +459,12 @@ def load_downgrade(queries: Queries) -> str:
     for (value,) in queries.execute(statement).fetchall():
         return str(value)
     return ""
+
+
+def load_rehash(queries: Queries) -> Rehash:
+    """Return how far the rolling hash has been computed again."""
+    stored = meta(queries, "rehash", b"")
+    return Rehash(*msgpack.unpackb(stored)) if stored else Rehash()
 
 
 def load_members(queries: Queries) -> list[Member]:

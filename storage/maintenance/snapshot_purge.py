@@ -3,7 +3,8 @@
 Each received snapshot becomes a database file named `db.<term>-<index>`, and the file CURRENT names
 the one in use. Any other database file is obsolete if its index is at or below the applied index,
 because installing it would have no effect. A file with a higher index is kept: the raft node may
-still record it in the Raft log, and the applier may still install it.
+still record it in the Raft log, and the applier may still install it. So is one that may be the
+last right copy (kept_databases.py).
 
 Locks show whether a file is in use: in WAL mode, every connection holds a shared lock on the
 database file for as long as it is open. An unfinished rewrite (rewrite.py) locks its file too.
@@ -23,6 +24,7 @@ from trouped.storage.db.checksum_markers import MARKERS
 from trouped.storage.db.database import generation, parse_file_name
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.gradual_removal import unlink_gradually
+from trouped.storage.maintenance.kept_databases import kept
 
 # Where SQLite takes shared locks on a database file (its file format, "pending byte").
 SHARED_FIRST: Final = 0x4000_0000 + 2
@@ -41,17 +43,17 @@ def waiting(directory: Path, applied_index: int, files: Files) -> list[str]:
 
 
 def replaced(directory: Path, applied_index: int, files: Files) -> list[str]:
-    """Return the names of the database files that are not in use and will never be installed.
+    """Return the names of the database files that are not in use, kept, or still to be installed.
 
     These are the files, other than the current one, whose index is at or below `applied_index`. The
     caller must read `applied_index` before this function reads the file CURRENT. Otherwise a
     snapshot installed in between could be mistaken for an obsolete file.
     """
-    current = generation(directory)
+    needed = {generation(directory), *kept(directory).values()}  # a marker precedes the switch
     return [
         name
         for name in _databases(directory, files)
-        if name != current and parse_file_name(name)[1] <= applied_index
+        if name not in needed and parse_file_name(name)[1] <= applied_index
     ]
 
 

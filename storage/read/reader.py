@@ -25,7 +25,7 @@ from trouped.kv.encoding import encode_kvs
 from trouped.kv.migration.state import MigrationState
 from trouped.kv.range import has_filters, is_small, range_response
 from trouped.kv.response_size import SizeBudget
-from trouped.kv.store import SUB_BITS, Deferred, Lease, Result, row_id
+from trouped.kv.store import SUB_BITS, Deferred, Lease, Rehash, Result, row_id
 from trouped.kv.txn import read_txn
 from trouped.raft.state import ConfState
 from trouped.storage.db.database import generation, open_current
@@ -50,6 +50,7 @@ from trouped.storage.db.store import (
     load_downgrade,
     load_members,
     load_past,
+    load_rehash,
     meta,
 )
 from trouped.storage.read.piece_cache import KEYS_MIN
@@ -209,6 +210,10 @@ class View:
     def members(self) -> list[Member]:
         """Return the members of the cluster, sorted by id."""
         return load_members(self._queries)
+
+    def rehash(self) -> Rehash:
+        """Return how far the rolling hash has been computed again."""
+        return load_rehash(self._queries)
 
     def release(self) -> int:
         """Return the feature level that all members support (kv.version.RELEASE)."""

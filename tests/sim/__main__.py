@@ -78,6 +78,7 @@ MODES: Final = {
     Replacing: ("--manage-members", "also lose disks"),
     mistakes.any_mistakes: ("--mistakes", "also make operators' mistakes"),
     wrong_data.WrongData: ("--wrong-data", "damage one member, or let it compute a wrong result"),
+    wrong_data.RestoredApart: ("--restored-apart", "begin with different rolling hashes"),
 }
 
 

@@ -131,6 +131,10 @@ class Cluster:
             if other is not member and self.world.often(0.7):
                 other.processes["raft-node"].deliver(PeerLinks([], [member.id]))
 
+    def common_hash(self, member: Member) -> int:
+        """Return a member's rolling hash, if all members must have the same."""
+        return member.database.store.committed.state.progress.hash
+
     def doubted(self, member: Member) -> None:
         """Handle a member whose state hash differs from a peer's."""
         require(False, f"false alarm: {member} doubts its state")

@@ -193,7 +193,7 @@ class Invariants:
         progress = state.progress
         index = progress.applied_index
         self._applied_index = max(self._applied_index, index)
-        now = progress.applied_term, progress.hash, progress.revision
+        now = progress.applied_term, member.cluster.common_hash(member), progress.revision
         known = self._states.setdefault(index, now)
         text = f"state machine: at {index} {member} has (term, hash, revision) {now}, not {known}"
         require(known == now, text)

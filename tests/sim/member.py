@@ -57,6 +57,7 @@ class Member:
         self.database.on_rows = cluster.invariants.rows
         self.database.on_commit = self._around_commit
         self.origin = UNKNOWN
+        self.baseline = 0
         self.dispute: dict[int, int] = {}
         self.copy_markers: set[int] = set()
         """Stands in for the file of that name."""

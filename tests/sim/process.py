@@ -492,9 +492,10 @@ def context_of(process: Process, config: dict[str, Any]) -> SimpleNamespace:
     )
 
 
-def _confirm_copy(data_dir: Path, index: int) -> None:
+def _confirm_copy(data_dir: Path, index: int, *, is_independent: bool) -> list[Path]:
     member = MACHINE.process.member
     member.copy_markers = {marked for marked in member.copy_markers if marked > index}
+    return []
 
 
 def _origin_source() -> random.Random:
@@ -576,14 +577,16 @@ def installed() -> Iterator[None]:
     replaced: list[tuple[Any, str, Any]] = [
         (Actor, "__init__", _construct),
         (Actor, "on_receive", _receive),
-        (raft_node, "recover", lambda context, log, at: MACHINE.process.member.recover(at)),
+        (raft_node, "recover", lambda context, log, at, _: MACHINE.process.member.recover(at)),
         (recovery, "mark", lambda data_dir, marker: None),
         (origin_keeper, "write_origin", lambda _, one: MACHINE.process.member.write_origin(one)),
-        (markers, "mark_copied", lambda _, at: MACHINE.process.member.copy_markers.add(at)),
+        (markers, "mark_copied", lambda _, at, **__: MACHINE.process.member.copy_markers.add(at)),
         (markers, "copied_at", lambda _: max(MACHINE.process.member.copy_markers, default=0)),
         (markers, "confirm", _confirm_copy),
         (markers, "save_dispute", lambda _, new: setattr(MACHINE.process.member, "dispute", new)),
         (markers, "present", lambda _: {Marker.DISPUTE} if MACHINE.process.member.dispute else ()),
+        (markers, "save_baseline", lambda _, at: setattr(MACHINE.process.member, "baseline", at)),
+        (markers, "load_baseline", lambda _: MACHINE.process.member.baseline),
         (markers, "load_dispute", lambda _: MACHINE.process.member.dispute),
         (origin_file, "random", SimpleNamespace(SystemRandom=_origin_source)),
         (admission, "LEAVE_SECONDS", inf),  # a removed member stays and disrupts

@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 from tests.sim.process import NullLog
 from trouped.actors.shared.transport_state import TransportState
-from trouped.actors.transport.state_check import StateCheck
+from trouped.actors.transport.state_check import ClusterFacts, StateCheck
+from trouped.kv.version import RELEASE
 from trouped.policy.egress import Trust
+from trouped.policy.origin.identity import UNKNOWN
 from trouped.transport.peers.timing import PING_HEARTBEATS, Timing
 
 if TYPE_CHECKING:
@@ -30,6 +32,9 @@ class _Transport:
 
 class StateChecks:
     """The part of all transports that compares state hashes."""
+
+    hides_origin = False
+    """Whether the cluster counts as one from before release 0.5."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -57,7 +62,17 @@ class StateChecks:
     def _tick(self, member: Member) -> None:
         transport, state = self._transport(member), member.database.store.committed.state
         check, now = transport.check, member.local_now()
-        check.set_cluster(state.conf_state.voters, state.alarms, state.progress.applied_index)
+        check.set_cluster(
+            ClusterFacts(
+                index=state.progress.applied_index,
+                members=frozenset((*state.conf_state.voters, *state.conf_state.learners)),
+                voters=frozenset(state.conf_state.voters),
+                alarms=state.alarms,
+                rehash=state.rehash,
+                release=RELEASE,
+                origin=UNKNOWN if self.hides_origin else member.origin,
+            )
+        )
         report = check.exchange(transport.reports, now)
         for peer in self._cluster.members.values():
             if peer is not member:

@@ -20,7 +20,7 @@ from tests.sim.stalls import (
     LeaderStalls,
     LosesAcknowledgements,
 )
-from tests.sim.wrong_data import WrongData
+from tests.sim.wrong_data import RestoredApart, WrongData
 from tests.support import effort
 from tests.support.seeds import some
 from trouped.actors.transport.state_check import StateCheck
@@ -231,6 +231,7 @@ def test_the_real_code_passes_the_scenarios_of_rare_mutants(make: type[Cluster])
     [
         (MistypesAddresses, "request from another cluster"),
         pytest.param(LeavesTheFlagOn, "--force-new-cluster had no effect", marks=pytest.mark.long),
+        (RestoredApart, "keys rehashed"),
         (Restoring, "stranger stopped"),
         pytest.param(Mistakes, "rolled-back member stopped", marks=pytest.mark.long),
     ],

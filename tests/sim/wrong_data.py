@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from tests.sim.clients import Call, Client
-from tests.sim.cluster import Report
+from tests.sim.cluster import Cluster, Report
 from tests.sim.invariants import require
 from tests.sim.member import LOG, Member
 from tests.sim.nemesis import Nemesis
@@ -193,3 +193,31 @@ class WrongData(Replacing):
             file.content[offset] ^= bit
             file.cache[offset] ^= bit
         victim.start_all()
+
+
+class RestoredApplier(Applier):
+    """Begins the rolling hash with a value that depends on the member."""
+
+    def _load_machine(self) -> None:
+        super()._load_machine()
+        if not self._applied_index:
+            self._machine._writer.hash = self.context.process.member.id % 2
+
+
+class RestoredApart(Cluster):
+    """Members with equal data and different rolling hashes. None may ever doubt its data."""
+
+    applier = RestoredApplier
+
+    def run(self) -> Report:
+        self.state_checks.hides_origin = True
+        return super().run()
+
+    def common_hash(self, member: Member) -> int:
+        is_rehashed = member.database.store.committed.state.rehash.ended_index
+        return super().common_hash(member) if is_rehashed else 0
+
+    def agreed(self) -> bool:
+        if (leader := self.leader()) and leader.database.store.committed.state.rehash.ended_index:
+            self.world.point("keys rehashed")
+        return super().agreed()

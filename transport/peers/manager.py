@@ -124,6 +124,8 @@ class Peers:
         self.cluster_version = 0
         self.applied_index = 0
         """This member's applied index, which pings report to its peers."""
+        self.state_report_release = 0
+        """Peers of an older release get no state report."""
         self.state_report = b""
         """The samples of this member's state hash, which pings carry too."""
         self.token_key_check = 0
@@ -590,7 +592,7 @@ class Peers:
             int(self.settings.run_dir is not None),
             int(self.settings.tls is not None and not self.settings.descriptors),
             takes_debug=1,
-            state_report=self.state_report,
+            state_report=self.state_report if link.release >= self.state_report_release else b"",
             has_run=self.origins.has_run,
             encoded_origin=self.origins.own.encode(),
             token_key_check=self._token_key_check_for(link),

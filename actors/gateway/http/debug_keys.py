@@ -19,13 +19,16 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl
 
+from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.gateway.http.debug_streams import ALIVE_SECONDS, format_event, report_failure
 from trouped.actors.runtime.usage_process import UsageProcess
 from trouped.base.page_address import PATH
+from trouped.kv.errors import CORRUPT
 from trouped.net.http.messages import NO_SNIFFING, Request, Response
 from trouped.net.http.routes import HttpRoutes
 from trouped.observe.hot import hot
 from trouped.observe.member_view import MemberView, ObserveError
+from trouped.policy.egress import Outlet
 from trouped.storage.usage.prefixes import Query
 
 MEASUREMENTS_MAX: Final = 2
@@ -38,6 +41,7 @@ class KeyRoutes:
 
     def __init__(self, run_dir: Path, directory: Path, loop: asyncio.AbstractEventLoop) -> None:
         """`directory` is that of the database."""
+        self.gate = EgressGate()
         self._run_dir = run_dir
         self._directory = directory
         self._loop = loop
@@ -80,6 +84,8 @@ class KeyRoutes:
             query = _parse_query(request.query_string)
         except ValueError as error:
             return _json({"error": str(error)}, 400)
+        if not self.gate.allows(Outlet.KEY_NAMES):
+            return _json({"error": CORRUPT.text}, 503)
         if len(self._measurements) >= MEASUREMENTS_MAX:
             return _json({"error": "other measurements are running; try again later"}, 503)
         try:

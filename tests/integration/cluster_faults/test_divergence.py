@@ -12,14 +12,17 @@ import pytest
 
 from tests.support.cluster_faults.snapshots import installed, write_until_compacted
 from tests.support.cluster_faults.state_hashes import wait_hashes_agree
+from tests.support.kv.driver import SqliteDriver
 from tests.support.member.patched import patched_trouped
 from tests.support.member.tls import TROUPECTL
 from tests.support.member.v2_client import V2Client
+from tests.support.storage.altering import alter_unnoticed
 from trouped.actors.shared.markers import copied_at
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.policy.state_comparison import ALARM_ID
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
-from trouped.storage.db.database import open_writer
+from trouped.storage.bolt.dump import dump
+from trouped.storage.db.database import open_reader
 
 pytestmark = [pytest.mark.e2e, pytest.mark.provokes_divergence]
 CORRUPT = "etcdserver: corrupt cluster"
@@ -41,6 +44,12 @@ def first_finding(member: ClusterMember) -> tuple[str, str] | None:
     with urllib.request.urlopen(f"{member.url}/debug/actors/cluster.json", timeout=30) as page:
         findings = json.load(page)["findings"]
     return (findings[0]["kind"], findings[0]["member"]) if findings else None
+
+
+def restore(member: ClusterMember, backup) -> None:
+    own = ("--name", "--data-dir", "--initial-adv", "--initial-cluster=", "--initial-cluster-t")
+    options = [flag for flag in member.command() if flag.startswith(own)]
+    subprocess.run([TROUPECTL, "snapshot", "restore", backup, *options], check=True)
 
 
 def alarms(cluster: Cluster, member: ClusterMember) -> list[tuple[int, int]]:
@@ -121,8 +130,7 @@ def test_a_member_that_has_lost_a_user_stops_at_rest(tmp_path, is_managed: bool)
         cluster.wait_for(lambda: cluster.client(right).answer(request).ok, "the user is added")
         cluster.wait_applied()
         wrong.terminate()
-        with closing(open_writer(wrong.data_dir / "member" / "db")) as database:
-            database.execute("DELETE FROM meta WHERE name = 'auth/user/u'")
+        alter_unnoticed(wrong.data_dir / "member/db", "DELETE FROM meta WHERE name = 'auth/user/u'")
 
         def users() -> list[str] | None:
             answer = cluster.client(wrong).answer(pb.AuthUserListRequest())
@@ -159,6 +167,8 @@ def test_members_agree_after_a_snapshot_a_defragmentation_and_a_restore(tmp_path
         absent.spawn()
         cluster.wait_for(lambda: installed(absent) > 0, "it has a snapshot")
         cluster.wait_for(lambda: not copied_at(absent.data_dir), "the copy is confirmed")
+        first = absent.data_dir / "member/db/db.0-0"
+        cluster.wait_for(lambda: not first.exists(), "the replaced database is removed")
         wait_hashes_agree(cluster.members)
 
         compaction = pb.CompactionRequest(revision=client.put(b"k", b"v"), physical=True)
@@ -169,12 +179,10 @@ def test_members_agree_after_a_snapshot_a_defragmentation_and_a_restore(tmp_path
 
         snapshot, backup = [TROUPECTL, "snapshot"], tmp_path / "backup.db"
         subprocess.run([*snapshot, "save", backup, f"--endpoints={leader.endpoint}"], check=True)
-        own = ("--name", "--data-dir", "--initial-adv", "--initial-cluster=", "--initial-cluster-t")
         for member in cluster.members:
             member.kill()
             shutil.rmtree(member.data_dir)
-            options = [flag for flag in member.command() if flag.startswith(own)]
-            subprocess.run([*snapshot, "restore", backup, *options], check=True)
+            restore(member, backup)
         cluster.spawn()
         cluster.wait_ready()
         wait_hashes_agree(cluster.members)
@@ -217,3 +225,47 @@ def test_a_copy_of_wrong_data_does_not_outvote_the_right_member(tmp_path) -> Non
             return {cluster.client(member).answer(request).text for member in cluster.members}
 
         cluster.wait_for(lambda: errors() == {CORRUPT}, "all members refuse reads")
+
+
+@pytest.mark.long
+def test_snapshots_of_a_wrong_leader_leave_the_last_right_database(tmp_path) -> None:
+    flags = "--snapshot-count=20", "--snapshot-catchup-entries=5"
+    with Cluster(tmp_path, flags=flags) as cluster:
+        right, copy, wrong = cluster.members
+        copy.terminate()
+        client = cluster.client(cluster.leader())
+        write_until_compacted(cluster, copy, lambda: client.put(b"owner", b"bob"))
+        cluster.wait_applied()
+        right.kill()
+        wrong.kill()
+        alter_unnoticed(wrong.data_dir / "member/db", "UPDATE history SET value = x'00'")
+        wrong.spawn()
+        copy.spawn()
+        copy.wait_ready()
+        wrong.wait_ready()
+        write_until_compacted(cluster, right, lambda: cluster.client(wrong).put(b"k", b"v"))
+
+        right.spawn()
+
+        cluster.wait_for(lambda: "keeping the replaced database" in right.log, "all agree")
+        right.terminate()
+        subprocess.run([TROUPECTL, "defrag", f"--data-dir={right.data_dir}"], check=True)
+        with closing(open_reader(right.data_dir / "member/db/db.0-0")) as kept:
+            assert kept.execute("SELECT DISTINCT value FROM history").get == b"bob"
+
+
+@pytest.mark.long
+def test_members_restored_from_two_backups_of_one_state_agree(tmp_path) -> None:
+    with closing(SqliteDriver(tmp_path / "source")) as source:
+        source.propose(*[pb.PutRequest(key=b"k")] * 5, pb.CompactionRequest(revision=6))
+        for name in ("during", "after"):
+            with (tmp_path / name).open("wb") as file:
+                dump(source.directory, file)
+            source.prune()
+    cluster = Cluster(tmp_path / "cluster")
+    for member, name in zip(cluster.members, ("during", "after", "after"), strict=True):
+        restore(member, tmp_path / name)
+
+    with cluster:
+        wait_hashes_agree(cluster.members)
+        assert not any("data differs" in member.log for member in cluster.members)

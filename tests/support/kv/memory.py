@@ -24,6 +24,7 @@ from trouped.kv.store import (
     Latest,
     Lease,
     Progress,
+    Rehash,
     Result,
     Session,
     State,
@@ -156,6 +157,10 @@ class MemoryStore:
     def save_migration(self, state: bytes) -> None:
         """Implement `Store.save_migration`."""
         self._data.state.migration = state
+
+    def save_rehash(self, rehash: Rehash) -> None:
+        """Implement `Store.save_rehash`."""
+        self._data.state.rehash = rehash
 
     def clear_keys(self) -> None:
         """Implement `Store.clear_keys`."""

@@ -143,3 +143,38 @@ def test_a_difference_is_found_soon_at_any_write_rate(entries_per_second: int, s
                 comparison.record(member, samples[member].values(), now)
 
     assert comparison.outvoted.keys() == {0}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "verdict"),
+    [
+        ("aa", "b-", Verdict.DISPUTED),
+        ("aa", "-b", Verdict.DISPUTED),
+        ("aa-", "b--", Verdict.DISPUTED),
+        ("aaa--", "--b--", Verdict.DISPUTED),
+        ("aaa", "b--", Verdict.OUTVOTED),
+        ("aaa", "-b-", Verdict.UNCONTESTED),
+    ],
+)
+def test_a_new_hash_at_an_agreed_index_is_judged_again(before, after, verdict) -> None:
+    comparison = compared(before)
+    report(comparison, 8, after)
+
+    assert comparison.verdict(GRACE) is verdict
+
+
+def test_a_repaired_peer_can_differ_again() -> None:
+    comparison = compared("aab")
+    report(comparison, 20, "c-C")
+    report(comparison, 24, "d-E")
+
+    assert comparison.verdict(GRACE) is Verdict.DISPUTED
+
+
+def test_the_first_sample_is_kept_for_a_peer_that_returns_late() -> None:
+    comparison = compared("a--")
+    for index in range(9, 3000):
+        report(comparison, index, "aA-")
+    report(comparison, 8, "--b")
+
+    assert comparison.verdict(GRACE) is Verdict.DISPUTED
