@@ -48,7 +48,7 @@ _OF_OP: Final = {
     Op.COMPACT: Operation.COMPACT,
     Op.MEMBER_ATTRIBUTES: Operation.MEMBERSHIP,
     Op.CLUSTER_VERSION: Operation.MEMBERSHIP,
-    Op.REHASH: Operation.OTHER,
+    Op.REHASH: Operation.COMPACT,  # maintenance too; the mask has no bit left
     Op.DOWNGRADE: Operation.MEMBERSHIP,
     Op.ALARM: Operation.ALARM,
     Op.LEASE_GRANT: Operation.LEASE_GRANT,

@@ -282,7 +282,6 @@ class Snapshotter(Actor):
             own_id=lambda: self._raft.member_id,
             applied_index=lambda: self._applier.applied_index,
             leftover=sort_leftovers(self._directory, self._files),
-            on_progress=self.note_progress,
         )
         return True
 

@@ -116,7 +116,6 @@ class SnapshotReceiver:
         own_id: Callable[[], int],
         applied_index: Callable[[], int],
         leftover: Announced | None = None,
-        on_progress: Callable[[], None] = lambda: None,
     ) -> None:
         """Create a receiver that stores snapshot files in `directory`.
 
@@ -124,7 +123,6 @@ class SnapshotReceiver:
         - `deliver(payload)` passes a MsgSnap to the raft node, and returns False if it could not.
         - `own_id()` and `applied_index()` describe this member. The applied index may lag.
         - `leftover` is a partially received file. The next offer resumes it if possible.
-        - `on_progress()` is called during long operations, to show that the actor is not stuck.
         """
         self._directory = directory
         self._files = files
@@ -133,7 +131,6 @@ class SnapshotReceiver:
         self._own_id = own_id
         self._applied_index = applied_index
         self._leftover = leftover
-        self._on_progress = on_progress
         self._incoming: _Incoming | None = None
         self._undelivered: tuple[int, int, bytes] | None = None
         self.counts = ReceiverCounts()
@@ -381,7 +378,6 @@ class SnapshotReceiver:
             incoming.announced,
             conf_state,
             self._files,
-            self._on_progress,
             checksum=incoming.digest.digest() if incoming.digest else None,
         )
 

@@ -125,7 +125,6 @@ def verify(
     announced: Announced,
     conf_state: ConfState,
     files: Files,
-    report_progress: Callable[[], None] = lambda: None,
     *,
     checksum: bytes | None = None,
 ) -> Generator[None, None, None]:
@@ -144,7 +143,6 @@ def verify(
     if checksum != announced.checksum:
         raise SnapshotError("the checksum differs")
     try:
-        report_progress()
         answer = yield from _quick_check(path)
         yield
         found = read_metadata(path)

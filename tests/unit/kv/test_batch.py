@@ -74,6 +74,7 @@ def test_op_numbers_never_change() -> None:
         ("V2", 14),
         ("DOWNGRADE", 15),
         ("FOLLOW", 16),
+        ("REHASH", 17),
     ]
 
 
