@@ -198,6 +198,12 @@ _BACKUPS: Final = (
     _snapshot("snapshot restore", "FILE", "create a data directory from a trouped or etcd backup",
               "backup.db --data-dir restored.etcd", "tools.snapshot:restore_file", FILES,
               (*_RESTORE, _NOT_LOCKED), is_destructive=True),
+    Command("snapshot salvage", "FILE", "save what can be verified in a damaged data directory",
+            "--data-dir m1.etcd rescued.db", "tools.salvage:run", DATA_DIRECTORY,
+            (Option("data-dir", "string", "", "the stopped member's directory; it is only read"),
+             Option("wal-dir", "string", "", "the member's --wal-dir, if it has one")),
+            details="It lists the keys and revisions that are or may be lost. It exits with 0 if\n"
+                    "there are none, with 3 if there are, and with 1 if it wrote no FILE."),
     _snapshot("snapshot status", "FILE", "print hash, revision, keys and size of a backup",
               "backup.db -w table", "tools.snapshot:status", FILES, (_NOT_LOCKED,),
               (*_TABLE, "fields")),

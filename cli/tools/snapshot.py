@@ -9,8 +9,9 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -18,7 +19,7 @@ from typing import Final
 from trouped.base.start_error import StartError
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.errors import UsageError, failing_on
-from trouped.cli.render.progress import progress_bar
+from trouped.cli.render.progress import Bar, progress_bar
 from trouped.kv.identity import cluster_id
 from trouped.kv.version import CLUSTER_VERSION
 from trouped.net.urls import format_initial_cluster, parse_initial_cluster, parse_urls
@@ -30,6 +31,7 @@ from trouped.storage.bolt.restore import NewCluster, make_database, restoring
 from trouped.storage.bolt.status import Status, status_of
 from trouped.storage.bolt.unfinished import CANCELLED, unfinished_restore
 from trouped.storage.db.database import DatabaseError
+from trouped.storage.salvage.images import is_database
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError
 from trouped.supervisor.config.resolver import resolve_host
 from trouped.supervisor.config.url_compare import difference
@@ -37,6 +39,7 @@ from trouped.supervisor.startup.byte_sizes import format_bytes
 from trouped.supervisor.startup.data_directory import check_path_length
 from trouped.transport.local.log import timestamp
 
+NO_HASH: Final = "snapshot missing hash but --skip-hash-check=false"
 FAILURES: Final = (BoltError, ValueError, DatabaseError, StartError, WalDiskError, WalSpaceError)
 
 
@@ -85,22 +88,50 @@ def restore_file(arguments: Arguments) -> None:
         "wal-dir": str(wal_dir or data_dir / "member" / "wal"),
         "data-dir": str(data_dir),
     }
+
+    def fill(member: Path, file: BoltFile, bar: Bar) -> None:
+        _log("restoring snapshot", paths)
+        make_database(file, member, founding, bump, progress=partial(bar.update, "loading"))
+        record_peer_tls(founding, member)
+
+    if is_database(Path(name)):
+        if not flags["skip-hash-check"]:
+            raise BoltError(NO_HASH)
+        # Imported here so that other restores do not load the state machine.
+        from trouped.cli.tools.salvage import backup_of_database
+
+        with (
+            progress_bar() as bar,
+            restoring(data_dir, founding, wal_dir) as member,
+            backup_of_database(Path(name), member, bar) as backup,
+            BoltFile(backup) as file,
+        ):
+            fill(member, file, bar)
+    else:
+        with (
+            _checked(name, skips_hash=flags["skip-hash-check"]) as (file, hashing),
+            progress_bar() as bar,
+            restoring(data_dir, founding, wal_dir) as member,
+        ):
+            fill(member, file, bar)
+            hashing.result()
+    _log_members(founding)
+    _log("restored snapshot", paths)
+
+
+@contextmanager
+def _checked(name: str, *, skips_hash: bool) -> Iterator[tuple[BoltFile, Future[None]]]:
+    """Open a backup, and verify its hash in the background."""
     with _open(name, "open") as file, ThreadPoolExecutor(1) as pool:
-        if not (flags["skip-hash-check"] or file.has_sha):
-            raise BoltError("snapshot missing hash but --skip-hash-check=false")
-        hashing = pool.submit((lambda: None) if flags["skip-hash-check"] else file.check_sha)
+        if not (skips_hash or file.has_sha):
+            raise BoltError(NO_HASH)
+        hashing = pool.submit((lambda: None) if skips_hash else file.check_sha)
         try:
             check(file)
-            _log("restoring snapshot", paths)
-            with progress_bar() as bar, restoring(data_dir, founding, wal_dir) as member:
-                make_database(file, member, founding, bump, progress=partial(bar.update, "loading"))
-                record_peer_tls(founding, member)
-                hashing.result()
+            yield file, hashing
         except BoltError:
             hashing.result()  # a wrong hash explains any other damage
             raise
-    _log_members(founding)
-    _log("restored snapshot", paths)
 
 
 def bump_of(arguments: Arguments) -> int:

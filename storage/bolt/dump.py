@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from heapq import merge
 from pathlib import Path
-from typing import Any, BinaryIO, Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
 import msgpack
 
@@ -122,7 +122,7 @@ def _auth(queries: Queries) -> Iterator[Bucket]:
 
 
 def _history(queries: Queries) -> Bucket:
-    blanks = sorted(_meta_list(queries, BLANKS))
+    blanks = sorted(load_blanks(queries))
     changes = encode_changes(queries.execute(_CHANGES))
     entries = merge(changes, [(revision_key(revision), b"") for revision in blanks])
     return Bucket(KEY, entries, _history_lengths(queries, blanks))
@@ -137,6 +137,7 @@ def _history_lengths(queries: Queries, blanks: list[int]) -> Iterator[tuple[int,
     yield from queries.execute(_LENGTHS, (start, _ROW_ID_MAX))
 
 
-def _meta_list(queries: Queries, name: str) -> list[Any]:
-    found = queries.execute("SELECT value FROM meta WHERE name = ?", (name,)).fetchall()
+def load_blanks(queries: Queries) -> list[int]:
+    """Return the revisions that change no key."""
+    found = queries.execute("SELECT value FROM meta WHERE name = ?", (BLANKS,)).fetchall()
     return msgpack.unpackb(found[0][0]) if found else []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import re
+import shutil
 import socket
 import subprocess
 import tarfile
@@ -18,6 +19,7 @@ from tests.compat.upgrade.releases import COMMITS, WITH_BACKUP, samples, unavail
 from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.member.etcdctl import Etcdctl
 from tests.support.member.v2_client import V2Client
+from tests.support.storage.salvaging import salvage
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
@@ -164,3 +166,19 @@ def test_the_released_continuous_backup_restores_whole(
             assert_keys(client, revision, recorded)
     finally:
         member.stop()
+
+
+@pytest.mark.parametrize("version", COMMITS)
+@pytest.mark.parametrize("missing", ["db", "wal"])
+def test_either_store_is_enough_for_a_salvage(tmp_path: Path, version: str, missing: str) -> None:
+    recorded = unpack(version, "single", tmp_path)
+    shutil.rmtree(tmp_path / "m1.etcd" / "member" / missing)
+
+    result = salvage(tmp_path / "m1.etcd")
+
+    kvs = {b64decode(kv["key"]): b64decode(kv.get("value", "")) for kv in recorded["kvs"]}
+    assert (result.values(), result.named) == (kvs, {})
+    assert result.content.revision == recorded["revision"]
+    assert result.content.leases == {one["id"]: one["granted-ttl"] for one in recorded["leases"]}
+    assert ("v2" in result.text) == (version != "0.1")
+    assert ("no value can be verified" in result.text) == (missing == "wal" and version < "0.5")

@@ -164,6 +164,8 @@ class MemberFiles:
         index = self.machine.applied_index
         self.wal.save_snapshot(SnapshotMetadata(index, TERM, self.machine.conf_state))
         self.wal.release(index, keep=1)
+        for released in self.data_dir.glob("member/wal/*.free"):  # as if it had been reused
+            released.write_bytes(bytes(released.stat().st_size))
 
     def copy(self, data_dir: Path, part: str = "") -> Path:
         """Copy the files as they are now: all, or those in `member/part`. Return `data_dir`."""

@@ -180,7 +180,7 @@ def test_default_endpoint_is_used_only_if_no_member_is_selected_or_running(
 
 @pytest.mark.e2e
 def test_bash_completes_commands_choices_and_flags(capsys) -> None:
-    offers = {"sn": "snapshot", "--hex snapshot s": "save status", "fault ki": "kill"}
+    offers = {"sn": "snapshot", "--hex snapshot s": "save salvage status", "fault ki": "kill"}
     offers |= {"get watch --pre": "--prefix", "keygen --e": "", "snapshot status s": ""}
     offers |= {"peek a": "applier archiver", "peek applier a": "", "tap applier --from l": "lessor"}
     offers |= {"fault --for 3 kill l": "lessor", "fault cut l": "", "help crash l": "list"}
