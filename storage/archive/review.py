@@ -24,6 +24,8 @@ class Difference(NamedTuple):
 
     header: Header
     revision: int
+    unshared_revision: int
+    """The first revision that does not precede the difference. An event follows its revision."""
 
 
 class Review:
@@ -82,13 +84,16 @@ def find_difference(view: View, segment: Segment) -> Difference | None:
     wrong = {row.revision for row in archived.values() if row.revision > view.pruned_to}
     if other is not None:
         wrong.add(other.revision)
+    late: set[int] = set()
     if (events := view.events(header.start, header.end)) is not None:
         unequal = set(events) ^ {event for part in changes for event in part.events}
-        wrong.update(revision for revision, *_ in unequal)
+        late = {revision for revision, *_ in unequal}
     has_last_row = view.last_row_crc(header.end.revision) in (None, header.last_row_crc)
     if not has_last_row or view.has_newer_session(header.session, header.end):
         wrong.add(header.end.revision)
-    return Difference(header, min(wrong)) if wrong else None
+    if not (wrong or late):
+        return None
+    return Difference(header, min(wrong | late), min(wrong | {one + 1 for one in late}))
 
 
 def may_share_raft_log(view: View, cluster_id: int, head: Header) -> bool:
@@ -114,4 +119,4 @@ def shares_raft_log(view: View, own_session: int, head: Header, difference: Diff
         return True  # the archive knows this very run of the member
     if opened.raft_index >= difference.header.end.raft_index:
         return True  # both sides opened the same session after the difference
-    return view.has_put(difference.revision, following.revision)  # which needs a session
+    return view.has_put(difference.unshared_revision, following.revision)  # which needs a session

@@ -13,6 +13,7 @@ from tests.support.backup.checks import (
     check_restores,
     destroy,
     kill_actors_and_leaders,
+    restorable_revision,
     wait_archived,
 )
 from tests.support.backup.load import Load
@@ -119,6 +120,21 @@ def test_started_copy_is_refused_and_the_lag_survives_a_restart(tmp_path, url, b
         member.start()
         cluster.wait_for(lambda: metric(member, "failures_total") > 0, "a failure")
         assert metric(member, "lag_seconds") > 3
+
+
+@pytest.mark.long
+@pytest.mark.alone  # the upload has a few seconds
+def test_stop_archives_writes_that_no_peer_is_left_to_confirm(tmp_path, url, bucket):
+    flags = [f"--backup-url={url}", "--backup-interval=1h"]
+    with Cluster(tmp_path / "cluster", flags=flags) as cluster:
+        wait_archived(cluster, bucket)
+        leader = cluster.leader()
+        revision = cluster.client(leader).put(b"k", b"last")
+        for member in cluster.members:
+            if member is not leader:
+                member.kill()
+        leader.terminate()
+    assert restorable_revision(bucket) == revision
 
 
 @pytest.mark.long

@@ -193,7 +193,10 @@ class Model:
             self.wait(2, 10)
             if self.chance.random() < 0.3:
                 self.disrupt()
+        self.store.unlisted.add(self.store.newest("segments"))
+        archived = self.archived()
         self.store.unlisted.clear()
+        assert self.archived() == archived, "a wrong state from an incomplete listing"
         for member in self.cluster.members:
             member.link.fault = lambda _verb: None
 

@@ -20,6 +20,7 @@ pytestmark = pytest.mark.thorough
 ACCEPT = Op.PUT, pb.PutRequest(key=b"payment", value=b"accepted")
 REFUSE = Op.PUT, pb.PutRequest(key=b"payment", value=b"refused")
 GRANT = Op.LEASE_GRANT, pb.LeaseGrantRequest(ID=1, TTL=9)
+OTHER_GRANT = Op.LEASE_GRANT, pb.LeaseGrantRequest(ID=2, TTL=9)
 NOTHING = Op.TXN, pb.TxnRequest()
 VOTE_SECONDS = 18
 
@@ -182,14 +183,14 @@ def test_unconfirmed_members_set_nothing_aside(world, trio):
     assert trio.store.objects == objects
 
 
-@pytest.mark.parametrize("missed_puts", [1, 2, 9])
-def test_old_copy_of_all_members_changes_nothing(world, trio, missed_puts):
-    """With few missed puts, its own entries take the copy past the archive before its sessions."""
+@pytest.mark.parametrize("missed", [[ACCEPT], [ACCEPT] * 2, [ACCEPT] * 9, [OTHER_GRANT]])
+def test_old_copy_of_all_members_changes_nothing(world, trio, missed):
+    """If it missed little, its own entries take the copy past the archive before its sessions."""
     trio.apply(*GRANT)
     trio.apply(Op.PUT, pb.PutRequest(key=b"leased", lease=1))
     old = trio.copy(is_recognisable=False)
-    for _ in range(missed_puts):
-        trio.put()
+    for request in missed:
+        trio.apply(*request)
     world.run(2)
     trio.stop()
     objects = dict(trio.store.objects)
