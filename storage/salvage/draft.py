@@ -40,6 +40,8 @@ class Draft:
         self.progress = Progress()
         self.is_exact = True
         """Whether the next request will have the outcome that it had in the member."""
+        self.is_true_state = False
+        """Whether it holds exactly what the member had at the end of the Raft log, or later."""
         self.may_reuse_revisions = False
         """Whether clients may have seen revisions that the draft has not reached."""
         self.known_keys = 0

@@ -65,6 +65,8 @@ class Replay:
             if entry.index in self._known and self._has_hash:
                 self._compare(self._known[entry.index])
         machine.flush()
+        is_whole = draft.is_exact and not (draft.report.damage or draft.has_placeholders)
+        draft.is_true_state = is_whole and machine.applied_index >= log.last_index > 0
         self.lost_entries += max(0, max(log.last_index, self._commit) - machine.applied_index)
         self._report()
 

@@ -121,6 +121,9 @@ class _Rescue:
     def _damage(self, draft: Draft) -> int:
         behind = max(0, self._last_revision - draft.progress.revision)
         report = draft.report
+        if behind and draft.is_true_state:
+            # A copy of a running member is worth more as a real state than as a newer mix.
+            return 1 + behind // 10
         # An attempt must not win because it knows too little to name its losses.
         is_vague = report.doubts_all_keys or any(report.ranges())
         unnamed = self._most_keys - draft.known_keys if is_vague else 0
@@ -193,6 +196,8 @@ class _Rescue:
         if revision >= self._last_revision:
             return
         draft.doubt_all_keys(f"the member had reached revision {self._last_revision}")
+        if draft.is_true_state:
+            draft.report.notes.append(f"the keys are exactly those of revision {revision}")
         draft.lose_revisions(revision + 1, self._last_revision)
         draft.progress.revision, draft.may_reuse_revisions = self._last_revision, True
 

@@ -119,3 +119,11 @@ def test_restore_of_a_damaged_file_points_to_salvage(capsys):
     assert run(RESTORE) == 1
     assert "snapshot salvage" in capsys.readouterr().err
     assert not Path("new").exists()
+
+
+@pytest.mark.parametrize("bump", [0, 1000])
+def test_restored_member_keeps_its_revision(truth, bump):
+    assert run(RESTORE + (f" --bump-revision {bump} --mark-compacted" if bump else "")) == 0
+    assert run("salvage --data-dir new out.db") == 0
+    content = content_of_backup(Path("out.db").absolute())
+    assert (content.revision, content.keys_at()) == (truth.revision + bump, truth.keys_at())

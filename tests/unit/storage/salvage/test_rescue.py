@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from tests.support.storage.salvaging import check_complete, check_honest, salvage
-from tests.support.storage.stopped_member import MemberFiles
+from tests.support.storage.stopped_member import MemberFiles, content_of
 from trouped.etcdpb import rpc_pb2 as rpc
 from trouped.kv.cluster import Member
 from trouped.storage.db.database import PAGE_BYTES
@@ -138,6 +138,18 @@ def test_files_copied_at_different_times_lose_nothing(files, tmp_path, older):
     else:
         shutil.copy(first / older, copy / "member/db")
     check_complete(salvage(copy), files.stop())
+
+
+def test_real_state_is_preferred_to_a_newer_mix(files, tmp_path):
+    copy, copied = files.copy(tmp_path / "copy"), content_of(files.store)
+    files.put(b"k/000", b"long" * 1000)
+    files.checkpoint()
+    files.put(b"k/001")
+    shutil.copy(files.data_dir / f"{DATABASE}-wal", copy / "member/db")
+    result = salvage(copy)
+    check_honest(result, files.stop())
+    assert result.content.keys_at() == copied.keys_at()
+    assert {b"k/000", b"k/001"} <= set(result.named)
 
 
 @pytest.mark.parametrize("lost", [b"first", b"last"])
