@@ -229,3 +229,15 @@ def test_newest_database_is_used(files, tmp_path, current):
     (copy / "member/db/CURRENT").write_text(current)
     set_aside = (files.copy(copy, "wal") / "member").rename(tmp_path / "set-aside-1")
     check_complete(salvage(set_aside), truth)
+
+
+@pytest.mark.parametrize("page_bytes", [4096, 16384])
+def test_page_size_is_found_without_the_header(tmp_path, monkeypatch, page_bytes):
+    monkeypatch.setattr("trouped.storage.db.database.PAGE_BYTES", page_bytes)
+    files = MemberFiles(tmp_path / "member")
+    assert files.store.page_bytes == page_bytes
+    files.put(b"long" * 1500, b"value" * 4000)
+    files.release_log()
+    truth = files.stop()
+    overwrite(files.data_dir / DATABASE, 0)
+    check_complete(salvage(files.data_dir), truth)
