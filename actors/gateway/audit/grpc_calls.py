@@ -6,7 +6,6 @@ still gets a line, with the result `unknown`. A call that only reads gets one on
 
 from __future__ import annotations
 
-from collections import deque
 from functools import partial
 from typing import Final
 
@@ -15,6 +14,7 @@ from google.protobuf.message import DecodeError
 from trouped.actors.gateway.audit.lines import Entry, Result, Span
 from trouped.actors.gateway.audit.log import AuditLog
 from trouped.actors.gateway.audit.operations import description_of
+from trouped.actors.gateway.audit.outline import outline
 from trouped.actors.gateway.audit.put_fast_path import PutFastPath
 from trouped.actors.gateway.dispatcher import DROPPED, UNREAD
 from trouped.api.auth.authenticator import Authenticator, Identity
@@ -25,7 +25,7 @@ from trouped.kv.errors import Code
 from trouped.net.containment import contain
 from trouped.net.grpc.call import Call, Payload
 from trouped.net.grpc.router import Handler, Observers
-from trouped.net.grpc.rpcs import RPCS, Rpc
+from trouped.net.grpc.rpcs import RPCS, Keys, Rpc
 
 # Errors are told apart by their texts, because Lock and Election give them all the code UNKNOWN.
 DENIALS: Final = frozenset(
@@ -77,11 +77,9 @@ class CallAudit:
         self._log.record(entry)
 
     def _replied(self, rpc: Rpc, call: Call, response: Payload) -> None:
-        if isinstance(response, deque):  # of a scan, which writes nothing and may be very large
-            _forget_request(call, response)
-            return
-        data = response if isinstance(response, bytes) else b"".join(response)
-        self._record(self._entry(call, rpc.method, Result.OK), rpc, call, data)
+        if not isinstance(response, bytes):  # read in pieces, and may be very large
+            response = outline(response, is_txn=rpc.keys is Keys.TXN)
+        self._record(self._entry(call, rpc.method, Result.OK), rpc, call, response)
 
     def _finished(self, rpc: Rpc, call: Call, code: int, text: str) -> None:
         entry = self._entry(call, rpc.method, Result.FAILED if code else Result.OK, text)

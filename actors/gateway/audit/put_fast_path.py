@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from json.encoder import encode_basestring_ascii as quoted
-from typing import Any
 
 from trouped.actors.gateway.audit.lines import KEY_BYTES_MAX, TEXT_CHARACTERS_MAX
 from trouped.actors.gateway.audit.log import AuditLog
@@ -35,8 +34,11 @@ class PutFastPath:
         self._tail: bytes | None = None
         self._high_bits = 0
 
-    def replied(self, call: Call, response: Any) -> None:
+    def replied(self, call: Call, response: Payload) -> None:
         """Record a Put that was answered with `response`."""
+        if not isinstance(response, bytes):
+            self._general(call, response)
+            return
         is_plain = response[self._low + 1 :] == self._tail or self._learn(response)
         key = PutRequest.FromString(call.request_bytes or b"").key
         if not (is_plain and type(call) is Call and key.isascii() and len(key) <= KEY_BYTES_MAX):
@@ -52,9 +54,9 @@ class PutFastPath:
                 f'"revision":{self._high_bits | response[self._low] & 0x7F}}}\n'
             )
 
-    def _learn(self, response: Payload) -> bool:
+    def _learn(self, response: bytes) -> bool:
         """Remember the form of a response, or return False if it has more than a header."""
-        if not isinstance(response, bytes) or len(response) != 2 + response[1]:
+        if len(response) != 2 + response[1]:
             return False
         header = PutResponse.FromString(response).header
         ids = ResponseHeader(cluster_id=header.cluster_id, member_id=header.member_id)

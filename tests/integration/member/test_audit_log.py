@@ -392,3 +392,31 @@ def test_the_log_can_go_to_standard_output(tmp_path: Path) -> None:
             client.put(b"key", b"value")
 
         eventually(lambda: '"operation":"Put","keys":["key"]' in member.log, "the line appears")
+
+
+def test_a_write_with_a_large_response_gets_a_line(tmp_path: Path) -> None:
+    key, value = {"key": b"/large"}, bytes(100_000)
+    replace, get = pb.PutRequest(**key, value=value, prev_kv=True), {"request_range": key}
+    inner = {
+        "compare": [{**key, "version": 0}],
+        "success": [{"request_put": put(b"/never")}],
+        "failure": [get, {"request_put": put(b"/inner")}],
+    }
+    requests = (
+        pb.TxnRequest(success=[get] * 50),  # only reads
+        replace,
+        pb.TxnRequest(success=[get, {"request_txn": inner}, {"request_put": replace}]),
+        pb.DeleteRangeRequest(**key, prev_kv=True),
+    )
+    with start(tmp_path) as member, Client(member.endpoint) as client:
+        client.put(b"/large", value)
+        assert [client.answer(request, 60).code for request in requests] == ["OK"] * 4
+
+        audited = Audited(member, tmp_path / "audit.log")
+        with audited.channel:
+            audited.expect(
+                {"operation": "Put", "revision": 2},
+                {"operation": "Put", "keys": ["/large"], "revision": 3},
+                {"operation": "Txn", "keys": ["/inner", "/large"], "wrote": True, "revision": 4},
+                {"operation": "DeleteRange", "result": "ok", "revision": 5},
+            )
