@@ -159,7 +159,7 @@ class GrpcProxy:
         )
         self._upstream = Upstream(config, self._log)
         namespace = Namespace(values["namespace"].encode()) if values["namespace"] else None
-        self._watches = Watches(self._upstream, namespace)
+        self._watches = Watches(self._upstream, namespace, values["max-send-bytes"])
         self._router = self._build_router(namespace)
         http_tls = self._reloading_tls("http/1.1") if secure else lambda: None
         self._http_endpoints = HttpEndpoints(self._upstream, self._watches, http_tls)

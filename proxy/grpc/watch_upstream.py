@@ -24,7 +24,6 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
-from trouped.base.varint import varint
 from trouped.etcdpb.rpc_pb2 import (
     ResponseHeader,
     WatchCancelRequest,
@@ -56,7 +55,15 @@ class WatchSink(Protocol):
     """
 
     call: Call
-    watchers: dict[int, Watcher]
+
+    def watchers(self) -> Iterable[Watcher]:
+        """Return the watchers that have not ended, including those that await `created`."""
+
+    def created(self, watcher: Watcher, header: ResponseHeader) -> None:
+        """Answer a create request that the member has accepted. This may remove watchers."""
+
+    def relay(self, watcher: Watcher, response: bytes) -> None:
+        """Send a member's serialized WatchResponse to one watcher."""
 
     def send(self, response: bytes) -> None:
         """Send a serialized WatchResponse to the client."""
@@ -78,14 +85,25 @@ class Watcher:
     future events.
     """
 
-    __slots__ = ("created", "feed", "filters", "id", "next", "range", "stream", "wants_progress")
+    __slots__ = (
+        "created",
+        "feed",
+        "filters",
+        "id",
+        "next",
+        "range",
+        "stream",
+        "wants_fragments",
+        "wants_progress",
+    )
 
-    def __init__(self, stream: WatchSink, identity: int, request: WatchCreateRequest) -> None:
+    def __init__(self, stream: WatchSink, request: WatchCreateRequest) -> None:
         self.stream = stream
-        self.id = identity
+        self.id = request.watch_id  # if 0, the stream assigns one with `created`
         self.range: Range = (request.key, request.range_end, request.prev_kv)
         self.next = request.start_revision
         self.filters = frozenset(map(int, request.filters))  # NOPUT equals PUT, NODELETE DELETE
+        self.wants_fragments = request.fragment
         self.wants_progress = request.progress_notify
         self.created = False  # whether the client has received the `created` response
         self.feed: Feed | None = None
@@ -152,7 +170,7 @@ class Source:
 
     def leave(self, client: WatchSink) -> None:
         """Remove a client stream and its watchers."""
-        for watcher in client.watchers.values():
+        for watcher in client.watchers():
             self.remove(watcher)
         self._progress_clients.pop(client, None)
         self._clients.pop(client, None)
@@ -163,9 +181,15 @@ class Source:
                 self._timer.cancel()  # it would repeat forever, since the call is cancelled
             self._ended()
 
-    def add(self, watcher: Watcher) -> None:
-        """Attach a client's watcher to a suitable feed (a watch at the member), or to a new one."""
-        for feed in self._by_range.get(watcher.range, ()):
+    def add(self, watcher: Watcher, not_before: Feed | None = None) -> None:
+        """Attach a client's watcher to a suitable feed (a watch at the member), or to a new one.
+
+        The member confirms feeds in the order of their IDs. No feed is chosen that it would confirm
+        earlier than `not_before`.
+        """
+        for feed in reversed(self._by_range.get(watcher.range, ())):
+            if not_before is not None and feed.id < not_before.id:
+                break
             same = not feed.started and feed.next == watcher.next
             if same or (watcher.created and feed.synced and 0 < feed.next <= watcher.next):
                 self._join(watcher, feed)
@@ -297,13 +321,13 @@ class Source:
         feed.started = True
         feed.synced = not feed.next or feed.next > revision
         feed.next = feed.next or revision + 1
-        for watcher in feed.watchers:
+        for watcher in list(feed.watchers):
             watcher.next = watcher.next or feed.next
-            if not watcher.created:
+            if not watcher.created and watcher.feed is feed:
                 watcher.created = True
-                reply = WatchResponse(header=response.header, watch_id=watcher.id, created=True)
-                watcher.stream.send(reply.SerializeToString())
-        self._merge_feeds(feed)
+                watcher.stream.created(watcher, response.header)
+        if feed.id in self.feeds:
+            self._merge_feeds(feed)
 
     def _end_feed(self, feed: Feed, response: WatchResponse) -> None:
         """End all client watchers that share a watch which the member has cancelled or rejected."""
@@ -340,7 +364,7 @@ class Source:
             if events and (watcher.filters or watcher.next > before):
                 part = _filter_for(response, watcher)
             if part is not None:
-                watcher.stream.send(part + b"\x10" + varint(watcher.id))
+                watcher.stream.relay(watcher, part)
             watcher.next = max(watcher.next, last + 1)
         self.coalesced += max(0, len(feed.watchers) - 1)
         feed.next = max(feed.next, last + 1)
@@ -358,7 +382,7 @@ class Source:
             if feed.id in self.feeds:
                 self._merge_feeds(feed)
         for client in list(self._progress_clients):
-            feeds = [watcher.feed for watcher in client.watchers.values()]
+            feeds = [watcher.feed for watcher in client.watchers()]
             if all(feed is not None and feed.next > revision for feed in feeds):
                 del self._progress_clients[client]
                 reply = WatchResponse(header=self.header, watch_id=WHOLE_STREAM)

@@ -2,29 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import cast
 
 from google.protobuf.message import DecodeError
 
-from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from trouped.base.varint import varint
+from trouped.etcdpb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse
 from trouped.kv.errors import Code
-from trouped.kv.watch import DUPLICATE_ID
+from trouped.kv.watch import DUPLICATE_ID, fragments
 from trouped.net.client.upstream import Upstream
 from trouped.net.grpc.client import Header
 from trouped.net.grpc.connection import Call
 from trouped.net.grpc.frames import MALFORMED_MESSAGE
 from trouped.net.grpc.interceptors import HAS_LEADER
+from trouped.net.http.http2 import GRPC_OVERHEAD_BYTES
 from trouped.proxy.grpc.namespace import Namespace
 from trouped.proxy.grpc.watch_upstream import Source, Watcher
 
 INVALID_ID = -1
+HEADER_BYTES = 64  # the most that a response takes besides its events
 
 
 class Watches:
     """The proxy's implementation of the Watch RPC."""
 
-    def __init__(self, upstream: Upstream, namespace: Namespace | None) -> None:
+    def __init__(
+        self, upstream: Upstream, namespace: Namespace | None, request_bytes_max: int
+    ) -> None:
+        self._fragment_bytes = max(0, request_bytes_max) + GRPC_OVERHEAD_BYTES  # as at a member
         self._upstream = upstream
         self.namespace = namespace
         self.sources: dict[tuple[Header, ...], Source] = {}
@@ -48,7 +54,7 @@ class Watches:
             strip = None if self.namespace is None else self.namespace.strip
             source = Source(self._upstream, headers, strip, self._forget(headers))
             self.sources[headers] = source
-        return ClientStream(call, source, self.namespace)
+        return ClientStream(call, source, self.namespace, self._fragment_bytes)
 
     def _forget(self, headers: tuple[Header, ...]) -> Callable[[], None]:
         def forget() -> None:
@@ -58,16 +64,29 @@ class Watches:
 
 
 class ClientStream:
-    """One client's Watch stream, with its watchers by id."""
+    """One client's Watch stream. It assigns IDs as a member does (api/v3/watch.py).
 
-    def __init__(self, call: Call, source: Source, namespace: Namespace | None) -> None:
+    Create and cancel requests are answered in order, because only the order tells a client which
+    request a `created` response belongs to.
+    """
+
+    def __init__(
+        self, call: Call, source: Source, namespace: Namespace | None, fragment_bytes: int
+    ) -> None:
         self.call = call
-        self.watchers: dict[int, Watcher] = {}
+        self._by_id: dict[int, Watcher | None] = {}  # None: compacted, but not yet cancelled
+        self._creating: dict[Watcher, list[int]] = {}  # with the IDs to cancel afterwards
+        self._fragment_bytes = fragment_bytes
         self._source = source
         self._namespace = namespace
         self._next_id = 0
         self._waiting: dict[Watcher, None] = {}  # until the client reads again
         source.enter(self)
+
+    def watchers(self) -> Iterator[Watcher]:
+        """Yield the watchers that have not ended, including those that await `created`."""
+        yield from self._creating
+        yield from filter(None, self._by_id.values())
 
     def on_message(self, message: bytes) -> None:
         """Handle a WatchRequest: create, cancel or progress."""
@@ -79,54 +98,80 @@ class ClientStream:
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
             self._create(request.create_request)
+        elif kind == "cancel_request" and self._creating:
+            next(reversed(self._creating.values())).append(request.cancel_request.watch_id)
         elif kind == "cancel_request":
             self._cancel(request.cancel_request.watch_id)
-        elif kind == "progress_request" and self.watchers:
+        elif kind == "progress_request" and any(self.watchers()):
             self._source.ask_progress(self)
 
     def _create(self, request: WatchCreateRequest) -> None:
-        identity = request.watch_id
-        if not identity:
-            while self._next_id in self.watchers:
-                self._next_id += 1
-            identity = self._next_id
-            self._next_id += 1
-        if identity in self.watchers:
-            refused = WatchResponse(
-                header=self._source.header,
-                watch_id=INVALID_ID,
-                created=True,
-                canceled=True,
-                cancel_reason=DUPLICATE_ID,
-            )
-            self.send(refused.SerializeToString())
-            return
         if self._namespace is not None:
             request.key, request.range_end = self._namespace.interval(
                 request.key, request.range_end
             )
-        watcher = self.watchers[identity] = Watcher(self, identity, request)
-        self._source.add(watcher)
+        watcher, previous = Watcher(self, request), next(reversed(self._creating), None)
+        self._creating[watcher] = []
+        self._source.add(watcher, not_before=previous.feed if previous else None)
+
+    def created(self, watcher: Watcher, header: ResponseHeader) -> None:
+        """Give an ID to a watcher that the member has accepted, unless its own is in use."""
+        watcher.id = watcher.id or self._free_id()
+        reply = WatchResponse(header=header, watch_id=watcher.id, created=True)
+        if watcher.id in self._by_id:
+            self._source.remove(watcher)
+            reply.watch_id, reply.canceled, reply.cancel_reason = INVALID_ID, True, DUPLICATE_ID
+        else:
+            self._by_id[watcher.id] = watcher
+        self._answer_create(watcher, reply)
+
+    def _free_id(self) -> int:
+        while self._next_id in self._by_id:
+            self._next_id += 1
+        self._next_id += 1
+        return self._next_id - 1
+
+    def _answer_create(self, watcher: Watcher, reply: WatchResponse) -> None:
+        cancels = self._creating.pop(watcher)
+        self.send(reply.SerializeToString())
+        for identity in cancels:
+            self._cancel(identity)
 
     def _cancel(self, identity: int) -> None:
-        watcher = self.watchers.pop(identity, None)
-        if watcher is not None:
+        if identity not in self._by_id:
+            return
+        if (watcher := self._by_id.pop(identity)) is not None:
             self._waiting.pop(watcher, None)
             self._source.remove(watcher)
-            reply = WatchResponse(header=self._source.header, watch_id=identity, canceled=True)
-            self.send(reply.SerializeToString())
+        reply = WatchResponse(header=self._source.header, watch_id=identity, canceled=True)
+        self.send(reply.SerializeToString())
 
     def send(self, response: bytes) -> None:
         """Send a serialized WatchResponse to the client."""
         self.call.send(response)
 
+    def relay(self, watcher: Watcher, response: bytes) -> None:
+        """Send a member's response under a watcher's ID, in fragments if the watcher wants them."""
+        watch_id = b"\x10" + varint(watcher.id)  # overrides the ID earlier in the message
+        if watcher.wants_fragments and len(response) + HEADER_BYTES >= self._fragment_bytes:
+            for fragment in _fragmented(response, self._fragment_bytes):
+                self.send(fragment + watch_id)
+        else:
+            self.send(response + watch_id)
+
     def ended(self, watcher: Watcher, response: WatchResponse) -> None:
         """Report to the client that the member has cancelled or rejected a watcher."""
-        del self.watchers[watcher.id]
         reply = WatchResponse()
         reply.CopyFrom(response)
-        reply.created = not watcher.created
-        reply.watch_id = watcher.id if watcher.created else INVALID_ID
+        if not watcher.created:
+            reply.created, reply.watch_id = True, INVALID_ID
+            self._answer_create(watcher, reply)
+            return
+        if response.compact_revision:
+            self._by_id[watcher.id] = None
+        else:
+            del self._by_id[watcher.id]
+        reply.watch_id = watcher.id
         self.send(reply.SerializeToString())
 
     def waits(self, watcher: Watcher) -> None:
@@ -144,7 +189,8 @@ class ClientStream:
     def on_cancel(self) -> None:
         """Remove all of the stream's watchers."""
         self._source.leave(self)
-        self.watchers = {}
+        self._by_id = {}
+        self._creating = {}
         self._waiting = {}
 
     def on_drain(self) -> None:
@@ -152,3 +198,12 @@ class ClientStream:
         waiting, self._waiting = self._waiting, {}
         for watcher in waiting:
             self._source.add(watcher)
+
+
+def _fragmented(response: bytes, limit: int) -> Iterator[bytes]:
+    whole = WatchResponse.FromString(response)
+    events = [WatchResponse(events=[event]).SerializeToString() for event in whole.events]
+    parts = fragments(events, HEADER_BYTES, limit)
+    for part in parts:
+        head = WatchResponse(header=whole.header, fragment=part is not parts[-1])
+        yield b"".join((head.SerializeToString(), *part))

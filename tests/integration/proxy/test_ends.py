@@ -35,7 +35,7 @@ class Client:
     """A fake client stream; `failed` records the status with which it ended."""
 
     def __init__(self):
-        self.watchers = {}
+        self.watchers = lambda: ()
         self.failed = None
 
     def fail(self, code, text):

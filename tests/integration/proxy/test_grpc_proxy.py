@@ -539,3 +539,39 @@ def test_without_a_member_calls_fail_and_health_is_false(tmp_path: Path) -> None
 )
 def test_invalid_flags_are_refused_in_one_line(flag: str, text: str) -> None:
     assert refusal(flag).splitlines()[-1] == text
+
+
+def test_pipelined_watch_requests_are_answered_as_by_a_member(member: Member, proxy: Proxy) -> None:
+    def answers(endpoint: str) -> list[tuple[int, bool, bool, str]]:
+        with Watches(endpoint) as watches:
+            stream = watches.stream()
+            for key in (b"order/a", b"order/b") * 20:
+                stream.create(key)
+            stream.create(b"z", b"a")  # refused, and so takes no ID
+            stream.create(b"order/b", watch_id=1)
+            stream.cancel(1)
+            stream.create(b"order/a", watch_id=1)
+            stream.create(b"order/c")
+            stream.cancel(40)
+            found = [stream.next() for _ in range(46)]
+            with Client(member.endpoint) as client:
+                client.put(b"order/a", b"")
+            assert {stream.next().watch_id for _ in range(21)} == {1, *range(0, 40, 2)}
+        return [(one.watch_id, one.created, one.canceled, one.cancel_reason) for one in found]
+
+    assert answers(proxy.endpoint) == answers(member.endpoint)
+
+
+def test_only_a_watcher_that_asks_gets_fragments(client: Client, watches: Watches) -> None:
+    for number in range(3):
+        client.put(b"parts/%d" % number, bytes(900_000))
+    whole, parted = watches.stream(), watches.stream()
+    whole.watch(b"parts/", b"parts0", prev_kv=True)
+    parted.watch(b"parts/", b"parts0", prev_kv=True, fragment=True, watch_id=5)
+
+    client.call(pb.DeleteRangeRequest(key=b"parts/", range_end=b"parts0"), pb.DeleteRangeResponse)
+
+    assert (first := parted.next()).fragment
+    assert not (last := parted.next()).fragment
+    assert first.watch_id == last.watch_id == 5
+    assert [*first.events, *last.events] == list(whole.next().events)
