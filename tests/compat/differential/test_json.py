@@ -17,6 +17,7 @@ from typing import Any, Final
 import pytest
 
 from tests.support.api.json_answers import Exchange, ask_all, plain, record, recorded
+from tests.support.ways.endpoints import tiny_trouped
 from trouped.api.json.gateway import PATHS
 from trouped.pytest_trouped.member import Member, distro_binary
 
@@ -66,6 +67,19 @@ def test_every_path_is_asked() -> None:
 @pytest.mark.e2e
 def test_every_answer_is_that_of_etcd(ours: list[Exchange]) -> None:
     check(ours, recorded(), ALLOWED)
+
+
+@pytest.mark.long
+@pytest.mark.e2e
+def test_tiny_thresholds_change_no_answer(tmp_path: Path) -> None:
+    with Member(tmp_path / "member", tiny_trouped(tmp_path)) as member:
+        ours = ask_all(member.endpoint, recorded())
+
+    def chunked(one: Exchange) -> Exchange:
+        return replace(one, answer_headers=one.answer_headers | {"Transfer-Encoding": "chunked"})
+
+    assert ours[0] == chunked(ours[0]), "a short response should take the path of a large one"
+    check([*map(chunked, ours)], [*map(chunked, recorded())], ALLOWED)
 
 
 @pytest.mark.long

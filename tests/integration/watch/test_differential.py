@@ -13,6 +13,7 @@ import pytest
 from tests.support import effort
 from tests.support.watch.streams import Watches
 from tests.support.watch.workload import Driver, WatcherLog, Workload
+from tests.support.ways.endpoints import Way, each_way, endpoint_of
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary
@@ -38,10 +39,10 @@ def assert_whole_revisions(received: WatcherLog) -> None:
         before = revisions[-1]
 
 
-def compare(directory: Path, seed: int, watchers: int, writes: int) -> tuple[int, int]:
+def compare(directory: Path, way: Way, seed: int, watchers: int, writes: int) -> tuple[int, int]:
     """Run one workload on both; return how many watchers and events there were."""
-    with Member(directory / "ours") as ours, Member(directory / "etcd", ETCD) as etcd:
-        drivers = [Driver(ours.endpoint), Driver(etcd.endpoint)]
+    with endpoint_of(way, directory) as ours, Member(directory / "etcd", ETCD) as etcd:
+        drivers = [Driver(ours), Driver(etcd.endpoint)]
         try:
             Workload(seed, watchers, writes).run(drivers)
         finally:
@@ -57,9 +58,11 @@ def compare(directory: Path, seed: int, watchers: int, writes: int) -> tuple[int
     return len(mine), drivers[0].events()
 
 
-@pytest.mark.long
-def test_500_watchers_of_all_kinds_get_the_same_events_as_from_etcd(tmp_path: Path) -> None:
-    watchers, events = compare(tmp_path, 1, 500, 150)
+@each_way(long=["grpc", "proxy-tiny"])
+def test_500_watchers_of_all_kinds_get_the_same_events_as_from_etcd(
+    tmp_path: Path, way: Way
+) -> None:
+    watchers, events = compare(tmp_path, way, 1, 500, 150)
 
     assert watchers == 500
     assert events > 2000
@@ -78,11 +81,11 @@ def big_writes(drivers: list[Driver]) -> None:
         driver.write(pb.DeleteRangeRequest(key=b"a", range_end=b"d"))
 
 
-@pytest.mark.long
-def test_joined_fragments_match_etcds(tmp_path: Path) -> None:
+@each_way(long=["grpc"])
+def test_joined_fragments_match_etcds(tmp_path: Path, way: Way) -> None:
     kinds = list(product((0, 2), (False, True), (False, True)))
-    with Member(tmp_path / "ours") as ours, Member(tmp_path / "etcd", ETCD) as etcd:
-        drivers = [Driver(ours.endpoint), Driver(etcd.endpoint)]
+    with endpoint_of(way, tmp_path) as ours, Member(tmp_path / "etcd", ETCD) as etcd:
+        drivers = [Driver(ours), Driver(etcd.endpoint)]
         try:
             for phase in range(2):
                 for position, (start, prev_kv, fragment) in enumerate(kinds):
@@ -162,7 +165,7 @@ def progress(member: Member, *, asked: bool) -> list[tuple[int, int]]:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2, 2 + effort.scaled(10)))
 def test_long_runs_match_etcd(tmp_path: Path, seed: int) -> None:
-    watchers, events = compare(tmp_path, seed, 600, 1500)
+    watchers, events = compare(tmp_path, Way("grpc", is_tiny=seed % 2 == 1), seed, 600, 1500)
 
     effort.record(events, "events")
     assert watchers == 600

@@ -21,13 +21,16 @@ ETCDCTL = os.environ.get("TROUPED_TEST_ETCDCTL") or binaries()["3.5"]
 class Proxy:
     """A running proxy. `command` is gateway or grpc-proxy; a context manager."""
 
-    def __init__(self, folder: Path, command: str, *flags: str, port: int = 0) -> None:
+    def __init__(
+        self, folder: Path, command: str, *flags: str, port: int = 0, binary: str | None = None
+    ) -> None:
+        binary = binary or trouped_binary()
         self.port = port or free_port()
         self.endpoint = f"127.0.0.1:{self.port}"
         self._log = folder / f"{command}-{self.port}.log"
         with self._log.open("ab") as log:
             self.process = subprocess.Popen(
-                [trouped_binary(), command, "start", f"--listen-addr={self.endpoint}", *flags],
+                [binary, command, "start", f"--listen-addr={self.endpoint}", *flags],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

@@ -14,6 +14,8 @@ from tests.compat.differential.auth.comparison import FLAGS, Difference, Pair, a
 from tests.compat.differential.auth.recording import REQUESTS, record, recorded
 from tests.compat.differential.auth.workload import AuthWorkload
 from tests.support import effort
+from tests.support.ways.endpoints import Way, each_way, endpoint_of
+from trouped.kv.errors import USER_EMPTY
 from trouped.pytest_trouped.member import Member
 
 ETCD: Final = os.environ.get("ETCD_3_7", "")
@@ -23,23 +25,32 @@ HISTORY: Final = 20  # steps shown before the one whose response differs
 needs_etcd = pytest.mark.skipif(not ETCD, reason="ETCD_3_7 names no etcd 3.7")
 
 
-def first_difference(player: Player) -> str:
+def is_excused(way: str, step: Step, answer: str, expected: str) -> bool:
+    """Whether a way in is known to answer differently."""
+    if way in ("json", "websocket"):
+        return step.method == "KV/RangeStream"  # it has no JSON route
+    # A copy refuses an anonymous request before the source could find its password too long.
+    return way == "copy" and USER_EMPTY.text in answer and "bcrypt: password length" in expected
+
+
+def first_difference(player: Player, way: str = "grpc") -> str:
     """Replay the recording, and describe the first differing response; empty if there is none."""
     done: list[str] = []
     for step, expected in recorded():
         done.append(str(step))
-        if not alike(step, answer := player.play(step), expected):
+        answer = player.play(step)
+        if not (alike(step, answer, expected) or is_excused(way, step, answer, expected)):
             before = "\n".join(done[-HISTORY:])
             return f"request {len(done)}\n{before}\n--- ours\n{answer}\n--- by etcd\n{expected}"
     assert len(done) == REQUESTS
     return ""
 
 
-@pytest.mark.long
+@each_way(long=["grpc"])
 @pytest.mark.e2e
-def test_users_are_answered_as_etcd_was_recorded_to(tmp_path: Path) -> None:
-    with Member(tmp_path, flags=FLAGS) as member, Player(member.endpoint) as player:
-        difference = first_difference(player)
+def test_users_are_answered_as_etcd_was_recorded_to(tmp_path: Path, way: Way) -> None:
+    with endpoint_of(way, tmp_path, FLAGS) as endpoint, Player(endpoint) as player:
+        difference = first_difference(player, way.name)
 
     assert not difference, difference
 

@@ -13,6 +13,7 @@ from tests.compat.differential.v2.pair import Pair
 from tests.compat.differential.v2.steps import Answer, Server, Step
 from tests.compat.differential.v2.workload import Workload
 from tests.support import effort
+from tests.support.ways.endpoints import tiny_trouped
 from trouped.pytest_trouped.member import Member, distro_binary
 
 FLAGS: Final = ("--enable-v2=true",)
@@ -25,16 +26,21 @@ needs_etcd = pytest.mark.skipif(distro_binary("etcd") is None, reason="etcd-dist
 @pytest.mark.alone  # nodes expire on two servers at once
 @pytest.mark.e2e
 @pytest.mark.parametrize(
-    ("seed", "requests"),
+    ("seed", "requests", "is_tiny"),
     [
-        (20, 600),
-        pytest.param(21, 4_000, marks=pytest.mark.long),
-        *(pytest.param(seed, effort.scaled(20_000), marks=pytest.mark.slow) for seed in (1, 2, 3)),
+        (20, 600, True),
+        (21, 4_000, False),
+        *(
+            pytest.param(seed, effort.scaled(20_000), seed > 2, marks=pytest.mark.slow)
+            for seed in (1, 2, 3, 4)
+        ),
     ],
 )
-def test_every_answer_of_the_v2_api_is_etcds(tmp_path: Path, seed: int, requests: int) -> None:
+def test_every_answer_of_the_v2_api_is_etcds(
+    tmp_path: Path, seed: int, requests: int, is_tiny: bool
+) -> None:
     with (
-        Member(tmp_path / "a", flags=FLAGS) as member,
+        Member(tmp_path / "a", tiny_trouped(tmp_path) if is_tiny else None, FLAGS) as member,
         Member(tmp_path / "b", distro_binary("etcd"), FLAGS) as reference,
     ):
         pair = Pair(Server(member.endpoint), Server(reference.endpoint))
