@@ -250,6 +250,7 @@ class Model:
         """The cluster runs on old copies of its directories, until the operator notices."""
         old = self.cluster.copy()
         self.cluster.apply(Op.LEASE_GRANT, pb.LeaseGrantRequest(ID=len(self.cluster.log), TTL=9))
+        self.writers = []  # this stop makes no last upload
         self.settle()
         self.cluster.stop()
         self.writers, self.is_away = [old], True
