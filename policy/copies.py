@@ -32,6 +32,7 @@ class Copy:
         self.index = index
         self._grace_seconds = grace_seconds
         self._copies: set[int] = set()
+        self._goal = 0
         self._unopposed_since: float | None = None
 
     def judge(
@@ -41,8 +42,12 @@ class Copy:
         self._copies |= {member for member, one in reports.items() if one.is_copy and one.samples}
         if comparison.confirmed_index < self.index:
             return Confirmation.PENDING
+        # A witness must keep up. One that is far behind may be about to become a copy itself.
+        self._goal = self._goal or comparison.own_index
+        if comparison.confirmed_index < self._goal:
+            return Confirmation.PENDING
         witnesses = reports.keys() - self._copies
-        if sum(comparison.agreed_index(peer) >= self.index for peer in witnesses) >= 2:
+        if sum(comparison.agreed_index(peer) >= self._goal for peer in witnesses) >= 2:
             return Confirmation.INDEPENDENT
         if self._unopposed_since is None:
             self._unopposed_since = now

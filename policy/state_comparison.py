@@ -86,6 +86,11 @@ class StateComparison:
         """The highest index at which this member was found to be right; 0 if it is outvoted."""
         return 0 if self._own_id in self.outvoted else self._judged.get(self._own_id, 0)
 
+    @property
+    def own_index(self) -> int:
+        """The highest index that this member has sampled."""
+        return self.compared.get(self._own_id, 0)
+
     def agreed_index(self, peer: int) -> int:
         """Return the index of the latest comparison with a peer, or 0 if the two differed."""
         return 0 if peer in self.differences else self.compared.get(peer, 0)
@@ -93,7 +98,7 @@ class StateComparison:
     def set_voters(self, voters: Iterable[int]) -> None:
         """Take the current voters, which may become known after the sample of their change."""
         before, self.voters = self.voters, frozenset(voters)
-        latest = self.compared.get(self._own_id, 0)
+        latest = self.own_index
         if before != self.voters and self._own_id in self.voters and latest in self._hashes:
             self._judge(latest, self._hashes[latest])
 

@@ -208,6 +208,9 @@ class RestoredApart(Cluster):
     """Members with equal data and different rolling hashes. None may ever doubt its data."""
 
     applier = RestoredApplier
+    sizes = (3, 3, 5)
+    # No member is added: it could replay the Raft log from index 1, which no restored cluster has.
+    faults = WrongData.faults
 
     def run(self) -> Report:
         self.state_checks.hides_origin = True

@@ -263,9 +263,12 @@ def test_members_restored_from_two_backups_of_one_state_agree(tmp_path) -> None:
                 dump(source.directory, file)
             source.prune()
     cluster = Cluster(tmp_path / "cluster")
+    cluster._assign_ports()
     for member, name in zip(cluster.members, ("during", "after", "after"), strict=True):
         restore(member, tmp_path / name)
 
     with cluster:
+        recorded = [member.data_dir / "member/baseline" for member in cluster.members]
+        cluster.wait_for(lambda: all(path.exists() for path in recorded), "the keys are rehashed")
         wait_hashes_agree(cluster.members)
         assert not any("data differs" in member.log for member in cluster.members)

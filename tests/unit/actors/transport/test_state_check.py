@@ -194,6 +194,8 @@ def test_copies_of_one_member_do_not_release_each_others_databases(tmp_path) -> 
     _, first, second = group.members
     first.install(8)
     group.run(8, "aa-")
+    second.applier.add_sample(8, ord("a"))  # it returns with the index of the first snapshot
+    group.run(16, "aa.")
     second.install(16)
     group.run(16, "aaa")
 
