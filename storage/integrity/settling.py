@@ -177,6 +177,7 @@ class Settling:
                     _apply(machine, entry)
                     machine.flush()
                 machine.take_lease_facts()
+                machine.counts.refused = b""
                 store.commit()
                 if store.wal_bytes() > _SQLITE_WAL_BYTES_MAX:
                     store.restart_wal()
