@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -89,6 +90,11 @@ class SqliteStore(SessionTable):
 
         self._connection.set_progress_handler(keep_running, PROGRESS_INSTRUCTIONS)
         self.row_sum.note_progress = report
+
+    def report_changes_to(self, report: Callable[[int, str, str, int], None] | None) -> None:
+        """Have `report(action, database, table, row id)` called for each change, or end that."""
+        with suppress(apsw.ConnectionClosedError):  # a closed connection reports nothing anyway
+            self._connection.set_update_hook(report)
 
     def total_changes(self) -> int:
         """Return how many rows this connection has changed so far."""

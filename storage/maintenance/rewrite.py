@@ -3,10 +3,10 @@
 A rewrite leaves out the free pages and can change the page size. Its time is proportional to the
 data in use. The steps are:
 
-1. Copy the key table in key order.
+1. Copy the leases and v2 nodes (changing_rows.py), and the key table in key order.
 2. Copy the history in order, including the rows appended since step 1 began. Each of those rows
    also updates the copy of the key table.
-3. In the slice that reaches the end of the history, copy the remaining tables, sync the file, and
+3. In the slice that reaches the end of the history, copy the small tables, sync the file, and
    name it in CURRENT. Readers then switch to it as they do after a snapshot.
 
 Rules:
@@ -39,14 +39,15 @@ from trouped.storage.db.database import (
 from trouped.storage.db.migration import load_migration
 from trouped.storage.db.page_size import choose_page_bytes, sample_history
 from trouped.storage.db.row_checksums import CHECKSUMS, lacks_row_checksums, write_checksums
-from trouped.storage.db.schema import ROW_CHECKSUMS, V2_EXISTS, has_table
+from trouped.storage.db.schema import ROW_CHECKSUMS, has_table
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.db.table_sums import keeps_sums
 from trouped.storage.db.zero_tails import zero_tail_index
 from trouped.storage.fs.failures import DISK_ERRORS
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.write_behind import begin_writing, descriptor_of
-from trouped.storage.integrity.rows import check_range, check_table
+from trouped.storage.integrity.rows import check_range
+from trouped.storage.maintenance.changing_rows import ChangingRows
 from trouped.storage.maintenance.snapshot import SPARE_BYTES, watch_progress
 from trouped.storage.maintenance.snapshot_purge import used_indexes
 
@@ -141,13 +142,17 @@ class Rewrite:
         self._newest_row_at_start: int = store.execute("SELECT max(id) FROM history").get or 0
         _, self._source_bytes = store.sizes()
         self._synced_bytes = 0
+        self._changing = ChangingRows(store, CHUNK_ROWS, CHUNK_BYTES)
         self._copy = open_rewrite(self._path, directory / generation(directory), page_bytes)
         try:
             self._descriptor = descriptor_of(self._path)
             for _, _, table, sql in self._missing_schema():
-                if table in _SLICED:
+                if table in (*_SLICED, *self._changing.tables):
                     self._copy.execute(sql)
             self._copy.execute(ROW_CHECKSUMS + zero_tail_index("history"))
+            if "v2_node" in self._changing.tables:
+                self._copy.execute(zero_tail_index("v2_node"))
+            store.report_changes_to(self._changing.note_change)
         except BaseException:
             self.close()
             raise
@@ -172,7 +177,9 @@ class Rewrite:
         syncs = self._size() - self._synced_bytes >= SYNC_BYTES
         self._copy.pragma("synchronous", "FULL" if syncs else "OFF", schema="main")
         self._copy.execute("BEGIN")
-        while more := self._copy_keys() or self._copy_history():
+        while self._changing.copy_changed(self._copy):
+            report_progress()
+        while more := self._copy_chunk():
             report_progress()
             if time.monotonic() >= end and self._size() >= goal:
                 break
@@ -186,6 +193,7 @@ class Rewrite:
 
     def close(self) -> None:
         """Close the new file, and remove it unless it has become the current database."""
+        self._store.report_changes_to(None)
         try:
             if not self.is_current:
                 self._files.unlink(self._path)
@@ -199,6 +207,9 @@ class Rewrite:
     def _size(self) -> int:
         pages: int = self._copy.execute("PRAGMA main.page_count").get
         return pages * self.page_bytes
+
+    def _copy_chunk(self) -> bool:
+        return self._changing.copy_next(self._copy) or self._copy_keys() or self._copy_history()
 
     def _copy_keys(self) -> bool:
         """Copy the next chunk of the key table; return False if none is left."""
@@ -248,10 +259,6 @@ class Rewrite:
                 copy.execute(f'INSERT INTO main."{name}" SELECT * FROM source."{name}"')
         if keeps_sums(self._store.execute):
             copy.execute("UPDATE main.progress SET checksums_after = 0")
-        if copy.execute(V2_EXISTS).get:
-            for _ in check_table(self._store, "v2_node"):
-                report_progress()
-            copy.execute(zero_tail_index("v2_node"))
         copy.execute("COMMIT")
         copy.execute("DETACH source")
         copy.pragma("journal_mode", "WAL")

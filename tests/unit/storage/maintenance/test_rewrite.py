@@ -20,6 +20,8 @@ from tests.support.storage.power import Disk
 from tests.support.storage.recording import JOURNAL_NAME, read_journal, recording
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, PutRequest
 from trouped.kv.migration.state import MigrationState, Phase, encode_state
+from trouped.kv.store import Lease
+from trouped.kv.v2.node import Node
 from trouped.storage.db import page_size
 from trouped.storage.db.database import generation, open_reader
 from trouped.storage.fs.files import FAULT_VARIABLE, OsFiles
@@ -209,3 +211,34 @@ def test_after_a_power_loss_current_names_a_complete_file(tmp_path: Path) -> Non
         names.add(name := generation(image / "db"))
         assert contents(image / "db" / name) == expected, cut
     assert len(names) == 2
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_leases_and_v2_nodes_are_copied_in_steps_while_they_change(tmp_path: Path, seed) -> None:
+    chance = random.Random(seed)
+
+    def change(count: int) -> None:
+        store.begin()
+        tree = store.v2_rows(make=True)
+        for _ in range(count):
+            lease, number = chance.randrange(-100, 100), chance.randrange(1000)
+            path = b"/%d" % lease
+            if chance.random() < 0.6:
+                store.save_lease(Lease(lease, number, 0, 1))
+                tree.put(Node(path, False, b"%d" % number, 1, 1, number))
+            elif node := tree.node(path):
+                store.delete_lease(lease)
+                tree.remove(node)
+        tree.save(1, [])
+        store.commit()
+
+    with closing(filled(tmp_path)) as driver:
+        store, steps = driver.store, 0
+        change(500)
+        with closing(Rewrite(driver.directory / "db.0-1", store, 2048, FILES)) as copy:
+            while not copy.step():
+                change(20)
+                steps += 1
+
+        assert steps > 3
+        assert contents(driver.directory / "db.0-1") == contents(store.path)
