@@ -56,7 +56,7 @@ def _doubt_about(path: Path) -> str:
     if record is None or (can_checksum() and not has_markers(path.parent)):
         return "the files have been copied, or used by an older release"
     if record.identity != file_identity(path):
-        return "the files have been copied"
+        return f"{path.name} is not the file that the member last used"
     with path.open("rb") as file:
         Pages(partial(os.pread, file.fileno()))
     if index_in_file(path) < record.index_in_file:

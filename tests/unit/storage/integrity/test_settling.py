@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import time
 from contextlib import closing
 from pathlib import Path
 
@@ -99,9 +100,16 @@ def test_an_interrupted_creation_raises_no_doubt(tmp_path: Path) -> None:
     assert not find_doubt(tmp_path)
 
 
-def test_a_copy_at_the_same_path_raises_a_doubt(files, tmp_path: Path) -> None:
+@pytest.mark.parametrize("overwrites", [False, True])
+def test_a_copy_at_the_same_path_raises_a_doubt(files, tmp_path: Path, overwrites: bool) -> None:
+    directory, copy = files.data_dir / "member/db", files.copy(tmp_path / "copy")
+    time.sleep(0.02)  # birth times advance with the kernel's ticks
+    with closing(Checkpointer(directory)) as checkpointer:
+        checkpointer.run()
     files.stop()
-    copy = files.copy(tmp_path / "copy")
-    shutil.rmtree(files.data_dir)
-    shutil.copytree(copy, files.data_dir)
-    assert find_doubt(files.data_dir / "member/db") == "the files have been copied"
+    if not overwrites:
+        shutil.rmtree(files.data_dir)
+
+    shutil.copytree(copy, files.data_dir, dirs_exist_ok=True)
+
+    assert "the files have been copied" in find_doubt(directory)
