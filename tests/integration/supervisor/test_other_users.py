@@ -152,7 +152,9 @@ def test_checksums_work_if_only_root_can_read_its_python(folder: Path, tmp_path:
     done = python(
         "import shutil; from trouped.cli.privileges import become_owner\n"
         "from trouped.storage.fs import checksum_vfs as vfs\n"
-        f"vfs._EXTENSION = pathlib.Path(shutil.copy(vfs._EXTENSION, {str(tmp_path)!r}))\n"
+        "from apsw import sqlite_extra as extra; entry, path = extra._get_entry('cksumvfs')\n"
+        f"private = shutil.copy(path, {str(tmp_path)!r})\n"
+        "extra._get_entry = lambda name: (entry, private)\n"
         f"become_owner(pathlib.Path({str(folder)!r})); print(os.geteuid(), vfs.can_checksum())"
     )
 

@@ -137,7 +137,9 @@ def test_revisions_are_sampled_on_followers_and_survive_a_restart(tmp_path, is_c
     shm = make_shm(tmp_path)
     (tmp_path / "member").mkdir()
     with closing(SqliteStore(open_or_create(tmp_path / "member" / "db"))) as store:
+        store.begin()
         store.save_migration(encode_state(MigrationState(Phase.FOLLOWING)) if is_copy else b"")
+        store.commit()
     config = CONFIG | {"auto_compaction_seconds": 100.0}
     sent: list[tuple[str, Any]] = []
 

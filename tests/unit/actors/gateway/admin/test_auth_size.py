@@ -18,8 +18,10 @@ def test_growth_is_refused_once_stored_and_proposed_changes_reach_the_limit(tmp_
     first, second = (SimpleNamespace(closed=False, fail=errors.append) for _ in range(2))
     grant = bytes([AuthOp.ROLE_GRANT_PERMISSION]) + bytes(300)
     with closing(SqliteDriver(tmp_path / "db")) as driver:
+        driver.store.begin()
         driver.store.save_auth(ROLE_ROW + "r", bytes(500))
         driver.store.save_auth(TOKEN_ROW + "0", bytes(500))
+        driver.store.commit()
         limit: Any = AuthSizeLimit(driver.reader, lambda: 1000 * COPIES)
 
         assert not limit.refuses(grant, first)
