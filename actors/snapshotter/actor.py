@@ -184,8 +184,7 @@ class Snapshotter(Actor):
         """Run the checkpoints, transfers, purges and scrub steps that are due."""
         if self._damage_record.exists():
             raise DamagedDatabaseError("another process of this member has found damage")
-        if self._checkpointer is not None:
-            self._checkpointer.check_names(self.note_progress)
+        self._check_names()
         # Pruning and defragmentation grow the SQLite WAL without advancing the applied index.
         copies = self._checkpoint_requested or self._latest.log_bytes - self._copied >= COPY_BYTES
         if copies or self._latest.applied_index > self._durable_index:
@@ -214,6 +213,14 @@ class Snapshotter(Actor):
             if pause < STAGE_SECONDS:  # the ticks of a resting actor are too far apart
                 self.actor_inbox.wake_at(self._next_scrub)
             self.metric(SnapshotterMetric.SCRUBBED_AT, self._scrub.passed_at)
+
+    def on_stop(self) -> None:
+        """Save a deleted database, in case another actor has noticed that first."""
+        self._check_names()
+
+    def _check_names(self) -> None:
+        if self._checkpointer is not None:
+            self._checkpointer.check_names(self.note_progress)
 
     def _scrub_failed(self, problem: str) -> None:
         self.log.warning(

@@ -12,7 +12,7 @@ from typing import Final
 
 from trouped.storage.fs.files import Files
 
-_PIECE_BYTES: Final = 1 << 20
+_PIECE_BYTES: Final = 8 << 20
 
 
 def write_back(

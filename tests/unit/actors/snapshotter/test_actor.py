@@ -31,7 +31,7 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.snapshotter import actor as snapshotter_module
 from trouped.actors.snapshotter.actor import COPY_BYTES, LOG_BYTES_MAX, Snapshotter
 from trouped.raft.messages import MsgSnap
-from trouped.storage.db.database import open_installed, set_current
+from trouped.storage.db.database import DatabaseError, open_installed, set_current
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.maintenance.rewrite import Rewrite
 from trouped.transport.local.mailbox import Tick
@@ -301,3 +301,14 @@ def test_checkpoints_do_not_wait_for_a_transfer(
     leader.tick()
 
     assert leader.metric(SnapshotterMetric.CHECKPOINTS) == before + 1
+
+
+def test_a_deleted_database_is_saved_when_the_member_stops(sides, tmp_path: Path) -> None:
+    transfer(sides)
+    path = tmp_path / "a/member/db/db.0-0"
+    path.unlink()
+
+    with pytest.raises(DatabaseError, match="has been saved"):
+        sides[LEADER].actor.on_stop()
+
+    assert path.exists()
