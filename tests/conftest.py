@@ -62,7 +62,6 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     pluginmanager.import_plugin("tests.support.verdicts")
     pluginmanager.import_plugin("tests.support.forbidden_log_lines")
     pluginmanager.import_plugin("tests.support.effort")
-    pluginmanager.import_plugin("tests.support.deadline")
     parser.addoption("--rewrite", action="store_true", help="regenerate golden outputs")
 
 

@@ -81,7 +81,7 @@ def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
         pytest.param("0.3", "tls", marks=pytest.mark.slow),
         pytest.param("0.3", "keys", marks=pytest.mark.slow),
         ("0.4", "plaintext"),
-        pytest.param("0.4", "tls", marks=pytest.mark.slow),
+        ("0.4", "tls"),
         pytest.param("0.4", "keys", marks=pytest.mark.slow),
         ("0.5", "plaintext"),
         ("0.5", "tls"),
