@@ -182,3 +182,24 @@ def test_either_store_is_enough_for_a_salvage(tmp_path: Path, version: str, miss
     assert result.content.leases == {one["id"]: one["granted-ttl"] for one in recorded["leases"]}
     assert ("v2" in result.text) == (version != "0.1")
     assert ("no value can be verified" in result.text) == (missing == "wal" and version < "0.5")
+
+
+def test_doctor_names_a_database_without_checksums_until_it_is_defragmented(tmp_path: Path) -> None:
+    (member,), _ = members("0.4", "single", tmp_path)
+    eventually(lambda: are_ports_free([member]), "the recorded ports are free", 180.0)
+    doctor = [Path(trouped_binary()).with_name("troupectl"), "doctor", "--json"]
+
+    def kinds() -> set[str]:
+        command = [*doctor, f"--endpoints={member.endpoint}"]
+        done = subprocess.run(command, capture_output=True, check=False, timeout=120)
+        return {finding["kind"] for finding in json.loads(done.stdout)["findings"]}
+
+    try:
+        member.spawn()
+        member.wait_ready()
+        eventually(lambda: "no-checksums" in kinds(), "doctor reports it")
+        with Client(member.endpoint) as client:
+            client.call(pb.DefragmentRequest(), pb.DefragmentResponse)
+        eventually(lambda: kinds().isdisjoint({"no-checksums", "no-answer"}), "the finding ends")
+    finally:
+        member.stop()
