@@ -23,12 +23,16 @@ Rules, following etcd's lessor:
 Expiry times are ordered in a min-heap. A renewal, by far the most frequent operation, only updates
 the timer and leaves the heap alone. The time in the heap may therefore be earlier than the lease's
 real expiry; when such an item is popped, it is pushed again with the current expiry.
+
+Work that visits every lease is a generator, which pauses after each page of leases. A postponement
+visits none: expiry times are counted on a clock that stands still while leases are postponed.
 """
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import attrgetter
 from typing import Final, Protocol
 
 from trouped.base.records import slotted
@@ -42,6 +46,7 @@ RETRY_NS: Final = 3 * SECOND_NS
 CHECKPOINT_NS: Final = 300 * SECOND_NS
 CHECKPOINTS_MAX: Final = 1000
 SPARE: Final = 1000
+STEP_CLOCKS: Final = 512
 
 UNKNOWN: Final = -1
 """A result of `renew` and `remaining`: the lease is unknown or is being revoked.
@@ -51,15 +56,16 @@ The caller then looks the lease up in the database.
 AGAIN: Final = -2
 """A result of `renew` and `remaining`: the lessor cannot answer yet, so the caller retries."""
 HEAP_ITEMS_EXAMINED: Final = 255
+_EXPIRY: Final = attrgetter("expiry")
 
 
 @slotted(eq=False)
 class Clock:
     """The expiry timer for one lease, kept by the leader's lessor.
 
-    `expiry` and `checkpoint_at` (0 for none) are times in nanoseconds. `pending` means that the
-    lease's revocation has been proposed. The `Keeper` uses `slot` to remember where it has stored
-    this timer.
+    `expiry` and `checkpoint_at` (0 for none) are times in nanoseconds, and `expiry` excludes the
+    postponements. `pending` means that the lease's revocation has been proposed. The `Keeper` uses
+    `slot` to remember where it has stored this timer.
     """
 
     id: int
@@ -83,6 +89,10 @@ class Keeper(Protocol):
         """Remove the timer of a lease that no longer exists."""
         ...
 
+    def postpone(self, gap: int) -> None:
+        """Add `gap` to the expiry of all timers, including those that are stored later."""
+        ...
+
 
 class NoKeeper:
     """A `Keeper` that stores nothing."""
@@ -92,6 +102,9 @@ class NoKeeper:
 
     def drop(self, clock: Clock) -> None:
         """Implement `Keeper.drop`."""
+
+    def postpone(self, gap: int) -> None:
+        """Implement `Keeper.postpone`."""
 
 
 class Lessor:
@@ -114,16 +127,17 @@ class Lessor:
         self._resets: dict[int, int] = {}  # lease id -> when to retry its checkpoint reset
         self._tokens = 0.0  # `promote` fills the bucket
         self._tokens_at = 0
+        self._postponed = 0
 
     # --- leadership -------------------------------------------------------------------------------
 
     def promote(
         self,
-        leases: Iterable[Lease],
+        pages: Iterable[Sequence[Lease]],
         now: int,
         extend: int,
         kept: dict[tuple[int, int], int] | None = None,
-    ) -> None:
+    ) -> Iterator[None]:
         """Start running lease timers, because this member has become the Raft leader.
 
         Each lease gets its full or checkpointed TTL plus a grace period of `extend` nanoseconds,
@@ -133,27 +147,30 @@ class Lessor:
         times that it saved before the restart, keyed by (lease id, index of the Raft entry that
         granted the lease). A lease found in `kept` keeps its saved expiry time and gets no grace
         period.
+
+        Between steps, the caller may only report what the state machine did.
         """
         self.demote()
         self.primary = True
         self._tokens, self._tokens_at = REVOKE_RATE / 2, now
         kept = kept or {}
-        fresh: list[Clock] = []
-        for lease in leases:
-            clock = Clock(lease.id, lease.ttl, lease.remaining_ttl, lease.granted_index)
-            self.clocks[lease.id] = clock
-            expiry = kept.get((lease.id, lease.granted_index))
-            if expiry is None:
-                clock.expiry = now + _span(clock) + extend
-                fresh.append(clock)
-            else:
-                clock.expiry = expiry
-        spread(fresh)
-        self._heap = [(clock.expiry, clock.id) for clock in self.clocks.values()]
-        heapq.heapify(self._heap)
-        for clock in self.clocks.values():
-            self._keeper.keep(clock)
-            self._schedule_checkpoint(clock, now)
+        fresh: list[list[Clock]] = []
+        for page in pages:
+            fresh.append([])
+            for clock in filter(None, map(self._add, page)):
+                if expiry := kept.get((clock.id, clock.granted_index)):
+                    clock.expiry = expiry
+                    self._start(clock, now)
+                else:
+                    clock.expiry = now + _span(clock) + extend
+                    fresh[-1].append(clock)
+            fresh[-1].sort(key=_EXPIRY)
+            yield
+        for count, clock in enumerate(spread(fresh), 1):
+            if self.clocks.get(clock.id) is clock:
+                self._start(clock, now)
+            if count % STEP_CLOCKS == 0:
+                yield
 
     def demote(self) -> None:
         """Discard all lease timers, because only the Raft leader's lessor may expire leases."""
@@ -163,33 +180,32 @@ class Lessor:
         self._checkpoints = []
         self._pending = {}
         self._resets = {}
+        self._postponed = 0
 
     def postpone(self, gap: int) -> None:
         """Delay all expiries by `gap`, a period in which no keep-alive could be received.
 
         Leases whose revocation is already in flight stay expired.
         """
-        for clock in self.clocks.values():
-            if not clock.pending:
-                clock.expiry += gap
-                self._keeper.keep(clock)
+        for lease_id in self._pending:
+            clock = self.clocks[lease_id]
+            clock.expiry -= gap
+            self._keeper.keep(clock)
+        self._postponed += gap
+        self._keeper.postpone(gap)
+
+    def time_left(self, clock: Clock, now: int) -> int:
+        """Return the nanoseconds until a timer runs out, which are negative afterwards."""
+        return clock.expiry + self._postponed - now
 
     # --- what the state machine did ---------------------------------------------------------------
 
     def granted(self, lease: Lease, now: int) -> None:
         """Start the timer of a lease whose grant has been applied."""
-        known = self.clocks.get(lease.id)
-        if not self.primary or (known is not None and known.granted_index >= lease.granted_index):
-            return
-        if known is not None:
-            self._forget(known)
-        clock = Clock(lease.id, lease.ttl, lease.remaining_ttl, lease.granted_index)
-        clock.expiry = now + _span(clock)
-        self.clocks[lease.id] = clock
-        heapq.heappush(self._heap, (clock.expiry, lease.id))
-        self._keeper.keep(clock)
-        self._schedule_checkpoint(clock, now)
-        self._compact_heaps()
+        if self.primary and (clock := self._add(lease)):
+            clock.expiry = now - self._postponed + _span(clock)
+            self._start(clock, now)
+            self._compact_heaps()
 
     def revoked(self, lease_id: int, granted_index: int) -> None:
         """Drop the timer of a lease whose revocation has been applied."""
@@ -207,19 +223,44 @@ class Lessor:
         self._resets.pop(lease_id, None)
         self._schedule_checkpoint(clock, now)
 
-    def reconcile(self, leases: Iterable[Lease], now: int) -> None:
-        """Resynchronize with the leases in the database, after lease events were missed."""
+    def reconcile(
+        self, pages: Iterable[Sequence[Lease]], read_time: Callable[[], int]
+    ) -> Iterator[None]:
+        """Resynchronize with the leases in the database, after lease events were missed.
+
+        Any call but `promote` and `demote` may come between the steps.
+        """
         gone = dict(self.clocks)
-        for lease in leases:
-            known = gone.get(lease.id)
-            if known is not None and known.granted_index == lease.granted_index:
-                del gone[lease.id]
-                # A checkpoint in flight is not in the database yet, but a renewal must clear it.
-                known.remaining_ttl = lease.remaining_ttl or known.remaining_ttl
-            else:
-                self.granted(lease, now)
-        for clock in gone.values():
+        for page in pages:
+            now = read_time()  # the page may have a lease that was granted since the last step
+            for lease in page:
+                gone.pop(lease.id, None)
+                known = self.clocks.get(lease.id)
+                if known is not None and known.granted_index == lease.granted_index:
+                    # A checkpoint in flight is not in the database yet; a renewal must clear it.
+                    known.remaining_ttl = lease.remaining_ttl or known.remaining_ttl
+                else:
+                    self.granted(lease, now)
+            yield
+        for count, clock in enumerate(gone.values(), 1):
             self.revoked(clock.id, clock.granted_index)
+            if count % STEP_CLOCKS == 0:
+                yield
+
+    def _add(self, lease: Lease) -> Clock | None:
+        """Return a new timer for a lease, or None if this grant or a later one has a timer."""
+        if (known := self.clocks.get(lease.id)) is not None:
+            if known.granted_index >= lease.granted_index:
+                return None
+            self._forget(known)
+        clock = Clock(lease.id, lease.ttl, lease.remaining_ttl, lease.granted_index)
+        self.clocks[lease.id] = clock
+        return clock
+
+    def _start(self, clock: Clock, now: int) -> None:
+        heapq.heappush(self._heap, (clock.expiry, clock.id))
+        self._keeper.keep(clock)
+        self._schedule_checkpoint(clock, now)
 
     def _compact_heaps(self) -> None:
         """Rebuild a heap when most of its items belong to leases that no longer exist."""
@@ -246,12 +287,12 @@ class Lessor:
         if not self.primary:
             return AGAIN
         clock = self.clocks.get(lease_id)
-        if clock is None or clock.pending or clock.expiry <= now:
+        if clock is None or clock.pending or clock.expiry + self._postponed <= now:
             return UNKNOWN
         if clock.remaining_ttl:
             self._resets.setdefault(lease_id, now)
             return AGAIN
-        clock.expiry = max(clock.expiry, now + clock.ttl * SECOND_NS)
+        clock.expiry = max(clock.expiry, now - self._postponed + clock.ttl * SECOND_NS)
         self._keeper.keep(clock)
         self.renewed += 1
         return clock.ttl
@@ -263,7 +304,7 @@ class Lessor:
         clock = self.clocks.get(lease_id)
         if clock is None:
             return UNKNOWN
-        return max(0, clock.expiry - now) // SECOND_NS
+        return max(0, self.time_left(clock, now)) // SECOND_NS
 
     # --- what is due ------------------------------------------------------------------------------
 
@@ -279,14 +320,16 @@ class Lessor:
         self._tokens = min(REVOKE_RATE / 2, self._tokens + rate)
         self._tokens_at = now
         heap = self._heap
-        while heap and heap[0][0] <= now:
+        for _ in range(STEP_CLOCKS):  # any number of items may belong to renewed leases
+            if not heap or heap[0][0] + self._postponed > now:
+                break
             if len(pending) >= PENDING_MAX or self._tokens < 1:
                 break
             _, lease_id = heapq.heappop(heap)
             clock = self.clocks.get(lease_id)
             if clock is None or clock.pending:
                 continue
-            if clock.expiry > now:
+            if self.time_left(clock, now) > 0:
                 heapq.heappush(heap, (clock.expiry, lease_id))
                 continue
             clock.pending = True
@@ -304,7 +347,7 @@ class Lessor:
         """
         leases = {lease_id for _, lease_id in self._heap[:HEAP_ITEMS_EXAMINED]}
         found = [clock for each in leases if (clock := self.clocks.get(each)) is not None]
-        return sorted(found, key=lambda clock: clock.expiry)[:count]
+        return sorted(found, key=_EXPIRY)[:count]
 
     def due_checkpoints(self, now: int) -> list[tuple[int, int, int]]:
         """Return the checkpoints (remaining TTLs) that should now be proposed to Raft.
@@ -318,13 +361,15 @@ class Lessor:
                 self._resets[lease_id] = now + RETRY_NS
                 found.append((lease_id, self.clocks[lease_id].granted_index, 0))
         heap = self._checkpoints
-        while heap and heap[0][0] <= now and len(found) < CHECKPOINTS_MAX:
+        for _ in range(CHECKPOINTS_MAX - len(found)):
+            if not heap or heap[0][0] > now:
+                break
             when, lease_id = heapq.heappop(heap)
             clock = self.clocks.get(lease_id)
-            if clock is None or clock.checkpoint_at != when or clock.expiry <= now:
+            if clock is None or clock.checkpoint_at != when or self.time_left(clock, now) <= 0:
                 continue
             self._schedule_checkpoint(clock, now)  # schedule another in case this one is lost
-            seconds = -(-(clock.expiry - now) // SECOND_NS)
+            seconds = -(-self.time_left(clock, now) // SECOND_NS)
             if seconds < clock.ttl and lease_id not in self._resets:
                 clock.remaining_ttl = seconds  # set now, so it cannot follow a renewal
                 found.append((lease_id, clock.granted_index, seconds))
@@ -337,7 +382,7 @@ class Lessor:
         times = list(self._pending.values())
         times += self._resets.values()
         if self._heap and len(self._pending) < PENDING_MAX:
-            first = self._heap[0][0]
+            first = self._heap[0][0] + self._postponed
             short = max(0.0, 1 - self._tokens) * SECOND_NS / REVOKE_RATE
             times.append(max(first, int(self._tokens_at + short)))
         if self._checkpoints:
@@ -360,29 +405,27 @@ def _span(clock: Clock) -> int:
     return (clock.remaining_ttl or clock.ttl) * SECOND_NS
 
 
-def spread(clocks: list[Clock]) -> None:
+def spread(pages: Sequence[Sequence[Clock]]) -> Iterator[Clock]:
     """Stagger lease expiries after a leader change, so that revocations can keep up with them.
 
     A new leader restarts all lease timers at once, so many leases can be due in the same second. As
     in etcd's Promote, at most three quarters of REVOKE_RATE leases may expire in one second. The
     excess leases are postponed, each by no more than is needed to keep to that rate.
+
+    Each page is sorted by expiry. A timer is yielded once its expiry is final.
     """
-    if len(clocks) < REVOKE_RATE:
+    clocks = heapq.merge(*pages, key=_EXPIRY)
+    if sum(map(len, pages)) < REVOKE_RATE:
+        yield from clocks
         return
     per_second = 3 * REVOKE_RATE // 4
-    clocks.sort(key=lambda clock: clock.expiry)
-    base = clocks[0].expiry
-    window = base + SECOND_NS
-    expiring = 0
+    base = window = expiring = 0
     for clock in clocks:
-        if clock.expiry > window:
-            base = clock.expiry
-            window = base + SECOND_NS
-            expiring = 1
-            continue
         expiring += 1
-        if expiring <= per_second:
-            continue
-        delay = SECOND_NS * expiring // per_second - (clock.expiry - base)
-        window = base + delay
-        clock.expiry += delay
+        if expiring == 1 or clock.expiry > window:
+            base, window, expiring = clock.expiry, clock.expiry + SECOND_NS, 1
+        elif expiring > per_second:
+            delay = SECOND_NS * expiring // per_second - (clock.expiry - base)
+            window = base + delay
+            clock.expiry += delay
+        yield clock

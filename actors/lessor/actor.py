@@ -16,12 +16,15 @@ lease's term. Only the primary renews and expires leases. Any other lessor forwa
 leader's lessor.
 
 LeaseFacts messages may be lost. Shared memory holds the index of the latest lease change, so the
-lessor notices a gap and rereads the leases from the database.
+lessor notices a gap and rereads the leases from the database. It reads a few pages at a time, and
+handles its messages in between.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
+from itertools import islice
 from typing import Any, Final
 
 from trouped.actors.lessor.peer_messages import (
@@ -69,6 +72,7 @@ TRANSPORT_STALL_NS: Final = 5 * SECOND_NS // 4
 V2_RELEASE: Final = 2
 """The number of the first trouped release that supports etcd's v2 API (`kv.version.RELEASE`)."""
 MISSED_NS: Final = SECOND_NS // 4
+STEPS_PER_FLUSH: Final = 8
 
 
 class LessorActor(Actor):
@@ -90,7 +94,7 @@ class LessorActor(Actor):
         self._is_resting = False  # whether the last tick found a leader without clocks
         self._expiry_paused_until = 0
         self._compensated_until = 0  # avoids counting a stall twice
-        self._postponed_at = 0  # postponing many leases is slow, and must not count as a new stall
+        self._reading: Iterator[None] | None = None  # the remaining steps of reading all leases
         self._reader: LeaseReader | None = None
         self._generation = 0
         self._responses: dict[str, tuple[list[int], list[int]]] = {}
@@ -118,13 +122,13 @@ class LessorActor(Actor):
         elif message.deadline_ns and message.deadline_ns <= known.deadline_ns:
             return
         elif self._term and known.deadline_ns < (now := boottime_ns()):
-            self._compensate_stall(now, now - max(known.deadline_ns, self._postponed_at))
+            self._compensate_stall(now, now - max(known.deadline_ns, self._compensated_until))
         self._grant = message
         if not message.deadline_ns:
             self._demote()
 
     def _demote(self) -> None:
-        self._term = 0
+        self._term, self._reading = 0, None
         self._core.demote()
 
     def _is_primary(self, now: int) -> bool:
@@ -134,7 +138,7 @@ class LessorActor(Actor):
         """
         return bool(self._term) and self._term == self._grant.term and now < self._grant.deadline_ns
 
-    def _promote(self, now: int) -> None:
+    def _promote(self) -> Iterator[None]:
         """Load the leases and become the primary lessor, which renews and expires them.
 
         Does nothing until the applier has applied all entries of earlier terms, nor while the
@@ -146,18 +150,24 @@ class LessorActor(Actor):
         reader = self._database()
         if reader is None or reader.migration(bool(self.context.config.follow)).is_copy:
             return
-        index, leases = reader.leases()
-        if index < grant.first_index:
+        if reader.applied_index() < grant.first_index:
             return
-        kept, worked_at = self._file.load(grant.term)
+        kept: dict[tuple[int, int], int] = {}
+        for page in self._file.load(grant.term):
+            kept |= page
+            yield
         self._file.begin(grant.term)
-        self._core.promote(leases, now, self._extension_ns, kept)
-        self._term, self._synced = grant.term, index
-        self._must_read = False
-        self._last_tick = now  # the longer pauses of a follower are not stalls
-        if kept:
-            self._compensate_stall(now, now - worked_at)
-        self.log.info("lessor is primary", term=grant.term, leases=len(leases), kept=len(kept))
+        self._synced, self._must_read = reader.applied_index(), False
+        began = boottime_ns()
+        if not kept:
+            self._file.at_work(began)
+        yield from self._core.promote(reader.lease_pages(), began, self._extension_ns, kept)
+        self._term = grant.term
+        now = self._last_tick = boottime_ns()  # the longer pauses of a follower are not stalls
+        self._core.postpone(now - began)  # nothing was renewed during the load
+        self._compensate_stall(now, began - self._file.worked_at)
+        leases = len(self._core.clocks)
+        self.log.info("lessor is primary", term=grant.term, leases=leases, kept=len(kept))
 
     def _compensate_stall(self, now: int, gap: int) -> None:
         """Compensate for a stall of `gap` nanoseconds, in which no keep-alive could be processed.
@@ -166,12 +176,12 @@ class LessorActor(Actor):
         against them. Expiries are also paused briefly, so that queued keep-alives are handled
         first.
         """
-        if gap > STALL_NS:
+        if self._term and gap > STALL_NS:
             self._expiry_paused_until = max(
                 self._expiry_paused_until, now + min(gap, self._extension_ns)
             )
             self._core.postpone(min(gap, now - self._compensated_until))
-            self._compensated_until, self._postponed_at = now, boottime_ns()
+            self._compensated_until = boottime_ns()
 
     def _transport_stall_ns(self, now: int) -> int:
         """Return for how long a stuck transport has held up other members' keep-alives, or 0."""
@@ -202,7 +212,7 @@ class LessorActor(Actor):
 
         Changes that the lessor has already read from the database are skipped.
         """
-        if not self._term or message.index <= self._synced:
+        if not self._core.primary or message.index <= self._synced:
             return
         now, core = boottime_ns(), self._core
         for event, lease_id, seconds, granted_index in zip(
@@ -224,7 +234,7 @@ class LessorActor(Actor):
         elif message.sender == "raft-node":
             self._core.retry_all()
 
-    def _catch_up(self, now: int) -> None:
+    def _catch_up(self, now: int) -> Iterator[None]:
         """Reread the leases if shared memory shows lease changes that have not been received."""
         index, since = self._last_change
         missed = index > self._synced and now - since >= MISSED_NS
@@ -233,9 +243,17 @@ class LessorActor(Actor):
         reader = self._database()
         if reader is None or not (missed or self._must_read):
             return
-        self._must_read = False
-        self._synced, leases = reader.leases()
-        self._core.reconcile(leases, now)
+        self._synced, self._must_read = reader.applied_index(), False
+        yield from self._core.reconcile(reader.lease_pages(), boottime_ns)
+
+    def _read_leases(self, now: int) -> None:
+        """Take the next steps of loading or rereading the leases, if either is needed."""
+        if self._reading is None:
+            self._reading = self._catch_up(now) if self._term else self._promote()
+        if len(list(islice(self._reading, STEPS_PER_FLUSH))) < STEPS_PER_FLUSH:
+            self._reading = None
+        else:
+            self.actor_inbox.wake_at(time.monotonic())
 
     # --- requests ---------------------------------------------------------------------------------
 
@@ -359,11 +377,12 @@ class LessorActor(Actor):
     def tick(self, _: Tick) -> None:
         """Detect a stall since the previous tick, and update the metrics."""
         now = boottime_ns()
-        worked_at = max(self._last_tick, self._postponed_at)
+        worked_at = max(self._last_tick, self._compensated_until)
         own_stall_ns = 0 if self._is_resting else now - worked_at
         self._compensate_stall(now, max(own_stall_ns, self._transport_stall_ns(now)))
         self._last_tick, self._is_resting = now, self._may_rest(now)
-        self._file.at_work(now)
+        if self._term:
+            self._file.at_work(now)
         if self._reader is not None:
             self._database()  # closes a database file that has been replaced
         core = self._core
@@ -381,11 +400,9 @@ class LessorActor(Actor):
         """
         if now >= self._grant.deadline_ns:
             return
-        if self._term != self._grant.term:
-            self._promote(now)
+        self._read_leases(now)
         if not self._is_primary(now):
             return
-        self._catch_up(now)
         if now >= self._expiry_paused_until:
             self._propose_expiries(self._core.due_revocations(now))
         checkpoints = self._core.due_checkpoints(now)
@@ -439,7 +456,10 @@ class LessorActor(Actor):
             "renewed": self._core.renewed,
             "expired": self._core.expired,
             "next_expiries": [
-                {"lease": f"{clock.id:x}", "seconds": round((clock.expiry - now) / 1e9, 3)}
+                {
+                    "lease": f"{clock.id:x}",
+                    "seconds": round(self._core.time_left(clock, now) / 1e9, 3),
+                }
                 for clock in self._core.next_expiries(EXPIRIES_SHOWN)
             ],
         }

@@ -7,11 +7,12 @@ Every method raises CallError if the source fails, and can then be called again.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import closing
 from functools import partial
+from itertools import chain
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from trouped.actors.mirror.next_revision import check_next_revision
 from trouped.actors.mirror.snapshot import History, downloaded
@@ -50,6 +51,15 @@ NEXT_REVISION_SECONDS: Final = 30.0
 EVENTS_AT_ONCE: Final = 8192
 GONE_TTL: Final = 5
 """The TTL recorded for a lease that the source has already revoked, while its keys remain here."""
+T = TypeVar("T")
+
+
+async def _in_steps(items: Iterable[T]) -> AsyncIterator[T]:
+    """Yield the items, and let the event loop run after every LEASES_AT_ONCE of them."""
+    for count, item in enumerate(items, 1):
+        yield item
+        if count % LEASES_AT_ONCE == 0:
+            await asyncio.sleep(0)
 
 
 class Copier:
@@ -208,10 +218,15 @@ class Copier:
 
     # --- leases -----------------------------------------------------------------------------------
 
+    async def _known_ttls(self) -> dict[int, int]:
+        leases = chain.from_iterable(self._replica.reader.lease_pages())
+        return {lease.id: lease.ttl async for lease in _in_steps(leases)}
+
     async def _replace_leases(self, file: BoltFile) -> None:
-        with self._replica.reader.view() as view:
-            events: list[Event] = [(0, EventKind.LEASE_REVOKED, one, 0) for one in view.lease_ids()]
-        events += [(0, EventKind.LEASE_GRANTED, one.id, one.ttl) for one in decode_leases(file)]
+        known = _in_steps(await self._known_ttls())
+        events: list[Event] = [(0, EventKind.LEASE_REVOKED, one, 0) async for one in known]
+        leases = _in_steps(decode_leases(file))
+        events += [(0, EventKind.LEASE_GRANTED, one.id, one.ttl) async for one in leases]
         await self._update(events)
 
     async def sync_leases(self, *, checks_ttls: bool = False) -> None:
@@ -222,28 +237,28 @@ class Copier:
         """
         async with self._leases_lock:
             self._replayed_leases.clear()
-            with self._replica.reader.view() as view:
-                known = {lease.id: lease.ttl for lease in view.leases()}
+            known = await self._known_ttls()
             # LeaseLeases is a local read, so its member must first have served a linearizable one.
             fresh = await self._source.read()
             listed = await self._source.local_read(
                 fresh, "Lease/LeaseLeases", pb.LeaseLeasesRequest(), pb.LeaseLeasesResponse
             )
-            ids = {lease.ID for lease in listed.leases}
+            ids = {lease.ID async for lease in _in_steps(listed.leases)}
             due = ids if checks_ttls else (ids - known.keys()) | self._next_to_check(ids)
             ttls = await self._granted_ttls(due)
             events: list[Event] = [
-                (0, EventKind.LEASE_REVOKED, one, 0) for one in known.keys() - ids
+                (0, EventKind.LEASE_REVOKED, one, 0) async for one in _in_steps(known.keys() - ids)
             ]
-            for lease_id, ttl in ttls.items():
+            async for lease_id, ttl in _in_steps(ttls.items()):
                 if ttl and ttl != known.get(lease_id) and lease_id not in self._replayed_leases:
                     events.append((0, EventKind.LEASE_GRANTED, lease_id, ttl))
             await self._update(events)
 
     def _next_to_check(self, lease_ids: set[int]) -> set[int]:
-        waiting = [one for one in self._unchecked_leases if one in lease_ids] or list(lease_ids)
-        self._unchecked_leases = waiting[LEASES_PER_POLL:]
-        return set(waiting[:LEASES_PER_POLL])
+        waiting = self._unchecked_leases = self._unchecked_leases or list(lease_ids)
+        due = lease_ids.intersection(waiting[:LEASES_PER_POLL])
+        del waiting[:LEASES_PER_POLL]
+        return due
 
     async def _granted_ttls(self, lease_ids: Iterable[int]) -> dict[int, int]:
         """Return the TTL with which each lease was granted; 0 for one that has been revoked."""

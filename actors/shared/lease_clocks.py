@@ -5,9 +5,9 @@ with these deadlines. They are valid for one Raft term only, because another lea
 the leases since. So the file is cleared when the lessor takes charge of leases in a different term.
 
 The file consists of 8-byte values. The header holds MAGIC, the term, the time at which a lessor
-last ran, and a reserved value. After the header, each lease has a slot of three values: its ID, the
-Raft log index at which it was granted, and its expiry (0 if the slot is free). Times are
-CLOCK_BOOTTIME in ns.
+last ran, and the postponement that is added to every expiry. After the header, each lease has a
+slot of three values: its ID, the Raft log index at which it was granted, and its expiry (0 if the
+slot is free). Times are CLOCK_BOOTTIME in ns.
 
 The expiry is written last when a slot is allocated and first when it is freed, so a kill between
 two stores never leaves a half-written slot that looks valid. This needs no memory fence, because
@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import mmap
 import os
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -69,19 +70,19 @@ class ClockFile:
             self._map.close()
         os.close(self._descriptor)
 
-    def load(self, term: int) -> tuple[dict[tuple[int, int], int], int]:
-        """Return a term's expiries by (lease ID, granted index), and when a lessor last ran.
+    def load(self, term: int) -> Iterator[dict[tuple[int, int], int]]:
+        """Yield pages of expiries by (lease ID, granted index), if the file belongs to `term`."""
+        if self._shm_slots[1] == term:
+            yield from _expiries(self._shm_slots)
 
-        Returns ({}, 0) if the file belongs to another term.
-        """
-        values = self._shm_slots
-        if values[1] != term:
-            return {}, 0
-        return _expiries(values), values[2]
+    @property
+    def worked_at(self) -> int:
+        """The time at which a lessor last ran these clocks."""
+        return self._shm_slots[2]
 
     def begin(self, term: int) -> None:
         """Clear all deadlines, because the lessor is taking charge of leases in `term`."""
-        self._shm_slots[1] = 0
+        self._shm_slots[1] = self._shm_slots[3] = 0
         # Keep the initial size allocated: on a full disk, another process could take the space.
         os.ftruncate(self._descriptor, 8 * (HEADER_SLOTS + FIRST_SLOTS * SLOT_WORDS))
         self._resize(FIRST_SLOTS)
@@ -92,6 +93,10 @@ class ClockFile:
     def at_work(self, now: int) -> None:
         """Record the time at which the lessor was last running."""
         self._shm_slots[2] = now
+
+    def postpone(self, gap: int) -> None:
+        """Add `gap` to all deadlines of this term."""
+        self._shm_slots[3] += gap
 
     def keep(self, clock: Clock) -> None:
         """Store a lease's deadline, allocating a record in the file if the lease has none."""
@@ -130,12 +135,14 @@ def read_expiries(path: Path, term: int) -> dict[int, int]:
     values = memoryview(data[: len(data) // 8 * 8]).cast("q")
     if len(values) < HEADER_SLOTS or (values[0], values[1]) != (MAGIC, term):
         return {}
-    return {lease_id: expiry for (lease_id, _), expiry in _expiries(values).items()}
+    return {lease: expiry for page in _expiries(values) for (lease, _), expiry in page.items()}
 
 
-def _expiries(values: memoryview[int]) -> dict[tuple[int, int], int]:
-    found: dict[tuple[int, int], int] = {}
-    for offset in range(HEADER_SLOTS, len(values) - SLOT_WORDS + 1, SLOT_WORDS):
-        if values[offset + 2]:
-            found[values[offset], values[offset + 1]] = values[offset + 2]
-    return found
+def _expiries(values: memoryview[int]) -> Iterator[dict[tuple[int, int], int]]:
+    offsets = range(HEADER_SLOTS, len(values) - SLOT_WORDS + 1, SLOT_WORDS)
+    for first in range(0, len(offsets), FIRST_SLOTS):
+        yield {
+            (values[offset], values[offset + 1]): values[offset + 2] + values[3]
+            for offset in offsets[first : first + FIRST_SLOTS]
+            if values[offset + 2]
+        }

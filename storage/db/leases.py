@@ -9,7 +9,7 @@ microseconds per row with or without it.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import apsw
@@ -19,6 +19,7 @@ from trouped.storage.db.queries import Queries, fetch_page
 from trouped.storage.db.table_sums import LEASES, RowSum
 from trouped.storage.read.reopening_reader import ReopeningReader
 
+PAGE_LEASES: Final = 512
 _ALL: Final = "SELECT id, ttl, remaining_ttl, granted_index FROM leases"
 _ONE: Final = f"{_ALL} WHERE id = ?"
 _SOME: Final = (
@@ -42,6 +43,19 @@ def load_leases(queries: Queries) -> list[Lease]:
     """Return all leases in the order they were granted."""
     rows = queries.execute(f"{_ALL} ORDER BY granted_index, id").fetchall()
     return [Lease(*row) for row in rows]
+
+
+def load_lease_pages(queries: Callable[[], Queries]) -> Iterator[list[Lease]]:
+    """Yield all leases in the order of their ids. Each page is read in its own transaction.
+
+    `queries()` returns the current connection, which may change between pages.
+    """
+    page = f"ORDER BY id LIMIT {PAGE_LEASES}"
+    rows = queries().execute(f"{_ALL} {page}").fetchall()
+    while rows:
+        leases = [Lease(*row) for row in rows]
+        yield leases
+        rows = queries().execute(f"{_ALL} WHERE id > ? {page}", (leases[-1].id,)).fetchall()
 
 
 def load_lease_ids(queries: Queries) -> list[int]:
@@ -116,15 +130,14 @@ class LeaseTable(Queries):
 class LeaseReader(ReopeningReader):
     """The lessor's read-only connection to the database. Not thread-safe."""
 
-    def leases(self) -> tuple[int, list[Lease]]:
-        """Return the applied index and all leases as of that index."""
-        connection = self._connection
-        connection.execute("BEGIN")
-        try:
-            index: int = self._queries.execute("SELECT applied_index FROM progress").get
-            return index, load_leases(self._queries)
-        finally:
-            connection.execute("COMMIT")
+    def applied_index(self) -> int:
+        """Return the index of the last Raft entry that the database contains."""
+        index: int = self._queries.execute("SELECT applied_index FROM progress").get
+        return index
+
+    def lease_pages(self) -> Iterator[list[Lease]]:
+        """Yield all leases (see `load_lease_pages`)."""
+        return load_lease_pages(lambda: self._queries)
 
     def some(self, lease_ids: Sequence[int]) -> dict[int, Lease]:
         """Return the leases with these ids, omitting any that do not exist."""

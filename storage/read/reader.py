@@ -12,7 +12,7 @@ Short reads use a `View`, which is one read transaction. Rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -34,6 +34,7 @@ from trouped.storage.db.leases import (
     load_lease_ids,
     load_lease_key,
     load_lease_keys,
+    load_lease_pages,
     load_leased_keys,
     load_leases,
 )
@@ -417,6 +418,10 @@ class Reader:
         from trouped.storage.read.state_hash import StateHash
 
         return StateHash(self._pool, 0, floor)
+
+    def lease_pages(self) -> Iterator[list[Lease]]:
+        """Yield all leases (see `load_lease_pages`)."""
+        return load_lease_pages(lambda: self._queries)
 
     def auth_bytes(self) -> int:
         """Return the stored size of all users and roles."""

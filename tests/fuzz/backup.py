@@ -138,7 +138,7 @@ def use_database(directory: Path, folder: Path) -> None:
     ):
         clocks.begin(1)
         leases = load_leases(driver.store)
-        Lessor(clocks).promote(leases, SECOND_NS, SECOND_NS)
+        list(Lessor(clocks).promote([leases], SECOND_NS, SECOND_NS))
         machine = driver.machine
         Managed(driver).ask(pb.AuthRoleAddRequest(name="new"), ("root", machine.auth >> 1))
         for revision in (0, max(1, machine.compact_revision)):

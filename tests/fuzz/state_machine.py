@@ -158,7 +158,7 @@ def _run_lessor(choices: Choices, replica: Replica, folder: Path) -> None:
     with closing(ClockFile(folder / "leases")) as clocks:
         clocks.begin(term)
         lessor = Lessor(clocks, checkpoint_ns=SECOND_NS)
-        lessor.promote(load_leases(replica.database.store), SECOND_NS, SECOND_NS)
+        list(lessor.promote([load_leases(replica.database.store)], SECOND_NS, SECOND_NS))
         now = choices.pick((3, 10, 10**8)) * SECOND_NS
         for lease_id in list(lessor.clocks)[: choices.below(3)]:
             lessor.renew(lease_id, now)

@@ -29,7 +29,7 @@ def lease(number: int, ttl: int = 10, remaining: int = 0, granted_index: int = 5
 
 def primary(*leases: Lease, extend: int = 0, checkpoint_ns: int = 0) -> Lessor:
     lessor = Lessor(checkpoint_ns=checkpoint_ns)
-    lessor.promote(leases, START, extend)
+    list(lessor.promote([leases], START, extend))
     return lessor
 
 
@@ -155,7 +155,7 @@ def test_lessor_restarted_in_the_same_term_resumes_saved_timers() -> None:
     lessor = Lessor()
     kept = {(1, 5): START + 3 * SECOND_NS, (2, 4): START + 3 * SECOND_NS}
 
-    lessor.promote([lease(1), lease(2)], START, SECOND_NS, kept)
+    list(lessor.promote([[lease(1), lease(2)]], START, SECOND_NS, kept))
 
     assert lessor.remaining(1, START) == 3
     # granted again since, so the saved timer does not apply
@@ -165,7 +165,7 @@ def test_lessor_restarted_in_the_same_term_resumes_saved_timers() -> None:
 def test_leases_that_would_expire_together_are_spread_out() -> None:
     clocks = [LeaseClock(number, 10, 0, 5, START) for number in range(4000)]
 
-    spread(clocks)
+    assert list(spread([clocks])) == clocks
 
     expiries = sorted(clock.expiry for clock in clocks)
     assert expiries[0] == START
@@ -181,7 +181,7 @@ def test_leases_that_would_expire_together_are_spread_out() -> None:
 def test_few_leases_are_not_spread() -> None:
     clocks = [LeaseClock(number, 10, 0, 5, START) for number in range(REVOKE_RATE - 1)]
 
-    spread(clocks)
+    assert list(spread([clocks])) == clocks
 
     assert {clock.expiry for clock in clocks} == {START}
 
@@ -227,7 +227,7 @@ def test_missed_events_are_reconciled_from_the_database() -> None:
     lessor = primary(lease(1), lease(2), lease(3))
     now = START + 4 * SECOND_NS
 
-    lessor.reconcile([lease(1), lease(3, granted_index=8), lease(4)], now)
+    list(lessor.reconcile([[lease(1), lease(3, granted_index=8), lease(4)]], lambda: now))
 
     assert sorted(lessor.clocks) == [1, 3, 4]
     assert lessor.remaining(1, now) == 6
@@ -375,7 +375,7 @@ def test_a_promotion_staggers_what_exceeds_750_expiries_in_a_second() -> None:
 
 def test_saved_timers_are_not_staggered_again() -> None:
     lessor = Lessor()
-    lessor.promote(map(lease, range(1000)), START, 0, {(n, 5): at(3) for n in range(1000)})
+    list(lessor.promote([map(lease, range(1000))], START, 0, {(n, 5): at(3) for n in range(1000)}))
 
     assert {clock.expiry for clock in lessor.clocks.values()} == {at(3)}
 
@@ -436,7 +436,7 @@ def test_reconciling_forgets_neither_a_stored_checkpoint_nor_one_in_flight() -> 
     lessor.granted(lease(2, 1000), at(100))
     assert lessor.due_checkpoints(at(300)) == [(1, 5, 700)]
 
-    lessor.reconcile([lease(1, 1000), lease(2, 1000, remaining=800)], at(300))
+    list(lessor.reconcile([[lease(1, 1000), lease(2, 1000, remaining=800)]], lambda: at(300)))
 
     assert (lessor.renew(1, at(300)), lessor.renew(2, at(300))) == (AGAIN, AGAIN)
 
@@ -455,5 +455,5 @@ def test_heaps_are_rebuilt_in_order_beyond_two_items_per_lease_and_a_thousand() 
 def test_a_promotion_starts_with_a_whole_burst_and_no_old_checkpoint() -> None:
     lessor = primary(lease(1, 1000), checkpoint_ns=CHECKPOINT_NS)
     for _ in range(2):
-        lessor.promote([lease(number, 0) for number in range(500)], START, 0)
+        list(lessor.promote([[lease(number, 0) for number in range(500)]], START, 0))
         assert (sum(revoke_all_due(lessor, START)), lessor.next_due(START)) == (500, None)

@@ -14,10 +14,14 @@ class Saved:
     """A Keeper that copies each expiry, as the lessor's file does."""
 
     def __init__(self):
-        self.expiries = {}
+        self.expiries, self.postponed = {}, 0
 
     def keep(self, clock):
-        self.expiries[clock.id, clock.granted_index] = clock.expiry
+        self.expiries[clock.id, clock.granted_index] = clock.expiry + self.postponed
+
+    def postpone(self, gap):
+        self.postponed += gap
+        self.expiries = {lease: expiry + gap for lease, expiry in self.expiries.items()}
 
     def drop(self, clock):
         del self.expiries[clock.id, clock.granted_index]
@@ -36,13 +40,13 @@ class World:
     def restart(self, _):
         kept, self.saved = self.saved.expiries, Saved()
         self.lessor = Lessor(self.saved)
-        self.lessor.promote(self.leases.values(), self.now, SECOND, kept)
+        list(self.lessor.promote([self.leases.values()], self.now, SECOND, kept))
         self.retries, self.renewed, self.expired = {}, 0, 0
 
     def win_election(self, number):
         self._remove(number)  # under another leader
-        self.saved.expiries, self.retries = {}, {}
-        self.lessor.promote(self.leases.values(), self.now, 2 * SECOND)
+        self.saved.expiries, self.saved.postponed, self.retries = {}, 0, {}
+        list(self.lessor.promote([self.leases.values()], self.now, 2 * SECOND))
         self.deadlines = {n: self.now + (one.ttl + 2) * SECOND for n, one in self.leases.items()}
 
     def grant(self, number):
@@ -61,7 +65,7 @@ class World:
         self.expired += number in self.retries
         self._remove(number)
         self._add(number + 1)
-        self.lessor.reconcile(self.leases.values(), self.now)
+        list(self.lessor.reconcile([self.leases.values()], lambda: self.now))
 
     def renew(self, number):
         ttl = UNKNOWN

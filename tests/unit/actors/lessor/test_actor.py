@@ -262,13 +262,13 @@ def test_a_lease_that_expired_during_a_stall_can_still_be_kept_alive(
 def test_slow_compensation_of_a_stall_causes_no_further_one(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def postpone_many_leases(_core: object, gap: int) -> None:
+    def postpone_slowly(_core: object, gap: int) -> None:
         gaps.append(gap)
         bench.now += SECOND_NS
 
     gaps: list[int] = []
-    monkeypatch.setattr("trouped.policy.lease_expiry.Lessor.postpone", postpone_many_leases)
     bench.lead(seconds=1)
+    monkeypatch.setattr("trouped.policy.lease_expiry.Lessor.postpone", postpone_slowly)
     bench.grant(1)
     queued = [Grant(TERM, 0, bench.now + tenths * SECOND_NS // 10) for tenths in range(11, 30)]
 

@@ -18,7 +18,7 @@ def clock(number: int, expiry: int = 100) -> Clock:
 
 def expiries(path: Path, term: int) -> dict[tuple[int, int], int]:
     file = ClockFile(path)
-    found, _ = file.load(term)
+    found = {lease: expiry for page in file.load(term) for lease, expiry in page.items()}
     file.close()
     return found
 
@@ -69,7 +69,7 @@ def test_it_records_when_the_lessor_last_ran(tmp_path: Path) -> None:
     file.begin(3)
     file.at_work(77)
 
-    assert file.load(3)[1] == 77
+    assert file.worked_at == 77
 
 
 def test_it_grows_and_uses_freed_slots_again(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import time
 from contextlib import closing
 from pathlib import Path
 
@@ -11,6 +10,7 @@ import pytest
 
 from tests.support.storage.checks import content_after_replay, start, visible
 from tests.support.storage.stopped_member import TERM, MemberFiles
+from tests.support.supervisor.toys import eventually
 from trouped.raft.state import SnapshotMetadata
 from trouped.storage.db.database import CURRENT, FIRST_FILE, DamagedDatabaseError, create
 from trouped.storage.integrity.opening import find_doubt
@@ -103,7 +103,9 @@ def test_an_interrupted_creation_raises_no_doubt(tmp_path: Path) -> None:
 @pytest.mark.parametrize("overwrites", [False, True])
 def test_a_copy_at_the_same_path_raises_a_doubt(files, tmp_path: Path, overwrites: bool) -> None:
     directory, copy = files.data_dir / "member/db", files.copy(tmp_path / "copy")
-    time.sleep(0.02)  # birth times advance with the kernel's ticks
+    (clock := tmp_path / "clock").touch()  # file times advance only with the kernel's ticks
+    copied = clock.stat().st_mtime_ns
+    eventually(lambda: clock.touch() or clock.stat().st_mtime_ns > copied, "the next tick")
     with closing(Checkpointer(directory)) as checkpointer:
         checkpointer.run()
     files.stop()
