@@ -125,15 +125,22 @@ def _observe(cluster: Cluster, generator: subprocess.Popen[bytes]) -> dict[str, 
 
 
 def run_trial(
-    server: Server, nodes: int, time_scale: float, directory: Path | None = None
+    server: Server,
+    nodes: int,
+    time_scale: float,
+    directory: Path | None = None,
+    *,
+    ends_early: bool = True,
 ) -> dict[str, Any]:
     """Run K(`nodes`) once on a new cluster, and return its measurements.
 
-    If the generator gives up, for example on an error during the fill, the trial has failed.
+    If the generator gives up, for example on an error during the fill, the trial has failed. With
+    `ends_early`, a p99 above its limit in the steady period ends the trial.
     """
     with clusters([server], 3, directory, tls=True) as (cluster,):
         flags = go_load.target(cluster)
-        flags |= {"nodes": nodes, "time-scale": time_scale, "p99-limit": P99_MS}
+        flags |= {"nodes": nodes, "time-scale": time_scale}
+        flags["p99-limit"] = P99_MS if ends_early else math.inf
         with subprocess.Popen(
             tied_to_parent(go_load.command("kube", flags)),
             stdin=subprocess.PIPE,

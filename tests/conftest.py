@@ -59,7 +59,7 @@ os.fsync = os.fdatasync = _sync_nothing  # members run in their own processes, a
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    pluginmanager.import_plugin("tests.support.verdicts")
+    pluginmanager.import_plugin("tests.support.figures")
     pluginmanager.import_plugin("tests.support.forbidden_log_lines")
     pluginmanager.import_plugin("tests.support.effort")
     parser.addoption("--rewrite", action="store_true", help="regenerate golden outputs")

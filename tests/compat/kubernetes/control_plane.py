@@ -124,6 +124,10 @@ class ControlPlane:
             command = tied_to_parent(self.commands[name])
             self._processes[name] = subprocess.Popen(command, stdout=log, stderr=log)
 
+    def restart(self, name: str) -> None:
+        self.kill(name)
+        self.spawn(name)
+
     def kill(self, name: str) -> None:
         process = self._processes.pop(name)
         process.kill()

@@ -66,7 +66,6 @@ def test_kubernetes_survives_a_failover_and_a_restore(tmp_path: Path) -> None:
         backup = tmp_path / "backup.db"
         retry(lambda: plane.etcdctl(0, "snapshot", "save", backup))
         plane.kubectl("create", "configmap", "after-the-backup")
-        # Restore first, because the controller manager exits if the store is away for 10 s.
         for number in range(3):
             data = tmp_path / f"m{number}" / "restored"
             plane.run(
@@ -83,5 +82,6 @@ def test_kubernetes_survives_a_failover_and_a_restore(tmp_path: Path) -> None:
             plane.spawn(name)
 
         assert "after-the-backup" not in retry(lambda: plane.kubectl("get", "configmaps"))
+        plane.restart("kube-controller-manager")  # it exits if the store is away for 10 s
         retry(lambda: workload.deploy(plane, "default", 2))
         workload.wait_for_rollout(plane, "default", 2)

@@ -13,9 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.retry import retry_if_late
-from tests.support.stopwatch import Stopwatch
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
@@ -78,8 +76,7 @@ def puts_handled(member: Member) -> float:
     return metric(member, "grpc_server_handled_total", 'grpc_method="Put"')
 
 
-@retry_if_late
-def test_a_hundred_connections_are_shared_by_both_gateways(member: Member) -> None:
+def test_a_hundred_connections_are_shared_by_both_gateways(member: Member, figure: Figure) -> None:
     eventually(lambda: serving(member), "both gateways serve")
 
     eventually(lambda: sum(connections(member)) == 0, "no client is connected yet")
@@ -91,8 +88,7 @@ def test_a_hundred_connections_are_shared_by_both_gateways(member: Member) -> No
     for client in clients:
         client.close()
 
-    with timing_checks():  # a gateway that accepts late loses its share
-        assert min(shared) >= CONNECTIONS * 0.3, shared
+    figure("smaller share of the connections", min(shared), CONNECTIONS * 0.3, at_least=True)
     eventually(lambda: sum(connections(member)) == 0, "all have gone")
 
 
@@ -110,21 +106,20 @@ def test_every_gateway_reports_the_counters_of_the_whole_member(member: Member) 
     )
 
 
-def test_clients_do_not_wait_for_a_killed_gateway_that_had_fewer_connections(
-    member: Member,
+def test_clients_are_served_after_the_gateway_with_fewer_connections_is_killed(
+    member: Member, figure: Figure
 ) -> None:
     held = connect(member, 20)
     eventually(lambda: sum(connections(member)) >= 20, "all are accepted")
     fuller = max(range(2), key=lambda slot: connections(member)[slot])
     os.kill(member.actors()[f"gateway-{1 - fuller}"], signal.SIGKILL)
 
-    watch = Stopwatch.over(member)
+    started = time.monotonic()
     for _ in range(10):
         with Client(member.endpoint) as client:
             assert client.answer(pb.RangeRequest(key=b"key"), wait=True).ok
-    took = watch.seconds
+    took = time.monotonic() - started
     for client_socket in held:
         client_socket.close()
 
-    with timing_checks():
-        assert took < SERVED_SECONDS_MAX
+    figure("ten new clients, s", took, SERVED_SECONDS_MAX)

@@ -18,8 +18,8 @@ from tests.support import effort
 from tests.support.actor_faults.counters import Counters
 from tests.support.actor_faults.declared import ALL
 from tests.support.actor_faults.matrix_load import Load
+from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import timing_checks
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import children
@@ -62,7 +62,7 @@ def loaded(member: Member) -> Iterator[tuple[Load, Counters]]:
         yield load, counters
 
 
-def test_no_client_sees_an_error_and_no_write_is_doubled(tmp_path: Path) -> None:
+def test_no_client_sees_an_error_and_no_write_is_doubled(tmp_path: Path, figure: Figure) -> None:
     added: dict[str, list[float]] = {name: [] for name in KILLED}
     errors: dict[str, set[str]] = {name: set() for name in KILLED}
     flags = ["--enable-faults", f"--gateways={GATEWAYS}"]
@@ -91,7 +91,5 @@ def test_no_client_sees_an_error_and_no_write_is_doubled(tmp_path: Path) -> None
     assert counters.errors == set()
     assert wrong == ""
     assert counted == stored
-    with timing_checks():
-        assert {
-            name: p99(some) for name, some in added.items() if p99(some) > ADDED_SECONDS_MAX
-        } == {}
+    for name, seconds in added.items():
+        figure(f"p99 of the delay by a killed {name}, s", p99(seconds), ADDED_SECONDS_MAX)

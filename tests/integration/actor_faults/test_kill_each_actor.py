@@ -16,10 +16,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.actors.names import CHILDREN, without
+from tests.support.answers import LONG_REQUEST_TIMEOUT, check_ok
 from tests.support.durability.load import Writers, verify
-from tests.support.retry import retry_if_late
-from tests.support.stopwatch import Stopwatch
-from tests.support.timing import LONG_REQUEST_TIMEOUT, check_ok, timing_checks
+from tests.support.figures import Figure
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member, freeze_all, signal_all
@@ -61,15 +60,11 @@ def frozen(pid: int) -> Iterator[None]:
         signal_all([pid], signal.SIGCONT)
 
 
-@retry_if_late
-def test_killed_actors_restart_without_affecting_the_others(member: Member) -> None:
+def test_killed_actors_restart_without_affecting_the_others(member: Member, figure: Figure) -> None:
     """The gateway is killed last, because its clients lose their connections."""
     assert member.actors().keys() >= set(CHILDREN)
     assert CHILDREN[-1] == "gateway-0"
-    kill_each(member, b"kill/%d/" % time.monotonic_ns())
-
-
-def kill_each(member: Member, prefix: bytes) -> None:
+    prefix = b"kill/%d/" % time.monotonic_ns()
     with Client(member.endpoint) as client:
         first = client.range(pb.RangeRequest(key=b"x")).header.revision + 1
     load = Writers(member.endpoint, prefix, WRITERS)
@@ -83,14 +78,12 @@ def kill_each(member: Member, prefix: bytes) -> None:
         load.stop()
     with Client(member.endpoint) as client:
         verify(client, prefix, load.records, first)
-    with timing_checks():
-        assert max(delays.values()) < SERVING_SECONDS, delays
+    figure("longest pause of writes, s", max(delays.values()), SERVING_SECONDS)
 
 
 def kill(member: Member, load: Writers, actor: str) -> float:
-    """Kill an actor and check the others; return the writers' longest pause, less CPU waits."""
+    """Kill an actor and check the others; return the writers' longest pause."""
     before = member.actors()
-    watch = Stopwatch.over(member)
     moment = time.monotonic()
     os.kill(before[actor], signal.SIGKILL)
     wait_until(lambda: was_restarted(member, before, actor), "the actor was not restarted")
@@ -106,7 +99,7 @@ def kill(member: Member, load: Writers, actor: str) -> float:
     assert {k: v for k, v in after.items() if k != actor} == {
         k: v for k, v in before.items() if k != actor
     }
-    return load.longest_gap_after(moment) - watch.waited
+    return load.longest_gap_after(moment)
 
 
 def was_restarted(member: Member, before: dict[str, int], actor: str) -> bool:

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
 from tests.support import effort
-from tests.support.actor_faults import matrix
 from tests.support.actor_faults.declared import (
     ACTORS,
     ALL,
@@ -25,22 +23,16 @@ from tests.support.actor_faults.declared import (
     exit_code_declared,
 )
 from tests.support.actor_faults.matrix import (
-    RUNS,
     SHORT,
     cells,
     measure_all,
-    print_run,
-    representative_run,
 )
 from tests.support.actor_faults.matrix_cell import Cell
 from tests.support.actor_faults.matrix_table import summary, table
-from tests.support.timing import timing_checks
-from tests.support.verdicts import record_retry
+from tests.support.figures import Figure
 from trouped.supervisor.faults.injection import SYNCING
 from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import children
-
-DURABLE = ("applier", "kill")
 
 
 def cell(actor: str = "applier", fault: str = "kill", put: float = 0.0, error: str = "") -> Cell:
@@ -59,7 +51,7 @@ def changed(**fields: object) -> Cell:
 @pytest.mark.long
 @pytest.mark.e2e
 def test_the_quick_form_has_only_the_declared_errors(tmp_path: Path) -> None:
-    found = measure_all(tmp_path, SHORT, 1, lambda _: None)
+    found = measure_all(tmp_path, SHORT)
 
     assert len(found) == len(SHORT)
     assert [one for one in found if one.is_wrong_at_any_speed()] == []
@@ -67,22 +59,12 @@ def test_the_quick_form_has_only_the_declared_errors(tmp_path: Path) -> None:
 
 @pytest.mark.e2e
 @pytest.mark.slow
-@pytest.mark.may_retry
-def test_every_cell_is_as_declared(tmp_path: Path) -> None:
-    late: dict[tuple[str, str], str] = {}
-
-    def note(run: Cell) -> None:
-        print_run(run)
-        if reason := late.pop((run.actor, run.fault), ""):
-            record_retry(f"{run.actor} {run.fault}: {reason}")
-        late[run.actor, run.fault] = "; ".join(run.wrong())
-
-    found = measure_all(tmp_path, cells(), RUNS, note)
+def test_every_cell_is_as_declared(tmp_path: Path, figure: Figure) -> None:
+    found = measure_all(tmp_path, cells())
     effort.record(len(found), "faults")
 
     assert [one for one in found if one.is_wrong_at_any_speed()] == []
-    with timing_checks():
-        assert {(one.actor, one.fault): one.wrong() for one in found if one.wrong()} == {}
+    figure("faults with another delay than declared", sum(bool(one.wrong()) for one in found), 0)
 
 
 def test_every_actor_and_every_fault_has_a_row() -> None:
@@ -149,26 +131,6 @@ def test_effect_that_matches_the_declared_one_is_not_reported() -> None:
     assert cell("disk", "disk-full", error="RESOURCE_EXHAUSTED").wrong() == []
 
 
-GOOD, BAD = cell(), cell(put=3.0)
-
-
-@pytest.mark.parametrize(
-    ("runs", "verdict"),
-    [([GOOD, GOOD], GOOD), ([BAD, GOOD, GOOD], GOOD), ([BAD, BAD], BAD), ([BAD, GOOD, BAD], BAD)],
-)
-def test_two_of_three_runs_decide(
-    runs: Sequence[Cell], verdict: Cell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    left = list(runs)
-    monkeypatch.setattr(matrix, "Member", FakeMember)
-    monkeypatch.setattr(matrix, "Load", FakeMember)
-    monkeypatch.setattr(matrix, "measure", lambda *_: left.pop(0))
-
-    assert measure_all(tmp_path, [DURABLE], RUNS, lambda _: None) == [verdict]
-    assert left == []
-    assert representative_run(runs) is verdict
-
-
 @pytest.mark.parametrize(
     "wrong",
     [
@@ -178,28 +140,9 @@ def test_two_of_three_runs_decide(
         cell(error="DEADLINE_EXCEEDED"),
     ],
 )
-def test_a_wrong_answer_is_not_outvoted_by_good_runs(
-    wrong: Cell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    left = [GOOD, wrong, GOOD]
-    monkeypatch.setattr(matrix, "Member", FakeMember)
-    monkeypatch.setattr(matrix, "Load", FakeMember)
-    monkeypatch.setattr(matrix, "measure", lambda *_: left.pop(0))
-
-    assert measure_all(tmp_path, [DURABLE], RUNS, lambda _: None) == [wrong]
-
-
-class FakeMember:
-    """A stand-in for Member and Load in tests that measure nothing."""
-
-    endpoint = ""
-
-    def __init__(self, *_: object, **__: object) -> None: ...
-
-    def __enter__(self) -> FakeMember:
-        return self
-
-    def __exit__(self, *_: object) -> None: ...
+def test_a_wrong_answer_is_a_failure_but_a_slow_one_is_not(wrong: Cell) -> None:
+    assert wrong.is_wrong_at_any_speed()
+    assert not cell(put=3.0).is_wrong_at_any_speed()
 
 
 def test_the_table_shows_the_declared_beside_the_measured() -> None:

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.observe.peek import ask_actor
 from trouped.pytest_trouped.client import Client

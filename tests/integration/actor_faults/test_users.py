@@ -14,7 +14,7 @@ import grpc
 import pytest
 
 from tests.support.actors.names import CHILDREN
-from tests.support.timing import LONG_REQUEST_TIMEOUT
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 from trouped.pytest_trouped.client import OPTIONS

@@ -184,7 +184,7 @@ def test_compaction_within_a_long_interval_leaves_no_gap(tmp_path, url, bucket):
 
 
 @pytest.mark.long
-def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket):
+def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket, figure):
     flags = [f"--backup-url={url}", "--backup-snapshot-interval=5s"]
     with Cluster(tmp_path / "cluster", flags=flags) as cluster:
         wait_archived(cluster, bucket)
@@ -195,4 +195,4 @@ def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket):
             load.wait_for_samples(50)
             destroy(cluster)
     assert troupectl("backup", "verify", url).returncode == 0
-    check_restores(bucket, load, tmp_path)
+    check_restores(bucket, load, tmp_path, figure)

@@ -111,7 +111,7 @@ def test_objects_of_any_size_are_created_only_once(proxy):
 
 @pytest.mark.slow
 def test_restores_equal_the_source_after_kills_throttling_and_an_outage(
-    tmp_path, proxy, monkeypatch
+    tmp_path, proxy, monkeypatch, figure
 ):
     monkeypatch.setattr(s3, "PAGE_NAMES", 7)
     bucket = open_bucket(URL)
@@ -131,7 +131,7 @@ def test_restores_equal_the_source_after_kills_throttling_and_an_outage(
             proxy.mode, load.compacts = "pass", True
             load.wait_for_samples(100)
             destroy(cluster)
-    check_restores(bucket, load, tmp_path, effort.scaled(50, "restores"))
+    check_restores(bucket, load, tmp_path, figure, effort.scaled(50, "restores"))
     assert proxy.continued_listings
     assert troupectl("backup", "verify", URL).returncode == 0
     check_damage(bucket, tmp_path / "restored")

@@ -10,6 +10,7 @@ import pytest
 
 from benchmarks import kubernetes
 from benchmarks.servers.members import Server
+from tests.support.figures import Figure
 
 
 def trial(nodes: int, **changes: object) -> dict[str, Any]:
@@ -52,8 +53,12 @@ def test_the_table_has_the_largest_trials_and_the_largest_common_one() -> None:
 @pytest.mark.slow
 @pytest.mark.e2e
 @pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
-def test_a_small_cluster_loses_no_event_and_survives_the_kill(tmp_path: Path) -> None:
-    found = kubernetes.run_trial(Server.named("trouped"), 50, 0.003, tmp_path)
+def test_a_small_cluster_loses_no_event_and_survives_the_kill(
+    tmp_path: Path, figure: Figure
+) -> None:
+    found = kubernetes.run_trial(Server.named("trouped"), 50, 0.003, tmp_path, ends_early=False)
 
     assert (found["errors"], found["first_error"], found["lost_events"]) == (0, "", 0)
-    assert kubernetes.failures(found) == []
+    assert found["complete"]
+    for name in sorted(kubernetes.LIMITS.keys() & kubernetes.ROWS.keys()):
+        figure(kubernetes.ROWS[name], found[name], kubernetes.LIMITS[name])

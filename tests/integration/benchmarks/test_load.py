@@ -23,7 +23,7 @@ from benchmarks.load.generator import GeneratorError, Options, load
 from benchmarks.load.latency import LoadResult
 from tests.support.benchmarks.tiny_server import TinyServer
 from tests.support.certificates import Authority
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 from trouped.etcdpb import rpc_pb2
 
 pytestmark = pytest.mark.thorough
@@ -65,14 +65,14 @@ def test_a_tls_load_presents_its_client_certificate(tmp_path: Path) -> None:
         assert result.failed == 0
 
 
-def test_a_timed_load_counts_what_was_answered_in_its_window(timed: bool) -> None:
+def test_a_timed_load_counts_what_was_answered_in_its_window(is_strict: bool) -> None:
     with TinyServer() as server:
         result = run_here(server, "--seconds", "0.3", "--warmup", "0.1", "--in-flight", "4")
 
         asked = server.paths[PUT_PATH]
         assert asked - 4 <= result.all_ops <= asked
         assert result.ops_per_second == pytest.approx(result.ops / result.seconds, rel=0.01)
-        if timed:
+        if is_strict:
             assert 0 < result.ops < asked
 
 
@@ -120,7 +120,7 @@ def test_a_lost_connection_makes_its_open_calls_errors_and_ends_the_load() -> No
         assert result.errors == {"connection lost": 1}
 
 
-def test_a_stall_delays_every_put_that_was_due_in_it(timed: bool) -> None:
+def test_a_stall_delays_every_put_that_was_due_in_it(is_strict: bool, figure: Figure) -> None:
     # A closed loop would see one slow put; the schedule sees all that were due meanwhile.
     with TinyServer(stall_at=20, stall_seconds=0.4) as server:
         result = run_here(
@@ -135,36 +135,32 @@ def test_a_stall_delays_every_put_that_was_due_in_it(timed: bool) -> None:
         worst = max(result.timeline, key=lambda each: each[2])
         assert worst[2] == pytest.approx(result.max, abs=0.001)
         assert shown <= result.all_ops
-        if timed:
+        if is_strict:
             assert result.max >= 390
             assert result.p90 > 200  # 80 of 200 were due in the stall
-            with timing_checks():
-                assert result.p50 < 200
-                due = 200 * result.seconds
-                # None is left out because the server was slow. One may be due at each end.
-                assert due - 5 <= result.all_ops <= due + 2
-                assert result.all_ops - 1 <= shown
-                assert worst[0] <= 0.3  # the bin of the time it was due, not of its answer
+        figure("p50, ms", result.p50, 200)
+        due = 200 * result.seconds
+        # None is left out because the server was slow. One may be due at each end.
+        figure("puts off the schedule", abs(result.all_ops - due), 5)
+        figure("puts before the window", result.all_ops - shown, 1)
+        # The bin of the time it was due, not of its answer.
+        figure("due time of the slowest put, s", worst[0], 0.3)
 
 
-def test_a_closed_loop_sees_the_same_stall_once(timed: bool) -> None:
+def test_a_closed_loop_sees_the_same_stall_once(figure: Figure) -> None:
     with TinyServer(stall_at=20, stall_seconds=0.3) as server:
         result = run_here(server, "--in-flight", "1", "--count", "500")
 
         assert result.max >= 290
-        if timed:
-            with timing_checks():
-                assert result.p99 < 100
+        figure("p99, ms", result.p99, 100)
 
 
-def test_an_open_loop_keeps_its_rate_and_its_bound(timed: bool) -> None:
+def test_an_open_loop_keeps_its_rate_and_its_bound(figure: Figure) -> None:
     with TinyServer() as server:
         result = run_here(server, "--rate", "500", "--seconds", "0.6", "--warmup", "0.1")
 
         assert result.failed == 0
-        if timed:
-            with timing_checks():
-                assert result.ops == pytest.approx(result.seconds * 500, abs=30)
+        figure("puts off the schedule", abs(result.ops - result.seconds * 500), 30)
 
 
 @pytest.mark.e2e

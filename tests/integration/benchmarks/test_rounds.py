@@ -11,7 +11,7 @@ from benchmarks.costs.rounds import BUDGETS, SLOWDOWN, Work, measure
 pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.alone]
 PEER_MESSAGES = {"put": (3.3, 3.7), "update": (4.3, 5.0), "get": (2.0, 2.2)}
 ITERATIONS_PER_PUT_LIMIT = 6
-SLOWER_CLOCKS = (2 * SLOWDOWN, 4 * SLOWDOWN)
+SLOWER_CLOCK = 4 * SLOWDOWN
 """If the machine cannot keep the client's pace, timers add to every count.
 
 A slower clock removes that excess, but no work that the requests themselves cause.
@@ -34,10 +34,7 @@ def excess(works: dict[str, Work], members: int) -> dict[str, str]:
 @pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="the budgets count 3.11's bytecodes")
 @pytest.mark.parametrize("members", BUDGETS)
 def test_requests_of_a_single_client_stay_within_their_budgets(members: int) -> None:
-    works = measure(list(BUDGETS[members]), members)
-    for slowdown in SLOWER_CLOCKS:
-        if over := excess(works, members):
-            works |= measure(list(works if "get" in over else over), members, slowdown=slowdown)
+    works = measure(list(BUDGETS[members]), members, slowdown=SLOWER_CLOCK)
 
     assert not excess(works, members)
     if members > 1:

@@ -9,7 +9,6 @@ import pytest
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import STEADY
-from tests.support.stopwatch import Stopwatch
 from trouped.pytest_trouped.cluster import Cluster
 
 
@@ -40,9 +39,3 @@ def history(past: History, cluster: Cluster) -> History:
     """The client history, starting from the store's current state."""
     past.begin(cluster.client(cluster.leader()))
     return past
-
-
-@pytest.fixture
-def watch(cluster: Cluster) -> Stopwatch:
-    """Measures how long the members wait for a CPU; timing assertions add that to their limits."""
-    return Stopwatch.over(*cluster.members)

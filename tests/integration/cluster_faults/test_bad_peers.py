@@ -17,8 +17,7 @@ from tests.support.cluster_faults.direct_links import are_joined, wait_joined
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
-from tests.support.stopwatch import Stopwatch
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.transport.peers.frame import GREETING as DIRECT_GREETING
 from trouped.transport.peers.frame import encode_frame
@@ -108,7 +107,7 @@ def resident_bytes(member: ClusterMember) -> int:
 
 @pytest.mark.long
 def test_garbage_at_the_peer_ports_changes_nothing(
-    cluster: Cluster, history: History, timed: bool
+    cluster: Cluster, history: History, figure: Figure
 ) -> None:
     chance = Random(9)
     if cluster.is_trouped:
@@ -119,7 +118,6 @@ def test_garbage_at_the_peer_ports_changes_nothing(
     memory = [resident_bytes(member) for member in cluster.members]
     kept: list[socket.socket] = []
 
-    watch = Stopwatch.over(*cluster.members)
     begun = time.monotonic()
     try:
         with (
@@ -133,7 +131,7 @@ def test_garbage_at_the_peer_ports_changes_nothing(
                     attack(member, chance.choice(ATTACKS)(chance), kept)
                 time.sleep(0.01)
             load.wait_for(20)
-            gap, waited = probe.longest_gap(begun, time.monotonic()), watch.waited
+            gap = probe.longest_gap(begun, time.monotonic())
         grown = [
             resident_bytes(member) - was
             for member, was in zip(cluster.members, memory, strict=True)
@@ -159,9 +157,7 @@ def test_garbage_at_the_peer_ports_changes_nothing(
     assert not load.errors
     assert (cluster.leader(), cluster.term()) == (leader, term)
     assert not cluster.is_trouped or are_joined(cluster)
-    if timed:
-        with timing_checks():
-            assert gap < ELECTION_SECONDS + waited
+    figure("longest pause of writes, s", gap, ELECTION_SECONDS)
 
 
 @pytest.mark.long

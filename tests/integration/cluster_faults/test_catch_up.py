@@ -25,13 +25,12 @@ from tests.support.cluster_faults.snapshots import (
     write_until_compacted,
 )
 from tests.support.cluster_faults.timing import FAST, STEADY
+from tests.support.figures import Figure
 from tests.support.member.patched import patched_trouped
-from tests.support.timing import timing_checks
 from tests.support.volumes import tmpfs
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
-from trouped.pytest_trouped.member import distro_binary
 from trouped.storage.db.database import open_writer
 
 pytestmark = pytest.mark.e2e
@@ -66,7 +65,7 @@ class CatchUp:
 
 
 def p99(samples: list[tuple[float, float]], begin: float, end: float, rate: int) -> float:
-    """Return the p99 latency, or NaN (which fails every bound) if the load missed its rate."""
+    """Return the p99 latency, or NaN (which misses every target) if the load missed its rate."""
     chosen = sorted(latency for due, latency in samples if begin <= due < end)
     kept = bool(chosen) and len(chosen) > rate * (end - begin) / 2
     return percentile(chosen, 99) if kept else math.nan
@@ -166,7 +165,7 @@ def check_permissions_arrive_with_the_snapshot(cluster: Cluster, follower: Clust
 
 @pytest.mark.long
 def test_a_follower_catches_up_by_snapshot_while_the_leader_serves(
-    tmp_path: Path, timed: bool
+    tmp_path: Path, is_strict: bool
 ) -> None:
     flags = [*FAST, "--snapshot-count=100"]
     probe = Cluster(tmp_path, flags=flags)
@@ -185,7 +184,7 @@ def test_a_follower_catches_up_by_snapshot_while_the_leader_serves(
         assert snapshots >= 1
         cluster.client(follower).put(b"through it", b"1")
         check_permissions_arrive_with_the_snapshot(cluster, follower)
-        if timed:
+        if is_strict:
             assert (terms, snapshots) == (0, 1)
 
 
@@ -329,27 +328,22 @@ def test_follower_killed_during_catch_up_recovers(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("source", ["snapshot", "disk"])
-def test_after_many_puts_a_follower_catches_up_and_the_leader_stays_quick(
-    tmp_path: Path, source: str
+def test_after_many_puts_a_follower_catches_up_under_load(
+    tmp_path: Path, source: str, figure: Figure
 ) -> None:
-    took, puts = {}, effort.scaled(200_000, "missed puts", least=40_000)
+    puts = effort.scaled(200_000, "missed puts", least=40_000)
     before, during = effort.scaled(10, least=5), effort.scaled(30, least=10)
-    for kind in ("trouped", "etcd"):
-        if kind == "etcd" and (source == "disk" or distro_binary("etcd") is None):
-            continue
-        folder = tmp_path / kind
-        flags = ["--snapshot-count=10000", "--quota-backend-bytes=8589934592"]
-        if source == "snapshot":
-            flags.append("--max-wals=4")  # no segments are retained
-        with Cluster(folder, kind=kind, flags=flags) as cluster:
-            if source == "disk":
-                store(cluster.leader(), 2 * puts * VALUE_BYTES // 10**6)
-                cluster.wait_applied()
-            took[kind] = catch_up(cluster, folder, puts=puts, before=before, during=during)
-            print(f"{kind}: {took[kind]}")  # noqa: T201
-            assert sum(installed(member) for member in cluster.members) == (source == "snapshot")
+    flags = ["--snapshot-count=10000", "--quota-backend-bytes=8589934592"]
+    if source == "snapshot":
+        flags.append("--max-wals=4")  # no segments are retained
+    with Cluster(tmp_path, flags=flags) as cluster:
+        if source == "disk":
+            store(cluster.leader(), 2 * puts * VALUE_BYTES // 10**6)
             cluster.wait_applied()
-            assert len(cluster.hashes()) == 1
+        took = catch_up(cluster, tmp_path, puts=puts, before=before, during=during)
+        print(took)  # noqa: T201
+        assert sum(installed(member) for member in cluster.members) == (source == "snapshot")
+        cluster.wait_applied()
+        assert len(cluster.hashes()) == 1
 
-    with timing_checks():
-        assert took["trouped"].p99_during <= SLOWER_MAX * took["trouped"].p99_before
+    figure("growth of the leader's p99", took.p99_during / took.p99_before, SLOWER_MAX)

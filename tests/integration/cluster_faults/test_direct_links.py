@@ -18,8 +18,7 @@ from tests.support.cluster_faults.direct_links import are_joined, table, view, w
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.kill import CHECK_EVERY, under_load
 from tests.support.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
-from tests.support.stopwatch import Stopwatch
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
@@ -50,11 +49,10 @@ def cluster(
 
 @pytest.mark.parametrize("is_frozen", [False, True], ids=["killed", "frozen"])
 def test_lost_transports_cost_no_election(
-    cluster: Cluster, history: History, *, is_frozen: bool
+    cluster: Cluster, history: History, figure: Figure, *, is_frozen: bool
 ) -> None:
     wait_joined(cluster)
     term, gaps = cluster.term(), []
-    watch = Stopwatch.over(*cluster.members)
 
     for round_ in range(0, ROUNDS, CHECK_EVERY):
         with under_load(cluster, history, round_, CALM_SECONDS) as (_, probe):
@@ -69,13 +67,12 @@ def test_lost_transports_cost_no_election(
                     os.kill(victim, signal.SIGCONT)
 
     assert cluster.term() == term
-    with timing_checks():
-        assert max(gaps) < DEFAULT_ELECTION_SECONDS + watch.waited
+    figure("longest pause of writes, s", max(gaps), DEFAULT_ELECTION_SECONDS)
 
 
 @pytest.mark.parametrize("is_frozen", [False, True], ids=["killed", "frozen"])
-def test_lost_transports_slow_no_put_down(
-    cluster: Cluster, tmp_path: Path, *, is_frozen: bool
+def test_lost_transports_fail_no_put(
+    cluster: Cluster, tmp_path: Path, figure: Figure, *, is_frozen: bool
 ) -> None:
     wait_joined(cluster)
     leader, term, samples = cluster.leader(), cluster.term(), tmp_path / "samples"
@@ -101,8 +98,7 @@ def test_lost_transports_slow_no_put_down(
     calm = percentile(sorted(seconds for due, seconds in took if due < begun), 99)
     lossy = percentile(sorted(seconds for due, seconds in took if due >= begun), 99)
     print(f"\np99 of puts: {1e3 * calm:.1f} ms, with losses {1e3 * lossy:.1f} ms")  # noqa: T201
-    with timing_checks():
-        assert lossy <= calm + 0.02
+    figure("growth of the p99 of puts, s", lossy - calm, 0.02)
 
 
 def test_restarted_raft_node_is_redialled(cluster: Cluster) -> None:

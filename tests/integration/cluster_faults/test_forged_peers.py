@@ -116,7 +116,7 @@ def test_removed_member_is_rejected_when_it_returns(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path, timed: bool) -> None:
+def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path, is_strict: bool) -> None:
     flags = [*FAST, "--snapshot-count=500", "--snapshot-catchup-entries=10"]
     cluster = Cluster(tmp_path, flags=flags)
     if not cluster.is_trouped:
@@ -168,7 +168,7 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path, timed: boo
             time.sleep(2 * LOG_SECONDS)  # until the log has the final totals
             assert rejected(victim, "malformed") <= rejected(victim, "stale") <= FORGED
             assert not load.errors
-            if timed:
+            if is_strict:
                 assert installed(victim) == 1
                 assert (cluster.leader(), cluster.term()) == (leader, term)
                 eventually(lambda: chunks() >= FORGED, "the rejected chunks are counted")

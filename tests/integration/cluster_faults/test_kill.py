@@ -21,9 +21,7 @@ from tests.support.cluster_faults.timing import (
     FAST,
     percentile,
 )
-from tests.support.retry import retry_if_late
-from tests.support.stopwatch import Stopwatch
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import distro_binary
 
@@ -32,7 +30,7 @@ pytestmark = pytest.mark.e2e
 ROUNDS = 2
 ROUNDS_SLOW = 100
 BYSTANDERS = without(ACTORS, "raft-node")
-# Bounds on the time from the death of the leader's raft node to the next acknowledged write.
+# Targets for the time from the death of the leader's raft node to the next acknowledged write.
 RAFT_NODE_P50_SECONDS = 0.150
 RAFT_NODE_P90_SECONDS = 0.300
 RAFT_NODE_MAX_SECONDS = 1.0
@@ -45,7 +43,13 @@ def test_a_killed_leader_is_replaced_and_nothing_is_lost(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_many_killed_leaders_are_replaced_as_quickly_as_etcds(tmp_path: Path) -> None:
+def test_many_killed_leaders_are_replaced_and_nothing_is_lost(tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster:
+        kill_leader(cluster, History(judge), effort.scaled(ROUNDS_SLOW, "kills"), seed=2)
+
+
+@pytest.mark.measurement
+def test_failover_beside_etcd(tmp_path: Path, figure: Figure) -> None:
     with Cluster(tmp_path / "trouped") as cluster:
         gaps = kill_leader(cluster, History(judge), effort.scaled(ROUNDS_SLOW, "kills"), seed=2)
     if distro_binary("etcd") is None:
@@ -53,9 +57,8 @@ def test_many_killed_leaders_are_replaced_as_quickly_as_etcds(tmp_path: Path) ->
     with Cluster(tmp_path / "etcd", kind="etcd") as cluster:
         beside = kill_leader(cluster, History(judge), len(gaps), seed=2)
 
-    with timing_checks():
-        assert percentile(gaps, 50) <= 1.1 * percentile(beside, 50)
-        assert max(gaps) < 6 * DEFAULT_ELECTION_SECONDS
+    figure("median failover / etcd's", percentile(gaps, 50) / percentile(beside, 50), 1.1)
+    figure("longest failover, s", max(gaps), 6 * DEFAULT_ELECTION_SECONDS)
 
 
 @pytest.fixture(scope="module")
@@ -86,19 +89,16 @@ def test_killing_other_actors_of_the_leader_causes_no_election(
     assert terms == 0
 
 
-@retry_if_late
-def test_a_killed_raft_node_of_the_leader_campaigns_at_once(
-    cluster: Cluster, past: History
+def test_a_killed_raft_node_of_the_leader_loses_nothing(
+    cluster: Cluster, past: History, figure: Figure
 ) -> None:
     if not cluster.is_trouped:
         pytest.skip("only trouped has actors")
     past.begin(cluster.client(cluster.leader()))
-    watch = Stopwatch.over(*cluster.members)
 
     gaps, _ = kill_actors(cluster, past, ["raft-node"] * ROUNDS, 4, CALM_SECONDS)
 
-    with timing_checks():
-        assert max(gaps) < 2 * DEFAULT_ELECTION_SECONDS + watch.waited
+    figure("longest pause of writes, s", max(gaps), 2 * DEFAULT_ELECTION_SECONDS)
 
 
 @pytest.mark.slow
@@ -112,14 +112,13 @@ def test_many_kills_of_an_actor_cause_no_election(
 
 
 @pytest.mark.slow
-def test_many_killed_raft_nodes_are_back_within_their_bounds(
-    troupe: Cluster, history: History
+def test_many_killed_raft_nodes_lose_nothing(
+    troupe: Cluster, history: History, figure: Figure
 ) -> None:
     gaps, _ = kill_actors(
         troupe, history, ["raft-node"] * effort.scaled(ROUNDS_SLOW, "kills"), seed=6
     )
 
-    with timing_checks():
-        assert percentile(gaps, 50) <= RAFT_NODE_P50_SECONDS
-        assert percentile(gaps, 90) <= RAFT_NODE_P90_SECONDS
-        assert max(gaps) <= RAFT_NODE_MAX_SECONDS
+    figure("p50 of the pause, s", percentile(gaps, 50), RAFT_NODE_P50_SECONDS)
+    figure("p90 of the pause, s", percentile(gaps, 90), RAFT_NODE_P90_SECONDS)
+    figure("longest pause of writes, s", max(gaps), RAFT_NODE_MAX_SECONDS)

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.answers import check_ok
 from tests.support.member.v2_client import V2Client
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import check_ok
 from tests.support.watch.streams import Watches
 from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS, WATCH_CATCH_UP_SECONDS
 from trouped.actors.shared.gateway_state import GatewayState

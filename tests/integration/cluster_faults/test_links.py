@@ -18,8 +18,8 @@ from tests.support.cluster_faults.links import keyed
 from tests.support.cluster_faults.load import Load, Probe
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
+from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import timing_checks
 from trouped.faults.injector import inject
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
@@ -122,7 +122,9 @@ def test_history_stays_linearizable_with_delayed_duplicated_or_lost_messages(
 
 
 @pytest.mark.slow
-def test_one_way_link_causes_no_election(cluster: Cluster, history: History) -> None:
+def test_one_way_link_causes_no_election(
+    cluster: Cluster, history: History, figure: Figure
+) -> None:
     leader, term = cluster.leader(), cluster.term()
     deaf = cluster.others(leader)[0]
 
@@ -135,8 +137,7 @@ def test_one_way_link_causes_no_election(cluster: Cluster, history: History) -> 
 
     print(f"longest gap {gap * 1e3:.0f} ms")  # noqa: T201
     assert (cluster.leader(), cluster.term()) == (leader, term)
-    with timing_checks():
-        assert gap < ELECTION_SECONDS
+    figure("longest pause of writes, s", gap, ELECTION_SECONDS)
 
 
 def late(cluster: Cluster, chance: Random) -> int:
@@ -188,8 +189,8 @@ def mute_leader(cluster: Cluster, _: Random) -> int:
 @pytest.mark.parametrize(
     "fault", [late, doubled, lost, deaf_follower, mute_follower, deaf_leader, mute_leader]
 )
-def test_repeatedly_broken_links_heal_within_election_timeouts(
-    cluster: Cluster, history: History, fault: Callable[[Cluster, Random], int]
+def test_repeatedly_broken_links_heal_without_needless_elections(
+    cluster: Cluster, history: History, fault: Callable[[Cluster, Random], int], figure: Figure
 ) -> None:
     chance, rounds = Random(11), Rounds()
     for _ in range(ROUNDS_SLOW):
@@ -203,12 +204,12 @@ def test_repeatedly_broken_links_heal_within_election_timeouts(
             rounds.healed.append(healed_after(cluster, moment, probe))
             rounds.terms.append((cluster.term() - term, allowed))
 
-    rounds.check(fault.__name__)
+    rounds.check(fault.__name__, figure)
 
 
 @pytest.mark.slow
-def test_far_members_replace_a_killed_leader_as_soon_as_votes_can_travel(
-    cluster: Cluster, history: History
+def test_far_members_replace_a_killed_leader_without_needless_elections(
+    cluster: Cluster, history: History, figure: Figure
 ) -> None:
     """With 80 ms round trips and 50 ms heartbeats, campaigning again too soon discards votes."""
     rounds = Rounds()
@@ -228,7 +229,7 @@ def test_far_members_replace_a_killed_leader_as_soon_as_votes_can_travel(
         cluster.spawn()
         cluster.wait_ready()
 
-    rounds.check("far members")
+    rounds.check("far members", figure)
     history.check(cluster.client(cluster.leader()))
 
 

@@ -11,10 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from google.protobuf.message import Message
 
+from tests.support.answers import check_ok
 from tests.support.cluster_faults.timing import STEADY
-from tests.support.stopwatch import quick_folder
+from tests.support.quick_folder import quick_folder
 from tests.support.supervisor.toys import PATIENCE_SECONDS
-from tests.support.timing import check_ok
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster

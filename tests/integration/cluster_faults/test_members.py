@@ -21,8 +21,7 @@ from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, milliseconds
-from tests.support.stopwatch import Stopwatch
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
@@ -41,8 +40,8 @@ def is_listed(cluster: Cluster, name: str, through: ClusterMember) -> bool:
     return found is not None and name in {member.name for member in found.members}
 
 
-def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool, timed: bool) -> None:
-    """Replace the leader `rounds` times; print how long writes paused."""
+def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> float:
+    """Replace the leader `rounds` times; return the longest pause of writes while one left."""
     chance, history = Random(seed), History(judge)
     joins: list[float] = []
     leaves: list[float] = []
@@ -50,7 +49,6 @@ def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool, timed:
         history.begin(cluster.client(cluster.leader()))
 
         def replace_one(number: int) -> None:
-            watch = Stopwatch.over(*cluster.members)
             leader = cluster.leader()
             stay = cluster.others(leader)
             endpoints = [member.endpoint for member in stay]
@@ -79,15 +77,11 @@ def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool, timed:
                 ended = time.monotonic()
                 joins.append(probe.longest_gap(begun, joined))
                 leaves.append(probe.longest_gap(joined, ended))
-            waited = watch.waited
             assert leader.process is not None
             assert leader.process.wait(60) == 0
             history.check(cluster.client(cluster.leader()))
             if not kills:
                 assert not load.errors + probe.errors
-            if timed and not kills:
-                with timing_checks():
-                    assert leaves[-1] < ELECTION_SECONDS + waited
 
         for number in range(rounds):
             replace_one(number)
@@ -99,15 +93,20 @@ def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool, timed:
         f"{milliseconds(joins)}, while the leader leaves {milliseconds(leaves)}; "
         f"{history.checked} operations linearizable"
     )
+    return max(leaves)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("rounds", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_leaders_are_replaced_and_no_client_sees_it(tmp_path: Path, rounds: int) -> None:
-    replace_leaders(tmp_path, rounds, 1, kills=False, timed=False)
+    replace_leaders(tmp_path, rounds, 1, kills=False)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kills", [False, True])
-def test_members_are_replaced_again_and_again(tmp_path: Path, *, kills: bool) -> None:
-    replace_leaders(tmp_path, effort.scaled(ROUNDS, "replacements"), 2, kills=kills, timed=True)
+def test_members_are_replaced_again_and_again(
+    tmp_path: Path, figure: Figure, *, kills: bool
+) -> None:
+    pause = replace_leaders(tmp_path, effort.scaled(ROUNDS, "replacements"), 2, kills=kills)
+    if not kills:
+        figure("longest pause of writes, s", pause, ELECTION_SECONDS)

@@ -32,9 +32,8 @@ from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import Load, Probe
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
+from tests.support.figures import Figure
 from tests.support.netns import Network, unavailable
-from tests.support.stopwatch import Stopwatch
-from tests.support.timing import timing_checks
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
 pytestmark = pytest.mark.e2e
@@ -125,11 +124,10 @@ def heal(divided: PartitionedCluster, probe: Probe) -> float:
 
 
 def test_an_isolated_leader_is_replaced_and_comes_back_as_a_follower(
-    divided: PartitionedCluster, timed: bool
+    divided: PartitionedCluster, is_strict: bool, figure: Figure
 ) -> None:
     cluster = divided.cluster
     leader, term = cluster.leader(), cluster.term()
-    watch = Stopwatch.over(*cluster.members)
 
     with under_load(divided) as probe:
         divided.isolate(leader)
@@ -139,15 +137,16 @@ def test_an_isolated_leader_is_replaced_and_comes_back_as_a_follower(
         healed = heal(divided, probe)
 
     print(f"next write {without:.2f} s, whole {healed:.2f} s after healing")  # noqa: T201
-    if timed:
+    if is_strict:
         assert cluster.leader() is not leader
         assert cluster.term() <= term + SPLIT_TERMS
-        with timing_checks():
-            assert healed <= 4 * ELECTION_SECONDS + watch.waited
+    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
 
 
 @pytest.mark.slow
-def test_an_isolated_follower_drives_no_term_up(divided: PartitionedCluster) -> None:
+def test_an_isolated_follower_drives_no_term_up(
+    divided: PartitionedCluster, figure: Figure
+) -> None:
     cluster = divided.cluster
     leader, term = cluster.leader(), cluster.term()
 
@@ -161,14 +160,13 @@ def test_an_isolated_follower_drives_no_term_up(divided: PartitionedCluster) -> 
     print(f"longest gap {gap * 1e3:.0f} ms, whole {healed:.2f} s after healing")  # noqa: T201
     assert cluster.leader() is leader
     assert cluster.term() == term
-    with timing_checks():
-        assert gap < ELECTION_SECONDS
-        assert healed <= 4 * ELECTION_SECONDS
+    figure("longest pause of writes, s", gap, ELECTION_SECONDS)
+    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
 
 
 @pytest.mark.slow
 def test_bridge_partition_keeps_the_cluster_serving(
-    divided: PartitionedCluster,
+    divided: PartitionedCluster, figure: Figure
 ) -> None:
     cluster = divided.cluster
     leader = cluster.leader()
@@ -188,13 +186,12 @@ def test_bridge_partition_keeps_the_cluster_serving(
         f"{cluster.term() - term} terms, {bridge.name} between"
     )
     assert cluster.term() == term  # check-quorum and leases: the bridge knows a leader
-    with timing_checks():
-        assert gap < ELECTION_SECONDS
-        assert healed <= 4 * ELECTION_SECONDS
+    figure("longest pause of writes, s", gap, ELECTION_SECONDS)
+    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
 
 
 @pytest.mark.slow
-def test_leader_that_cannot_send_is_replaced(divided: PartitionedCluster) -> None:
+def test_leader_that_cannot_send_is_replaced(divided: PartitionedCluster, figure: Figure) -> None:
     cluster = divided.cluster
     leader = cluster.leader()
     term = cluster.term()
@@ -211,12 +208,13 @@ def test_leader_that_cannot_send_is_replaced(divided: PartitionedCluster) -> Non
         f"{cluster.term() - term} terms"
     )
     assert cluster.term() <= term + SPLIT_TERMS
-    with timing_checks():
-        assert healed <= 4 * ELECTION_SECONDS
+    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
 
 
 @pytest.mark.slow
-def test_half_the_packets_lost_only_slow_it_down(divided: PartitionedCluster) -> None:
+def test_half_the_packets_lost_only_slow_it_down(
+    divided: PartitionedCluster, figure: Figure
+) -> None:
     cluster = divided.cluster
     term = cluster.term()
 
@@ -232,8 +230,7 @@ def test_half_the_packets_lost_only_slow_it_down(divided: PartitionedCluster) ->
     )
     assert written
     assert cluster.term() - term <= SPLIT_TERMS * 2 * FAULT_SECONDS / ELECTION_SECONDS
-    with timing_checks():
-        assert healed <= 4 * ELECTION_SECONDS
+    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
 
 
 # Each fault returns how many new terms it may cause in one round, as explained at the top.
@@ -282,8 +279,8 @@ def lossy(divided: PartitionedCluster, chance: Random) -> int:
 @pytest.mark.parametrize(
     "fault", [isolate_leader, isolate_follower, bridge, one_way, deaf, isolate_all, lossy]
 )
-def test_rounds_of_a_fault_heal_within_election_timeouts(
-    divided: PartitionedCluster, fault: Callable[[PartitionedCluster, Random], int]
+def test_rounds_of_a_fault_heal_without_needless_elections(
+    divided: PartitionedCluster, fault: Callable[[PartitionedCluster, Random], int], figure: Figure
 ) -> None:
     chance, rounds = Random(7), Rounds()
     for number in range(ROUNDS_SLOW):
@@ -294,7 +291,7 @@ def test_rounds_of_a_fault_heal_within_election_timeouts(
             rounds.healed.append(heal(divided, probe))
             rounds.terms.append((divided.cluster.term() - term, needed))
 
-    rounds.check(fault.__name__)
+    rounds.check(fault.__name__, figure)
 
 
 @pytest.mark.long

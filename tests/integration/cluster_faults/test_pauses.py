@@ -17,8 +17,7 @@ from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import Load, Probe
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
-from tests.support.stopwatch import Stopwatch
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
 pytestmark = pytest.mark.e2e
@@ -130,7 +129,7 @@ def under_load(
 
 
 def test_a_frozen_leader_is_replaced_and_serves_nothing_stale_when_it_wakes(
-    cluster: Cluster, history: History, watch: Stopwatch, timed: bool
+    cluster: Cluster, history: History, is_strict: bool, figure: Figure
 ) -> None:
     leader, term = cluster.leader(), cluster.term()
 
@@ -141,16 +140,15 @@ def test_a_frozen_leader_is_replaced_and_serves_nothing_stale_when_it_wakes(
         healed = healed_after(cluster, time.monotonic(), probe)
 
     print(f"next write {without:.2f} s, whole {healed:.2f} s after waking")  # noqa: T201
-    if timed:
+    if is_strict:
         assert cluster.leader() is not leader
         assert cluster.term() <= term + SPLIT_TERMS
-        with timing_checks():
-            assert healed <= 4 * ELECTION_SECONDS + watch.waited
+    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
 
 
 @pytest.mark.slow
 def test_frozen_follower_does_not_affect_the_cluster(
-    cluster: Cluster, history: History, watch: Stopwatch
+    cluster: Cluster, history: History, figure: Figure
 ) -> None:
     leader, term = cluster.leader(), cluster.term()
     follower = cluster.others(leader)[0]
@@ -164,15 +162,14 @@ def test_frozen_follower_does_not_affect_the_cluster(
 
     print(f"longest gap {gap * 1e3:.0f} ms, whole {healed:.2f} s after waking")  # noqa: T201
     assert (cluster.leader(), cluster.term()) == (leader, term)
-    with timing_checks():
-        assert gap < ELECTION_SECONDS + watch.waited
-        assert healed <= 4 * ELECTION_SECONDS + watch.waited
+    figure("longest pause of writes, s", gap, ELECTION_SECONDS)
+    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
 
 
 @pytest.mark.parametrize("actor", ACTORS)
 @pytest.mark.slow
 def test_history_stays_linearizable_with_a_frozen_actor_of_the_leader(
-    cluster: Cluster, history: History, watch: Stopwatch, actor: str
+    cluster: Cluster, history: History, actor: str, figure: Figure
 ) -> None:
     if not cluster.is_trouped:
         pytest.skip("only trouped has actors")
@@ -191,14 +188,13 @@ def test_history_stays_linearizable_with_a_frozen_actor_of_the_leader(
     )
     if actor not in NEEDED_TO_LEAD:
         assert passed == 0
-    with timing_checks():
-        assert healed <= 4 * ELECTION_SECONDS + watch.waited
+    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
 
 
 @pytest.mark.parametrize("victims", ["follower", "all", "leader"])
 @pytest.mark.slow
 def test_slow_syncs_lose_no_write_and_replace_only_a_slow_leader_of_fast_followers(
-    cluster: Cluster, history: History, watch: Stopwatch, victims: str
+    cluster: Cluster, history: History, victims: str, figure: Figure
 ) -> None:
     if not cluster.is_trouped:
         pytest.skip("etcd has no such hook")
@@ -223,11 +219,11 @@ def test_slow_syncs_lose_no_write_and_replace_only_a_slow_leader_of_fast_followe
         f"{healed:.2f} s after"
     )
     assert cluster.term() <= term + (SPLIT_TERMS if victims == "leader" else 0)
-    with timing_checks():
-        assert gap < 3 * SLOW_SYNC_SECONDS + watch.waited
-        assert healed <= 4 * ELECTION_SECONDS + watch.waited
-        if victims == "follower":
-            assert gap < SLOW_SYNC_SECONDS + watch.waited  # the other two are a quorum
+    figure("longest pause of writes, s", gap, 3 * SLOW_SYNC_SECONDS)
+    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
+    if victims == "follower":
+        # The other two are a quorum.
+        figure("the same pause beside a fast quorum, s", gap, SLOW_SYNC_SECONDS)
 
 
 @pytest.mark.long
@@ -255,7 +251,7 @@ def test_slow_syncs_from_the_start_cause_no_election(tmp_path: Path) -> None:
 
 
 def test_leader_with_a_failing_disk_exits_and_the_others_continue(
-    cluster: Cluster, history: History, watch: Stopwatch, timed: bool
+    cluster: Cluster, history: History, figure: Figure
 ) -> None:
     if not cluster.is_trouped:
         pytest.skip("etcd has no such hook")
@@ -270,15 +266,13 @@ def test_leader_with_a_failing_disk_exits_and_the_others_continue(
 
     print(f"exit status {status}, next write after {without:.2f} s")  # noqa: T201
     assert status == DATA_LOSS_STATUS
-    if timed:
-        with timing_checks():
-            assert without <= 4 * ELECTION_SECONDS + watch.waited
+    figure("failover, s", without, 4 * ELECTION_SECONDS)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", ["member", *ACTORS])
-def test_repeated_freezes_heal_within_election_timeouts(
-    cluster: Cluster, history: History, what: str
+def test_repeated_freezes_heal_without_needless_elections(
+    cluster: Cluster, history: History, what: str, figure: Figure
 ) -> None:
     if not cluster.is_trouped and what != "member":
         pytest.skip("only trouped has actors")
@@ -294,13 +288,13 @@ def test_repeated_freezes_heal_within_election_timeouts(
             allowed = SPLIT_TERMS if victim is leader and deposes else 0
             rounds.terms.append((cluster.term() - term, allowed))
 
-    rounds.check(what)
+    rounds.check(what, figure)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("victims", ["follower", "leader", "all"])
-def test_repeated_slow_syncs_heal_within_election_timeouts(
-    cluster: Cluster, history: History, victims: str
+def test_repeated_slow_syncs_heal_without_needless_elections(
+    cluster: Cluster, history: History, victims: str, figure: Figure
 ) -> None:
     if not cluster.is_trouped:
         pytest.skip("etcd has no such hook")
@@ -318,13 +312,13 @@ def test_repeated_slow_syncs_heal_within_election_timeouts(
             rounds.healed.append(healed_after(cluster, time.monotonic(), probe))
             rounds.terms.append((cluster.term() - term, SPLIT_TERMS if victims == "leader" else 0))
 
-    rounds.check(f"slow syncs of {victims}")
+    rounds.check(f"slow syncs of {victims}", figure)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_failing_disks_are_survived_within_election_timeouts(
-    cluster: Cluster, history: History, role: str
+def test_failing_disks_are_survived_without_needless_elections(
+    cluster: Cluster, history: History, role: str, figure: Figure
 ) -> None:
     """The member exits and the others continue; restarted with a healthy disk, it rejoins."""
     if not cluster.is_trouped:
@@ -344,5 +338,5 @@ def test_failing_disks_are_survived_within_election_timeouts(
             allowed = SPLIT_TERMS if victim is leader else 0
             back.terms.append((cluster.term() - term, allowed))
 
-    without.check(f"next write without the {role}")
-    back.check(f"{role} started again")
+    without.check(f"next write without the {role}", figure)
+    back.check(f"{role} started again", figure)

@@ -12,14 +12,14 @@ from typing import Any
 import grpc
 import pytest
 
+from tests.support.answers import check_ok
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
+from tests.support.figures import Figure
 from tests.support.lease.leases import keep_alives
 from tests.support.member.etcdctl import Etcdctl
-from tests.support.stopwatch import Stopwatch
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import check_ok, timing_checks
 from tests.support.watch.streams import StreamEndedError, Watches
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import BAD_LEADER_TRANSFEREE, NOT_LEADER
@@ -217,7 +217,7 @@ def test_move_leader_needs_the_leader_and_a_known_target(cluster: Cluster) -> No
 
 
 def test_etcdctl_moves_the_leader_and_writes_go_on(
-    cluster: Cluster, history: History, timed: bool
+    cluster: Cluster, history: History, figure: Figure
 ) -> None:
     binary = distro_binary("etcdctl")
     if binary is None:
@@ -228,25 +228,22 @@ def test_etcdctl_moves_the_leader_and_writes_go_on(
 
     with Probe(history, cluster.endpoints, CALM_SECONDS) as probe:
         probe.wait_after(time.monotonic())
-        watch = Stopwatch.over(*cluster.members)
         begun = time.monotonic()
         printed = Etcdctl(binary, leader).run("move-leader", f"{transferee_id:x}")
         assert printed.status == 0, printed
         eventually(lambda: cluster.leader_now() is transferee, "the transferee leads")
         probe.wait_after(time.monotonic())
-        gap, waited = probe.longest_gap(begun, time.monotonic()), watch.waited
+        gap = probe.longest_gap(begun, time.monotonic())
 
     print(f"move-leader: longest gap between writes {gap * 1e3:.0f} ms")  # noqa: T201
     history.check(cluster.client(leader))
     assert "Leadership transferred" in printed.out
     assert cluster.term() == term + 1
-    if timed:
-        with timing_checks():
-            assert gap < ELECTION_SECONDS + waited
+    figure("longest pause of writes, s", gap, ELECTION_SECONDS)
 
 
 def test_leader_transfers_leadership_on_sigterm(
-    cluster: Cluster, history: History, timed: bool
+    cluster: Cluster, history: History, is_strict: bool, figure: Figure
 ) -> None:
     leader = cluster.leader()
     term = cluster.term()
@@ -254,12 +251,11 @@ def test_leader_transfers_leadership_on_sigterm(
 
     with Probe(history, [member.endpoint for member in others], CALM_SECONDS / 2) as probe:
         probe.wait_after(time.monotonic())
-        watch = Stopwatch.over(*cluster.members)
         begun = time.monotonic()
         status = leader.terminate()
         ended = time.monotonic()
         probe.wait_after(ended)
-        gap, waited = probe.longest_gap(begun, time.monotonic()), watch.waited
+        gap = probe.longest_gap(begun, time.monotonic())
 
     print(  # noqa: T201
         f"SIGTERM of the leader: ended in {ended - begun:.2f} s, longest gap between writes "
@@ -267,10 +263,9 @@ def test_leader_transfers_leadership_on_sigterm(
     )
     history.check(cluster.client(others[0]))
     assert status in (0, -signal.SIGTERM)  # etcd exits by the signal
-    if timed:
+    if is_strict:
         assert cluster.term() == term + 1
-        with timing_checks():
-            assert gap < ELECTION_SECONDS / 2 + waited
+    figure("longest pause of writes, s", gap, ELECTION_SECONDS / 2)
 
 
 @pytest.mark.long

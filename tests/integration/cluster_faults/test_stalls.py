@@ -14,10 +14,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster_faults.timing import ELECTION_SECONDS, FAST
-from tests.support.retry import retry_if_late
-from tests.support.stopwatch import Stopwatch
+from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import timing_checks
 from trouped.actors.raft_node.log import BACKLOG_BYTES_MAX
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
@@ -75,15 +73,13 @@ def exists(client: Client, key: bytes) -> bool:
         pytest.param("lessor", "the lessor makes no progress", 7.0, marks=LONG),
     ],
 )
-@retry_if_late
 def test_a_stalled_leader_is_replaced_and_leases_expire(
-    cluster: Cluster, what: str, reason: str | None, seconds: float, timed: bool
+    cluster: Cluster, what: str, reason: str | None, seconds: float, is_strict: bool, figure: Figure
 ) -> None:
     """A leader whose sync hangs falls silent. Any other hands over, and logs the `reason`."""
     leader = cluster.leader()
     follower = cluster.others(leader)[0]
     client = cluster.client(follower)
-    watch = Stopwatch.over(*cluster.members)
     logged = len(leader.log)
 
     with stalled(leader, what):
@@ -93,9 +89,8 @@ def test_a_stalled_leader_is_replaced_and_leases_expire(
         eventually(lambda: not exists(client, b"lock"), "the lease expires")
 
         assert reason is None or reason in leader.log[logged:]
-        with timing_checks():
-            assert took <= seconds + watch.waited
-        if timed:
+        figure("time to a new leader, s", took, seconds)
+        if is_strict:
             assert cluster.status(follower).raftTerm == term
 
 

@@ -15,8 +15,7 @@ from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.kill import kill_actors, kill_leader
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
-from tests.support.stopwatch import Stopwatch
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 from trouped.kv.version import CLUSTER_VERSION, VERSION
 from trouped.net.tls import client_ca_list
 from trouped.pytest_trouped.client import CallError
@@ -88,18 +87,16 @@ def test_openssl_sees_the_members_certificate(cluster: Cluster, authority: Autho
 
 
 @pytest.mark.long
-def test_members_survive_kills_as_those_without_tls(cluster: Cluster) -> None:
+def test_members_survive_kills_as_those_without_tls(cluster: Cluster, figure: Figure) -> None:
     history = History(judge)
     history.begin(cluster.client(cluster.leader()))
 
     kill_actors(cluster, history, ["transport", "applier", "transport"], 3, CALM_SECONDS)
     kill_actors(cluster, history, ["raft-node"], 4, CALM_SECONDS)
-    watch = Stopwatch.over(*cluster.members)
     gaps = kill_leader(cluster, history, 3, 5, CALM_SECONDS)
 
     # Failover is faster than an election timeout, because the leader's port refuses connections.
-    with timing_checks():
-        assert min(gaps) < DEFAULT_ELECTION_SECONDS + watch.waited
+    figure("shortest failover, s", min(gaps), DEFAULT_ELECTION_SECONDS)
 
 
 @pytest.mark.long

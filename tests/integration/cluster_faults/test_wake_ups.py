@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster_faults.direct_links import wait_joined
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+pytestmark = [pytest.mark.e2e, pytest.mark.measurement]
 
 REQUESTS = 3000
 IDLE_SECONDS = 3.0
@@ -66,18 +66,21 @@ def woken(cluster: Cluster, request: Callable[[Client], object]) -> dict[str, fl
     return {name: share for name, share in shares.items() if share > RARELY}
 
 
-def test_a_read_wakes_the_gateway_and_the_raft_nodes_of_a_quorum(cluster: Cluster) -> None:
+def test_a_read_wakes_the_gateway_and_the_raft_nodes_of_a_quorum(
+    cluster: Cluster, figure: Figure
+) -> None:
     shares = woken(cluster, lambda client: client.get(b"key"))
 
-    with timing_checks():
-        assert sorted(shares) == ["follower raft-node", "leader gateway-0", "leader raft-node"]
-        assert shares["follower raft-node"] < 1.5  # once for each follower that is asked
+    figure("actors that wake", len(shares), 3)
+    # Once for each follower that is asked.
+    figure("wake-ups of the followers' raft nodes", shares["follower raft-node"], 1.5)
 
 
-def test_a_put_wakes_these_and_the_leaders_applier(cluster: Cluster) -> None:
+def test_a_put_wakes_these_and_the_leaders_applier(cluster: Cluster, figure: Figure) -> None:
     shares = woken(cluster, lambda client: client.put(b"key", b"value"))
 
-    with timing_checks():
-        assert shares.pop("follower applier", 0) <= 2 * RARELY  # in batches, on a timer
-        assert shares.pop("follower raft-node") < 6  # four times for each follower that is asked
-        assert sorted(shares) == ["leader applier", "leader gateway-0", "leader raft-node"]
+    # In batches, on a timer.
+    figure("wake-ups of the followers' appliers", shares.pop("follower applier", 0), 2 * RARELY)
+    # Four times for each follower that is asked.
+    figure("wake-ups of the followers' raft nodes", shares.pop("follower raft-node"), 6)
+    figure("other actors that wake", len(shares), 3)

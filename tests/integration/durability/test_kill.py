@@ -14,8 +14,8 @@ import pytest
 
 from tests.support import effort
 from tests.support.actors.names import CHILDREN
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.durability.load import LostWriteError, Record, Writers, rounds, verify, write
-from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member

@@ -13,8 +13,8 @@ import apsw
 import pytest
 
 from tests.support.actors.names import CHILDREN, without
+from tests.support.answers import check_ok
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import check_ok
 from trouped.actors.runtime.disk_reserve import Ballast
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults.injector import inject

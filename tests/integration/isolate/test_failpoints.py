@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import timing_checks
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.failpoints import (
     POINTS,
@@ -224,11 +224,11 @@ def test_listed_failpoints_match_those_in_the_source() -> None:
     assert hit == set(POINTS)
 
 
-def test_disabled_failpoint_is_nearly_free(tmp_path: Path) -> None:
+@pytest.mark.measurement
+def test_cost_of_a_disabled_failpoint(tmp_path: Path, figure: Figure) -> None:
     # no failpoint file exists, as in a member without gofail
     failpoints.arm(tmp_path, lambda: None)
 
     seconds = min(timeit.repeat(lambda: failpoints.hit(POINT), number=10_000, repeat=5)) / 10_000
 
-    with timing_checks():
-        assert seconds < 2e-6  # 0.1 us on a quiet machine
+    figure("one check, µs", seconds * 1e6, 2)  # 0.1 us on a quiet machine

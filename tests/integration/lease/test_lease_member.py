@@ -12,10 +12,9 @@ import grpc
 import pytest
 
 from tests.support.actors.names import ACTORS
+from tests.support.figures import Figure
 from tests.support.lease.leases import attach, grant, keep_alives, leases, left, puts
-from tests.support.retry import retry_if_late
-from tests.support.stopwatch import Stopwatch, quick_folder
-from tests.support.timing import timing_checks
+from tests.support.quick_folder import quick_folder
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
@@ -101,26 +100,26 @@ def expiries(client: Client, ttl: int, number: int, pause: float, prefix: bytes)
     return [gone[key] - granted[key][1] - ttl for key in granted]
 
 
-def check_late(late: list[float], waited: float) -> None:
-    """Assert that leases expired on time, allowing for the `waited` seconds spent without a CPU."""
+def report_delays(late: list[float], figure: Figure) -> None:
     late = sorted(late)
-    with timing_checks():
-        assert late[len(late) * 9 // 10] <= LATE_SECONDS + waited, f"many by {late[-1]:.2f} s"
-        assert late[-1] <= LATE_SECONDS + SLACK_SECONDS + waited, f"one by {late[-1]:.2f} s"
+    figure("p90 of the delay of expiries, s", late[len(late) * 9 // 10], LATE_SECONDS)
+    figure("longest delay of an expiry, s", late[-1], LATE_SECONDS + SLACK_SECONDS)
 
 
-@retry_if_late
-def test_leases_expire_on_time_under_load(member: Member, client: Client) -> None:
-    watch = Stopwatch.of(member.view)
+def test_leases_expire_but_never_early_under_load(
+    member: Member, client: Client, figure: Figure
+) -> None:
     with puts(member.endpoint, in_flight=20) as done:
         late = expiries(client, ttl=1, number=30, pause=0.02, prefix=b"late/")
         wait_until(lambda: done[0] > 100, SETTLE_SECONDS, "there is no load")
 
-    check_late(late, watch.waited)
+    report_delays(late, figure)
 
 
 @pytest.mark.slow
-def test_leases_expire_on_time_under_load_for_long(member: Member, client: Client) -> None:
+def test_leases_expire_but_never_early_under_load_for_long(
+    member: Member, client: Client, figure: Figure
+) -> None:
     with puts(member.endpoint, in_flight=1000) as done:
         late = expiries(client, ttl=3, number=1000, pause=0.005, prefix=b"long/")
 
@@ -129,7 +128,7 @@ def test_leases_expire_on_time_under_load_for_long(member: Member, client: Clien
         f"{done[0]} puts meanwhile; late p50 {late[500] * 1e3:.0f} ms, p99 {late[990] * 1e3:.0f} "
         f"ms, max {late[-1] * 1e3:.0f} ms"
     )
-    check_late(late, 0.0)
+    report_delays(late, figure)
 
 
 def test_a_renewed_lease_survives_the_crash_of_any_actor(member: Member) -> None:

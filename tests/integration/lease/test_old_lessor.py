@@ -12,9 +12,10 @@ import pytest
 from google.protobuf.message import Message
 
 from tests.support import effort
+from tests.support.answers import check_ok
+from tests.support.figures import Figure
 from tests.support.lease.keeper import Keeper, kept
 from tests.support.lease.leases import grant, left, transfer
-from tests.support.timing import check_ok, timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.cluster import Cluster
@@ -118,7 +119,7 @@ def test_leases_kept_alive_outlive_a_lessor_that_is_frozen_longer_than_their_ttl
 
 @pytest.mark.long
 def test_leases_survive_repeated_leader_transfers_and_still_expire(
-    cluster: Cluster, timed: bool
+    cluster: Cluster, figure: Figure
 ) -> None:
     leader = cluster.leader()
     other, third = cluster.others(leader)
@@ -134,6 +135,4 @@ def test_leases_survive_repeated_leader_transfers_and_still_expire(
             took = time.monotonic() - begun
             check(client, keeper, leases, b"kept/")
     assert took >= TTL - 0.1
-    if timed:
-        with timing_checks():
-            assert took < TTL + 2
+    figure("time to expiry, s", took, TTL + 2)

@@ -17,6 +17,7 @@ from random import Random
 
 import pytest
 
+from tests.support.figures import Figure
 from tests.support.member import frames
 from tests.support.member.frames import (
     DATA,
@@ -29,7 +30,6 @@ from tests.support.member.frames import (
     frame,
 )
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.http.http2 import RESERVED_DESCRIPTORS
 from trouped.pytest_trouped.client import METHODS, Client
@@ -240,7 +240,7 @@ FLOODS: dict[str, Callable[[], bytes]] = {
 
 @pytest.mark.parametrize("kind", FLOODS)
 def test_others_are_served_while_one_connection_floods(
-    unharmed: Client, member: Member, kind: str, timed: bool
+    unharmed: Client, member: Member, kind: str, figure: Figure
 ) -> None:
     flood = FLOODS[kind]()
     if kind == "pipelined http":
@@ -262,9 +262,7 @@ def test_others_are_served_while_one_connection_floods(
                 break
         sender.join()
     print(f"{kind}: worst put {worst * 1e3:.0f} ms")  # noqa: T201
-    if timed:
-        with timing_checks():
-            assert worst < SERVED_SECONDS_MAX
+    figure("slowest put, s", worst, SERVED_SECONDS_MAX)
 
 
 @pytest.mark.slow
@@ -385,7 +383,9 @@ def test_pipelined_http_requests_are_all_answered(member: Member) -> None:
 
 @pytest.mark.long
 @pytest.mark.usefixtures("unharmed")
-def test_pipelined_metrics_requests_do_not_block_other_clients(member: Member, timed: bool) -> None:
+def test_pipelined_metrics_requests_do_not_block_other_clients(
+    member: Member, figure: Figure
+) -> None:
     """If the pipelined requests blocked the gateway, only one or two puts would complete."""
     ask = b"GET /metrics HTTP/1.1\r\nHost: h\r\n"
     data = (ask + b"\r\n") * 149 + ask + b"Connection: close\r\n\r\n"
@@ -399,9 +399,7 @@ def test_pipelined_metrics_requests_do_not_block_other_clients(member: Member, t
             puts += 1
 
     assert puts > 5
-    if timed:
-        with timing_checks():
-            assert puts > 20
+    figure("puts meanwhile", puts, 20, at_least=True)
 
 
 @pytest.mark.parametrize("path", ["/health", "/readyz", "/metrics", "/version"])

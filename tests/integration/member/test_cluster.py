@@ -15,8 +15,7 @@ from typing import Any
 import grpc
 import pytest
 
-from tests.support.stopwatch import Stopwatch
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import COMPACTED, NO_LEADER, NO_SPACE
 from trouped.kv.version import CLUSTER_VERSION
@@ -118,30 +117,31 @@ def test_an_alarm_raised_at_one_member_is_seen_at_all_and_cleared_at_another(
 
 
 def test_a_stopping_leader_transfers_leadership_and_restarts_from_its_data(
-    cluster: Cluster, timed: bool
+    cluster: Cluster, is_strict: bool, figure: Figure
 ) -> None:
     leader = cluster.leader()
     term = cluster.term()
     assert leader.process is not None
 
-    watch = Stopwatch.over(leader)
+    began = time.monotonic()
     leader.process.send_signal(signal.SIGTERM)
-    stopped = watch.until_end(leader.process)
+    leader.process.wait(60)
+    stopped = time.monotonic() - began
     waited = cluster.wait_for(lambda: cluster.leads_without(leader), "another one leads")
     cluster.client(cluster.others(leader)[0]).put(b"key", b"without")
     leader.spawn()
     cluster.wait_ready()
 
     assert cluster.client(leader).get(b"key") == b"without"
-    if timed:
+    if is_strict:
         assert cluster.term() == term + 1
-        with timing_checks():
-            assert stopped < 1.5
-            assert waited < 0.5  # there was no election timeout to wait for
+    figure("stop, s", stopped, 1.5)
+    # There was no election timeout to wait for.
+    figure("time to a new leader, s", waited, 0.5)
 
 
 @pytest.mark.slow
-def test_a_member_without_a_quorum_reports_no_leader(cluster: Cluster) -> None:
+def test_a_member_without_a_quorum_reports_no_leader(cluster: Cluster, figure: Figure) -> None:
     left, *others = cluster.members
     for member in others:
         member.stop()
@@ -167,9 +167,8 @@ def test_a_member_without_a_quorum_reports_no_leader(cluster: Cluster) -> None:
     assert late.code == "UNAVAILABLE"
     assert late.text.startswith("etcdserver: request timed out")
     assert waited > 5.5  # 5 s and two election timeouts
-    with timing_checks():
-        assert seconds < 1.0
-        assert waited < 7.5
+    figure("refusal, s", seconds, 1.0)
+    figure("timeout, s", waited, 7.5)
     assert list(status.errors) == [NO_LEADER.text]
     assert health == {"health": "false", "reason": "RAFT NO LEADER"}
     assert serializable["health"] == "true"

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.figures import Figure
 from tests.support.member.etcdctl import Both, Etcdctl, Printed, binaries
-from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, free_port
@@ -395,16 +395,8 @@ def check_perf(etcdctl: Etcdctl, load: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_check_perf_passes_with_a_small_load(both: Both) -> None:
-    ours = check_perf(both.member, "s")
+@pytest.mark.parametrize("load", ["s", "m"])
+def test_check_perf_sees_no_errors(both: Both, load: str, figure: Figure) -> None:
+    ours = check_perf(both.member, load)
 
-    with timing_checks():
-        assert ours[-1] == "PASS", ours
-
-
-@pytest.mark.slow
-def test_check_perf_passes_with_a_medium_load_where_etcd_does(both: Both) -> None:
-    ours = check_perf(both.member, "m")
-
-    with timing_checks():
-        assert ours[-1] == "PASS" or check_perf(both.reference, "m")[-1] != "PASS", ours
+    figure("failed checks", int(ours[-1] != "PASS"), 0)

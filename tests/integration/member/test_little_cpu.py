@@ -1,14 +1,10 @@
-"""With a small CPU share, a member starts slowly but serves, and the watchdog kills no actor.
-
-The startup cost is printed next to etcd's (`pytest -s -m "slow or not slow"` runs all cases).
-"""
+"""With a small CPU share, a member starts slowly but serves, and the watchdog kills no actor."""
 
 from __future__ import annotations
 
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -17,10 +13,10 @@ from typing import Final
 
 import pytest
 
-import trouped
 from tests.support.cgroups import new_cgroup
+from tests.support.figures import Figure
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.member import Member, distro_binary, trouped_binary
+from trouped.pytest_trouped.member import Member, trouped_binary
 
 pytestmark = pytest.mark.e2e
 LOOPS: Final = 20
@@ -31,7 +27,7 @@ while time.monotonic() < end: pass
 """
 LOADING: Final = "import asyncio, decimal, email.message, http.client, ssl, unittest.mock"
 LOADINGS_TARGET: Final = 5.2
-"""The target for a start's CPU time, in runs of LOADING. It varies too much to decide a test."""
+"""The target for a start's CPU time, in runs of LOADING."""
 LOADINGS: Final = 3
 """Enough runs of LOADING in a row to be throttled many times, as a start is."""
 
@@ -51,22 +47,19 @@ def busy(cpu: int, seconds: float) -> Iterator[None]:
             loop.wait()
 
 
-def started(
-    directory: Path, program: str, share: float, seconds: float
-) -> tuple[float, float, str]:
-    """Run a member with a CPU share. Return its startup time, startup CPU time and log."""
+def started(directory: Path, share: float) -> tuple[float, str]:
+    """Run a member with a CPU share. Return the CPU time of its start, and its log."""
     with new_cgroup(cores=share, count_cpu=True) as group:
-        began = time.monotonic()
-        member = Member(directory / "data", binary=group.launcher(directory, program))
+        member = Member(directory / "data", binary=group.launcher(directory, trouped_binary()))
         try:
-            member.start(seconds)
-            took, cpu = time.monotonic() - began, group.cpu_seconds()
+            member.start(200.0)
+            cpu = group.cpu_seconds()
             with Client(member.endpoint) as client:
                 client.put(b"colour", b"blue", 60.0)
             member.terminate(120.0)
         finally:
             member.stop()
-        return took, cpu, member.log
+        return cpu, member.log
 
 
 def loading_seconds(directory: Path, share: float) -> float:
@@ -81,51 +74,34 @@ def loading_seconds(directory: Path, share: float) -> float:
         return group.cpu_seconds() / LOADINGS
 
 
-def compiled() -> bool:
-    """Precompile trouped's modules, as a first start would. Return False if that fails."""
-    directories = [directory.resolve() for directory in Path(trouped.__file__).parent.iterdir()]
-    environ = {name: text for name, text in os.environ.items() if not name.startswith("PYTHON")}
-    command = [
-        sys.executable,
-        "-m",
-        "compileall",
-        "-q",
-        *map(str, filter(Path.is_dir, directories)),
-    ]
-    return subprocess.run(command, env=environ, stdout=subprocess.DEVNULL).returncode == 0
-
-
 @pytest.mark.long
-@pytest.mark.alone
 @pytest.mark.parametrize(
-    ("share", "loops", "starts"),
+    ("share", "loops"),
     [
-        (0.2, False, 9),  # a median, because a single start can take twice the usual CPU time
-        pytest.param(0.05, False, 3, marks=pytest.mark.slow),
-        pytest.param(0.0, True, 3, marks=pytest.mark.slow),
+        (0.2, False),
+        pytest.param(0.05, False, marks=pytest.mark.slow),
+        pytest.param(0.0, True, marks=pytest.mark.slow),
     ],
     ids=["a fifth", "a twentieth", "beside busy loops"],
 )
 def test_a_member_starts_and_serves_without_killing_actors(
-    tmp_path: Path, share: float, loops: bool, starts: int
+    tmp_path: Path, share: float, loops: bool
 ) -> None:
     cpu, before = min(os.sched_getaffinity(0)), os.sched_getaffinity(0)
-    etcd = distro_binary("etcd")
     with ExitStack() as beside:
         if loops:
             beside.enter_context(busy(cpu, 250.0))
             beside.callback(os.sched_setaffinity, 0, before)
             os.sched_setaffinity(0, {cpu})  # inherited by the processes started below
-        is_compiled, runs = compiled(), []
-        for number in range(starts):
-            took, used, log = started(tmp_path / f"ours-{number}", trouped_binary(), share, 200.0)
+        for number in range(3):
+            _, log = started(tmp_path / str(number), share)
             for phrase in ("is stuck", "ended, restarting", "ended, starting a new one"):
                 assert phrase not in log
-            runs.append((took, used, used / loading_seconds(tmp_path, share)))
-        took, used, loadings = map(median, zip(*runs, strict=True))
-        summary = f"trouped: ready after {took:.1f} s, {used:.2f} s of CPU, {loadings:.1f} loadings"
-        summary += f" (target {LOADINGS_TARGET})" if is_compiled else " (not compiled)"
-        if etcd is not None:
-            took, used_by_etcd, _ = started(tmp_path / "theirs", etcd, share, 60.0)
-            summary += f"; etcd: {took:.1f} s, {used_by_etcd:.2f} s"
-    print(f"\nshare {share or 1}, {LOOPS * loops} loops beside it: {summary}")  # noqa: T201
+
+
+@pytest.mark.measurement
+def test_cost_of_a_start(tmp_path: Path, figure: Figure) -> None:
+    """Takes a median, because a single start can take twice the usual CPU time."""
+    costs = [started(tmp_path / str(n), 0.2)[0] / loading_seconds(tmp_path, 0.2) for n in range(9)]
+
+    figure("CPU time / that of importing six standard modules", median(costs), LOADINGS_TARGET)

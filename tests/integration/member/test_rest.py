@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.actors.shm import NAMES, context
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.observe.fake_member import FakeMember
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.actors.gateway.actor import Gateway
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportStateWriter

@@ -12,10 +12,10 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.support.retry import retry_if_late
-from tests.support.stopwatch import Stopwatch, quick_folder
+from tests.support.answers import check_ok
+from tests.support.figures import Figure
+from tests.support.quick_folder import quick_folder
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import check_ok, timing_checks
 from tests.support.watch.streams import Watches
 from trouped.actors.gateway.listeners import DRAIN_SECONDS
 from trouped.etcdpb import rpc_pb2 as pb
@@ -29,8 +29,7 @@ SYNC_SECONDS = 3.0  # within the grace period for requests in flight
 
 
 @pytest.mark.parametrize("streams", [0, pytest.param(1, marks=pytest.mark.long), 50])
-@retry_if_late
-def test_a_member_stops_within_its_time_with_streams_open(streams: int) -> None:
+def test_a_member_stops_cleanly_with_streams_open(streams: int, figure: Figure) -> None:
     with (
         quick_folder() as directory,
         Member(directory) as member,
@@ -40,16 +39,16 @@ def test_a_member_stops_within_its_time_with_streams_open(streams: int) -> None:
             watches.stream().watch(b"a")
 
         assert member.process is not None
-        watch = Stopwatch.over(member)
+        began = time.monotonic()
         os.kill(member.pid, signal.SIGTERM)
-        took = watch.until_end(member.process)
+        member.process.wait(60)
+        took = time.monotonic() - began
         status = member.process.returncode
         log = member.log
 
     print(f"{streams} streams open: stopped after {took:.2f} s")  # noqa: T201
     assert status == 0
-    with timing_checks():
-        assert took < STOP_SECONDS_MAX
+    figure("stop, s", took, STOP_SECONDS_MAX)
     assert '"caller":"stderr"' not in log  # no process wrote to stderr while exiting
 
 

@@ -12,9 +12,9 @@ import pytest
 
 from tests.support import effort
 from tests.support.cluster_faults.timing import FAST
+from tests.support.figures import Figure
 from tests.support.member.v2_client import V2Client
 from tests.support.member.v2_load import CLIENTS, QueueWriters, ResumingWatcher
-from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
@@ -122,7 +122,7 @@ def _without_ttls(nodes: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 @pytest.mark.long
-def test_killing_members_loses_and_duplicates_no_write(tmp_path: Path, timed: bool) -> None:
+def test_killing_members_loses_and_duplicates_no_write(tmp_path: Path, figure: Figure) -> None:
     with (
         Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster,
     ):
@@ -132,9 +132,7 @@ def test_killing_members_loses_and_duplicates_no_write(tmp_path: Path, timed: bo
         workload.kill([cluster.followers()[0]])
 
         late = check(workload, workload.end())
-        if timed:
-            with timing_checks():
-                assert late <= LATE_SECONDS
+        figure("delay of an expiry, s", late, LATE_SECONDS)
 
 
 @pytest.mark.slow

@@ -11,13 +11,13 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.certificates import Authority
 from tests.support.member.patched import patched_trouped
 from tests.support.member.scrapes import families, scrape
 from tests.support.migration.clusters import Target, etcd_cluster, etcdctl, fences, fill
 from tests.support.migration.load import keep_alive
 from tests.support.space import troupectl
-from tests.support.timing import LONG_REQUEST_TIMEOUT
 from tests.support.watch.streams import Watches
 from trouped.actors.gateway.dispatcher import DROPPED
 from trouped.actors.gateway.migration.control import LAG_SECONDS, NO_MIRROR

@@ -13,7 +13,6 @@ from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.migration.clusters import Target, etcd_cluster, fences, fill
 from tests.support.migration.load import Load, keep_alive
 from tests.support.space import troupectl
-from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
 
@@ -61,8 +60,7 @@ def test_promotion_resumes_after_crashes_of_the_mirror(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.alone
-def test_three_members_with_100000_keys_pause_for_under_two_seconds(tmp_path):
+def test_three_members_with_100000_keys_are_promoted_under_load(tmp_path, figure):
     with etcd_cluster(tmp_path, 3) as source:
         client = source.client(source.members[0])
         fill(client, 100_000)
@@ -79,8 +77,7 @@ def test_three_members_with_100000_keys_pause_for_under_two_seconds(tmp_path):
 
             pause = load.longest_pause(began)
             print(f"\nwrites paused for {pause:.2f} s; {report}")  # noqa: T201
-            with timing_checks():
-                assert pause < 2
+            figure("longest pause of writes, s", pause, 2)
 
 
 def kill_during_promotion(folder, step, victim, keys):

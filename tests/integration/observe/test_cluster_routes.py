@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.certificates import Authority
+from tests.support.cluster_faults.timing import STEADY
 from tests.support.observe.cluster import (
     KEY,
     VALUE,
@@ -36,7 +37,8 @@ Captured = pytest.CaptureFixture[str]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three members, of which m3 runs without --enable-faults."""
-    made = Cluster(tmp_path_factory.mktemp("whole"), flags=["--gateways=1", "--bcrypt-cost=4"])
+    flags = [*STEADY, "--gateways=1", "--bcrypt-cost=4"]  # elections would be a lasting finding
+    made = Cluster(tmp_path_factory.mktemp("whole"), flags=flags)
     for member in made.members[:2]:
         member.flags = [*member.flags, "--enable-faults"]
     with made:
@@ -143,9 +145,12 @@ def test_top_shows_every_member_through_one_endpoint(m1: ClusterMember, capsys: 
         assert {"role", "term", "revision", "lag"} <= set(members.split())
         return members.startswith("leader m") and actors.count("raft-node") == 3
 
+    def shows_local() -> bool:
+        assert run(["top", "--once", f"--run-dir={m1.view.run_dir}"]) == 0
+        return capsys.readouterr().out.startswith("m1: leader m")
+
     eventually(shows_all, "top lists three members")
-    assert run(["top", "--once", f"--run-dir={m1.view.run_dir}"]) == 0
-    assert capsys.readouterr().out.startswith("m1: leader m")
+    eventually(shows_local, "top names the leader")  # it leaves out a member that answers late
     assert run(["top", endpoints.partition(",")[0]]) == 1
     assert "Connection refused" in capsys.readouterr().err
 

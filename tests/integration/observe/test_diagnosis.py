@@ -12,7 +12,7 @@ from tests.compat.upgrade.releases import install
 from tests.support.diagnosis import table
 from tests.support.diagnosis.cases import CASES
 from tests.support.diagnosis.lab import Lab, Report, faults_in, watch
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 
 FOUND_SECONDS: Final = 15.0
 IN_CI: Final = ("two_killed", "frozen_applier", "hung_disk", "quota_exceeded", "wrong_clock")
@@ -31,7 +31,7 @@ def marked(name: str) -> object:
 @pytest.mark.e2e
 @pytest.mark.parametrize("name", [marked(name) for name in CASES])
 def test_first_finding_names_the_fault(
-    tmp_path: Path, request: pytest.FixtureRequest, name: str
+    tmp_path: Path, request: pytest.FixtureRequest, name: str, figure: Figure
 ) -> None:
     case = CASES[name]
     with Lab(tmp_path, lambda version: install(version, tmp_path / "release")) as lab:
@@ -49,8 +49,7 @@ def test_first_finding_names_the_fault(
 
         report, found_after = watch(lab.examine, is_right, 4 * FOUND_SECONDS)
         assert found_after is not None, f"no {case.kind.label} of {member}: {report['findings']}"
-        with timing_checks():
-            assert found_after <= FOUND_SECONDS
+        figure("time to the finding, s", found_after, FOUND_SECONDS)
         sys.stdout.write(f"{report['verdict']['text']}\n")  # shown by `pytest -rP`
         assert next(steps, None) is None
         clear_after = lab.wait_until_healthy()

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.cluster_faults.timing import STEADY
-from tests.support.stopwatch import quick_folder
+from tests.support.quick_folder import quick_folder
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
 from trouped.observe import explain

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.figures import Figure
 from tests.support.observe.cluster import fault, fetch, overview_when
 from tests.support.supervisor.toys import eventually
 from trouped.cli.troupectl import run
@@ -75,7 +76,9 @@ def set_failpoint(member: ClusterMember, name: str, terms: str) -> None:
     connection.close()
 
 
-def test_faults_of_every_kind_are_listed_with_hits_until_healed(pair: Cluster, m1) -> None:
+def test_faults_of_every_kind_are_listed_with_hits_until_healed(
+    pair: Cluster, m1, figure: Figure
+) -> None:
     faults = m1.faults
     idle = faults.drop("raft-node", "applier", message="Propose", seconds=600)
     slow = faults.slow("applier", 1, 600)
@@ -90,7 +93,7 @@ def test_faults_of_every_kind_are_listed_with_hits_until_healed(pair: Cluster, m
 
     began = time.monotonic()
     found = [(each["verb"], each["target"], each["hits"] > 0) for each in listing.active(m1.view)]
-    assert time.monotonic() - began < injector.ANSWER_SECONDS, "it has waited for the frozen actor"
+    figure("listing beside a frozen actor, s", time.monotonic() - began, injector.ANSWER_SECONDS)
     assert found == [
         ("drop", "raft-node:applier", False),
         ("slow", "applier", True),

@@ -17,8 +17,9 @@ from unittest.mock import ANY
 import pytest
 
 from tests.support.actors.names import ACTORS
+from tests.support.answers import LONG_REQUEST_TIMEOUT, check_ok
+from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT, check_ok, timing_checks
 from trouped.actors.messages import Apply
 from trouped.actors.runtime.faults import ActorFaults, InjectedFaultError
 from trouped.actors.runtime.instrumentation import FLUSH_TAG
@@ -144,15 +145,13 @@ def test_a_frozen_actor_thaws_by_itself(view: MemberView, client: Client) -> Non
     ],
 )
 def test_a_put_survives_a_broken_edge(
-    view: MemberView, client: Client, verb: str, edge: str, timed: bool
+    view: MemberView, client: Client, verb: str, edge: str, figure: Figure
 ) -> None:
     injector.inject(view, verb, edge, ratio=0.5, ms=50, **{"for": 0.4})
 
     slowest = max(put(client) for _ in range(3))
 
-    if timed:
-        with timing_checks():
-            assert slowest < 8.0
+    figure("slowest put, s", slowest, 8.0)
 
 
 @pytest.mark.e2e
@@ -184,7 +183,7 @@ def test_slow_fault_lasts_for_its_duration(view: MemberView, client: Client) -> 
 
 @pytest.mark.e2e
 def test_p99_fault_raises_the_p99_but_not_the_median(
-    view: MemberView, client: Client, timed: bool
+    view: MemberView, client: Client, figure: Figure
 ) -> None:
     injector.inject(view, "slow", "raft-node", p99_ms=100.0, **{"for": 60.0})
     before = view.sample("raft-node").work
@@ -197,10 +196,8 @@ def test_p99_fault_raises_the_p99_but_not_the_median(
     assert p50 is not None
     assert p99 is not None
     assert p99 > 50_000_000
-    if timed:
-        with timing_checks():
-            assert p50 < 20_000_000
-            assert p99 < 200_000_000  # the histograms are accurate to a factor of two
+    figure("p50, ms", p50 / 1e6, 20)
+    figure("p99, ms", p99 / 1e6, 200)  # the histograms are accurate to a factor of two
 
 
 @pytest.mark.long

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.support.answers import check_ok
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import check_ok
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector

@@ -18,8 +18,8 @@ from tests.support.diagnosis.blind.records import examine
 from tests.support.diagnosis.lab import POLL_SECONDS, Report
 from tests.support.diagnosis.limits import busy_processes
 from tests.support.diagnosis.load import STEADY, VARIED, mixed_load
+from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import timing_checks
 from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
@@ -59,15 +59,15 @@ def findings_during(cluster: Cluster, seconds: float) -> list[Report]:
     return found
 
 
-def test_varied_load_has_no_warning(cluster: Cluster) -> None:
+def test_varied_load_has_no_warning(cluster: Cluster, figure: Figure) -> None:
     minutes = effort.scaled(HEALTHY_MINUTES, "minutes of load")
     with mixed_load(cluster.endpoints, VARIED) as done:
         found = findings_during(cluster, 60 * minutes)
 
     sys.stdout.write(f"{dict(done)}\n")
     assert {finding["kind"] for finding in found if finding["severity"] != "info"} == set()
-    with timing_checks():
-        assert done.total() > 600 * minutes
+    assert done.total()
+    figure("requests", done.total(), 600 * minutes, at_least=True)
 
 
 def test_beside_busy_processes_the_only_finding_is_the_lack_of_cpu(cluster: Cluster) -> None:

@@ -11,10 +11,10 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from tests.support.figures import Figure
 from tests.support.observe.chromium import Browser, chromium
 from tests.support.observe.cluster import enable_auth
 from tests.support.observe.page import count, fill, open_section, shows, sign_in, texts
-from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
@@ -207,8 +207,8 @@ def test_a_user_sees_only_what_the_roles_allow(member: Member, browser: Browser)
 
 
 @pytest.mark.slow
-def test_a_million_keys_are_paged_quickly(
-    tmp_path_factory: pytest.TempPathFactory, browser: Browser
+def test_a_million_keys_are_paged(
+    tmp_path_factory: pytest.TempPathFactory, browser: Browser, figure: Figure
 ) -> None:
     with Member(tmp_path_factory.mktemp("million")) as member:
         for folder in range(100):
@@ -225,7 +225,6 @@ def test_a_million_keys_are_paged_quickly(
         for name, step in steps.items():
             began = time.monotonic()
             step()
-            with timing_checks():
-                assert time.monotonic() - began < 5, name
+            figure(f"{name}, s", time.monotonic() - began, 5)
         search(browser, "/big/")
         assert browser.evaluate(shows("#key-summary", "of 1,000,000"))

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.observe import explain, peek, tap

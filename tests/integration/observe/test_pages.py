@@ -15,12 +15,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.figures import Figure
 from tests.support.observe.chromium import Browser, chromium
-from tests.support.stopwatch import Stopwatch
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import (
-    timing_checks,
-)
 from trouped.actors.gateway.http import debug_actors
 from trouped.actors.gateway.http.debug_actors import Rates
 from trouped.actors.metrics.actor import BUCKET_BITS, buckets
@@ -222,8 +219,8 @@ def test_rates_cover_at_least_half_a_second_after_the_first_sample(
 @pytest.mark.e2e
 @browser_needed
 @pytest.mark.parametrize(("width", "dark"), [(1440, False), (360, True)])
-def test_the_page_shows_a_kill_within_two_seconds(
-    member: Member, browser: Browser, width: int, dark: bool
+def test_the_page_shows_a_kill(
+    member: Member, browser: Browser, width: int, dark: bool, figure: Figure
 ) -> None:
     stop = threading.Event()
 
@@ -240,12 +237,10 @@ def test_the_page_shows_a_kill_within_two_seconds(
         browser.until("document.querySelectorAll('#rows tr').length >= 7")
         browser.until("document.querySelectorAll('#events li').length >= 7")
         events = browser.evaluate("document.querySelectorAll('#events li').length")
-        watch = Stopwatch(lambda: [*member.pids(), *browser.pids()])
         os.kill(member.actors()["applier"], signal.SIGKILL)
 
         took = browser.until(f"document.querySelectorAll('#events li').length > {events}")
 
-        waited = watch.waited
         assert browser.evaluate(
             "document.documentElement.scrollWidth <= document.documentElement.clientWidth"
         )
@@ -253,8 +248,7 @@ def test_the_page_shows_a_kill_within_two_seconds(
         browser.until("document.querySelectorAll('#crashes b').length > 0")
         assert {url.split("/")[2] for url in browser.requests} == {member.endpoint}
         browser.check_no_problems()
-        with timing_checks():
-            assert took < 2.0 + waited
+        figure("time to show the kill, s", took, 2.0)
     finally:
         stop.set()
         writing.join()

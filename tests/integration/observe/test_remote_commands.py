@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.member.tls import SecureMember
-from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.cli import shared_flags, troupectl
 from trouped.cli.command import MEMBER
 from trouped.cli.command_table import COMMANDS

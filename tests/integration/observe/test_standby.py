@@ -15,11 +15,10 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.support.answers import check_ok
+from tests.support.figures import Figure
 from tests.support.observe.chromium import Browser, chromium
-from tests.support.retry import retry_if_late
-from tests.support.stopwatch import Stopwatch
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import check_ok, timing_checks
 from trouped.actors.gateway.balance import TOGETHER_CONNECTIONS
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
@@ -107,19 +106,19 @@ def hang(view: MemberView, name: str) -> None:
     injector.inject(view, "hang", name, **{"for": 120.0})
 
 
-def fetch(view: MemberView, url: str) -> tuple[bytes, float]:
+def fetch(url: str) -> tuple[bytes, float]:
     """Fetch a URL over a new connection; return the body and the seconds it took."""
-    watch = Stopwatch.of(view)
+    started = time.monotonic()
     with urllib.request.urlopen(url, timeout=30.0) as answer:
-        return answer.read(), watch.seconds
+        return answer.read(), time.monotonic() - started
 
 
-def put(view: MemberView, member: Member) -> float:
+def put(member: Member) -> float:
     """Put as a new client; return the seconds it took."""
-    watch = Stopwatch.of(view)
+    started = time.monotonic()
     with Client(member.endpoint) as client:
         check_ok(client.answer(pb.PutRequest(key=b"a"), wait=True))
-    return watch.seconds
+    return time.monotonic() - started
 
 
 def clients_of(view: MemberView, name: str) -> int:
@@ -133,7 +132,7 @@ def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
     view: MemberView,
     metrics: str,
     stick: Callable[[MemberView, str], None],
-    timed: bool,
+    figure: Figure,
 ) -> None:
     incarnation = view.shm.get(GATEWAY, Cell.INCARNATION)
     took: dict[str, list[float]] = {}
@@ -143,45 +142,41 @@ def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
     while view.shm.get(GATEWAY, Cell.INCARNATION) == incarnation:
         for page in PAGES:
             for address in (metrics, member.url):
-                found, seconds = fetch(view, address + page)
+                found, seconds = fetch(address + page)
                 took.setdefault(page, []).append(seconds)
                 if page.endswith("/top.json"):
                     rows = {row["name"]: row["state"] for row in json.loads(found)["actors"]}
                     states.add(rows[GATEWAY])
                 elif page == "/health":
                     assert json.loads(found)["health"] == "true"
-        took.setdefault("put", []).append(put(view, member))
+        took.setdefault("put", []).append(put(member))
 
     longest = {page: round(max(seconds), 3) for page, seconds in took.items()}
     assert set(longest) == {*PAGES, "put"}
     assert states & {"frozen", "running"}
-    if timed:
-        with timing_checks():
-            assert max(longest.values()) < ANSWER_SECONDS_MAX, longest
+    figure("slowest response, s", max(longest.values()), ANSWER_SECONDS_MAX)
 
 
 @pytest.mark.long
 def test_suspended_gateway_is_bypassed_but_not_killed(
-    member: Member, view: MemberView, metrics: str, timed: bool
+    member: Member, view: MemberView, metrics: str, figure: Figure
 ) -> None:
     incarnation = view.shm.get(GATEWAY, Cell.INCARNATION)
     injector.inject(view, "suspend", GATEWAY, **{"for": 120.0})
     began = time.monotonic()
     took = []
     while time.monotonic() - began < 5.0:  # longer than the watchdog's timeout
-        took += [fetch(view, url + page)[1] for page in PAGES[:4] for url in (metrics, member.url)]
-        took.append(put(view, member))
+        took += [fetch(url + page)[1] for page in PAGES[:4] for url in (metrics, member.url)]
+        took.append(put(member))
 
     assert view.shm.get(GATEWAY, Cell.INCARNATION) == incarnation
-    if timed:
-        with timing_checks():
-            assert max(took) < ANSWER_SECONDS_MAX
+    figure("slowest response, s", max(took), ANSWER_SECONDS_MAX)
 
 
 def test_standby_keeps_its_clients_and_new_ones_return_to_the_main_gateway(
     member: Member, view: MemberView
 ) -> None:
-    put(view, member)
+    put(member)
     eventually(lambda: clients_of(view, GATEWAY) == clients_of(view, STANDBY) == 0, "nobody")
     stop(view, GATEWAY)
     time.sleep(SETTLED_SECONDS)
@@ -202,8 +197,9 @@ def test_standby_keeps_its_clients_and_new_ones_return_to_the_main_gateway(
 
 
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < CORES, reason="one core is nobody's to share")
-@retry_if_late
-def test_many_clients_are_shared_without_delay(member: Member, view: MemberView) -> None:
+def test_many_clients_are_served_and_counted_once(
+    member: Member, view: MemberView, figure: Figure
+) -> None:
     eventually(lambda: clients_of(view, GATEWAY) == clients_of(view, STANDBY) == 0, "nobody")
     crowd = 6 * TOGETHER_CONNECTIONS
 
@@ -212,21 +208,20 @@ def test_many_clients_are_shared_without_delay(member: Member, view: MemberView)
 
     with ExitStack() as clients:
         made = [clients.enter_context(Client(member.endpoint)) for _ in range(crowd)]
-        watch = Stopwatch.of(view)
+        started = time.monotonic()
         asked = [one.begin(pb.PutRequest(key=b"a"), wait=True) for one in made]
         answers = [answer().ok for answer in asked]
-        took = watch.seconds
+        took = time.monotonic() - started
         eventually(lambda: sum(shares()) == crowd, "all are counted, each once")
         least = min(shares())
 
     assert all(answers)
-    with timing_checks():
-        assert took < ANSWER_SECONDS_MAX
-        assert least >= crowd // 3
+    figure("all puts, s", took, ANSWER_SECONDS_MAX)
+    figure("smaller share of the clients", least, crowd // 3, at_least=True)
 
 
 def test_scrapes_go_to_the_standby_and_clients_to_the_main_gateway(
-    member: Member, view: MemberView, metrics: str, timed: bool
+    member: Member, view: MemberView, metrics: str, is_strict: bool, figure: Figure
 ) -> None:
     def work() -> list[int]:
         return [view.sample(name).handled_items for name in (GATEWAY, STANDBY)]
@@ -239,20 +234,20 @@ def test_scrapes_go_to_the_standby_and_clients_to_the_main_gateway(
         after = work()
         stop(view, GATEWAY)
         try:
-            scraped = [fetch(view, metrics + "/metrics")[1] for _ in range(5)]  # none of them waits
+            scraped = [fetch(metrics + "/metrics")[1] for _ in range(5)]  # none of them waits
         finally:
             os.kill(view.sample(GATEWAY).pid, signal.SIGCONT)
 
-    if timed:
+    if is_strict:
         assert after[0] - before[0] >= 20
         assert after[1] == before[1]  # the applier sends nothing to a standby without clients
-        with timing_checks():
-            assert max(scraped) < 0.25  # less than it takes to detect a stalled gateway
+    # Less than it takes to detect a stalled gateway.
+    figure("slowest scrape, s", max(scraped), 0.25)
 
 
 @pytest.mark.long
 def test_killed_or_stopped_standby_does_not_affect_clients(
-    member: Member, view: MemberView, metrics: str, timed: bool
+    member: Member, view: MemberView, metrics: str, figure: Figure
 ) -> None:
     took: list[float] = []
     answers: list[Answer] = []
@@ -260,9 +255,9 @@ def test_killed_or_stopped_standby_does_not_affect_clients(
 
     def write(client: Client) -> None:
         while not over.is_set():
-            watch = Stopwatch.of(view)
+            started = time.monotonic()
             answers.append(client.answer(pb.PutRequest(key=b"a")))
-            took.append(watch.seconds)
+            took.append(time.monotonic() - started)
 
     with Client(member.endpoint) as client:
         assert client.answer(pb.PutRequest(key=b"a"), wait=True).ok
@@ -271,24 +266,20 @@ def test_killed_or_stopped_standby_does_not_affect_clients(
         writer.start()
         try:
             os.kill(view.sample(STANDBY).pid, signal.SIGKILL)
-            killed = [fetch(view, url + page)[1] for page in PAGES for url in (metrics, member.url)]
+            killed = [fetch(url + page)[1] for page in PAGES for url in (metrics, member.url)]
             eventually(lambda: all_serve(view), "it is back")
             time.sleep(SETTLED_SECONDS)
             stop(view, STANDBY)
-            stopped = [
-                fetch(view, url + page)[1] for page in PAGES for url in (metrics, member.url)
-            ]
-            new = put(view, member)
+            stopped = [fetch(url + page)[1] for page in PAGES for url in (metrics, member.url)]
+            new = put(member)
         finally:
             over.set()
             writer.join()
 
     check_ok(*answers)
-    if timed:
-        with timing_checks():
-            assert max(killed) < ANSWER_SECONDS_MAX
-            assert max(stopped) < ANSWER_SECONDS_MAX
-            assert max(new, *took) < ANSWER_SECONDS_MAX
+    figure("slowest page after the kill, s", max(killed), ANSWER_SECONDS_MAX)
+    figure("slowest page after the stop, s", max(stopped), ANSWER_SECONDS_MAX)
+    figure("slowest put, s", max(new, *took), ANSWER_SECONDS_MAX)
 
 
 @pytest.mark.long
@@ -309,6 +300,7 @@ def test_open_page_fails_over_when_its_gateway_is_stuck(
     browser: Browser,
     where: str,
     stick: Callable[[MemberView, str], None],
+    figure: Figure,
 ) -> None:
     url, own = {"client": (member.url, GATEWAY), "metrics": (metrics, STANDBY)}[where]
     count = "document.querySelectorAll('#events li').length"
@@ -324,7 +316,6 @@ def test_open_page_fails_over_when_its_gateway_is_stuck(
     browser.until("shown > 0")
 
     stick(view, own)
-    watch = Stopwatch(lambda: [*member.pids(), *browser.pids()])
     began = time.monotonic()
     longest, told = 0.0, None
     os.kill(view.sample("compactor").pid, signal.SIGKILL)
@@ -336,6 +327,5 @@ def test_open_page_fails_over_when_its_gateway_is_stuck(
             told = time.monotonic() - began
         time.sleep(0.02)
 
-    with timing_checks():
-        assert told < UPDATE_SECONDS_MAX + watch.waited
-        assert longest < UPDATE_SECONDS_MAX + watch.waited
+    figure("time to show the kill, s", told, UPDATE_SECONDS_MAX)
+    figure("longest time without an update, s", longest, UPDATE_SECONDS_MAX)

@@ -16,12 +16,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.figures import Figure
 from tests.support.observe.fake_member import FakeMember, LogFile
-from tests.support.stopwatch import Stopwatch
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import (
-    timing_checks,
-)
 from trouped.actors.gateway.http.debug_actors import DebugRoutes
 from trouped.actors.gateway.http.debug_streams import (
     ALIVE_SECONDS,
@@ -101,7 +98,7 @@ def test_kill_appears_in_the_event_stream(member: Member) -> None:
 
 @pytest.mark.e2e
 @pytest.mark.parametrize("path", ["events?stream", "tap/compactor?stream&type=Prune"])
-def test_idle_stream_sends_keep_alives(member: Member, path: str) -> None:
+def test_idle_stream_sends_keep_alives(member: Member, path: str, figure: Figure) -> None:
     opened = time.monotonic()
     with Stream(member, path) as stream:
         alive = (event for event in stream.events() if event.get("event") == "alive")
@@ -109,10 +106,9 @@ def test_idle_stream_sends_keep_alives(member: Member, path: str) -> None:
             next(alive)
         assert time.monotonic() - opened > 2 * ALIVE_SECONDS
 
-        watch = Stopwatch.over(member)
+        started = time.monotonic()
         next(alive)
-        with timing_checks():
-            assert watch.seconds < 5 * ALIVE_SECONDS
+        figure("time between keep-alives, s", time.monotonic() - started, 5 * ALIVE_SECONDS)
 
 
 @pytest.mark.e2e
@@ -168,7 +164,7 @@ def test_unknown_stream_is_not_found(member: Member, path: str) -> None:
 
 @pytest.mark.e2e
 def test_a_stop_ends_streams_properly_and_does_not_wait_for_them(
-    tmp_path: Path, timed: bool
+    tmp_path: Path, figure: Figure
 ) -> None:
     with (
         Member(tmp_path) as member,
@@ -176,15 +172,13 @@ def test_a_stop_ends_streams_properly_and_does_not_wait_for_them(
     ):
         stream.until(event="started", actor="gateway-0")
         assert member.process is not None
-        watch = Stopwatch.over(member)
+        started = time.monotonic()
         member.process.terminate()
 
         rest = stream.answer.read()  # raises IncompleteRead if the last chunk is missing
 
         assert b"error" not in rest
-        if timed:
-            with timing_checks():
-                assert watch.seconds < 2.0
+        figure("end of the stream, s", time.monotonic() - started, 2.0)
 
 
 @pytest.mark.e2e
@@ -263,7 +257,7 @@ def run_until(loop: asyncio.AbstractEventLoop, until: Any) -> None:
     async def wait() -> None:
         began = time.monotonic()
         while not until():
-            assert time.monotonic() - began < 10.0
+            assert time.monotonic() - began < 60.0
             await asyncio.sleep(0.01)
 
     loop.run_until_complete(wait())

@@ -11,9 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.stopwatch import Stopwatch
+from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import timing_checks
 from trouped.cli.troupectl import run
 from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.member import Member, alive, freeze_all
@@ -57,22 +56,21 @@ def inspect_everything(view: MemberView, capsys: pytest.CaptureFixture[str]) -> 
 @pytest.mark.long
 @pytest.mark.parametrize("gateways", [1], indirect=True)
 def test_troupectl_works_while_the_only_gateway_is_stuck_and_the_page_recovers(
-    member: Member, capsys: pytest.CaptureFixture[str]
+    member: Member, capsys: pytest.CaptureFixture[str], figure: Figure
 ) -> None:
     view = member.view
     before = view.sample("gateway-0")
     page(member, "tree", TIMEOUT_SECONDS)  # the watchdog counts from the gateway's last progress
     freeze_all([before.pid])
-    watch = Stopwatch.of(view)
+    started = time.monotonic()
     found = inspect_everything(view, capsys)
-    looked = time.monotonic() - watch.began
     # the supervisor replaces it after four seconds
     assert alive(before.pid)
 
     rows = page(member, "top", TIMEOUT_SECONDS)[
         "actors"
     ]  # the connection waits in the listen queue
-    away, waited = time.monotonic() - watch.began, watch.waited
+    away = time.monotonic() - started
 
     (row,) = [row for row in found["top"] if row["name"] == "gateway-0"]
     assert (row["pid"], row["state"]) == (before.pid, "frozen")
@@ -82,13 +80,14 @@ def test_troupectl_works_while_the_only_gateway_is_stuck_and_the_page_recovers(
         lambda: "gateway-0" in {report["actor"] for report in page(member, "crashes", 5.0)},
         "the crash report is served",
     )
-    with timing_checks():
-        assert looked < away < AWAY_SECONDS_MAX + waited
+    figure("time without the page, s", away, AWAY_SECONDS_MAX)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("gateways", [2], indirect=True)
-def test_another_gateway_serves_the_page_of_one_that_is_stuck(member: Member) -> None:
+def test_another_gateway_serves_the_page_of_one_that_is_stuck(
+    member: Member, figure: Figure
+) -> None:
     view = member.view
     before = view.sample("gateway-0")
     freeze_all([before.pid])
@@ -97,12 +96,11 @@ def test_another_gateway_serves_the_page_of_one_that_is_stuck(member: Member) ->
     states = set()
     while view.shm.get("gateway-0", Cell.INCARNATION) == before.incarnation:
         for kind in kinds:
-            watch = Stopwatch.of(view)
+            started = time.monotonic()
             found = page(member, kind, TIMEOUT_SECONDS)
-            longest = max(longest, watch.seconds)
+            longest = max(longest, time.monotonic() - started)
             if kind == "top":
                 states |= {r["state"] for r in found["actors"] if r["name"] == "gateway-0"}
 
     assert "frozen" in states
-    with timing_checks():
-        assert longest < 3.5  # a peek gives the frozen one time to answer
+    figure("slowest page, s", longest, 3.5)  # a peek gives the frozen one time to answer

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.cluster_faults.timing import STEADY
 from tests.support.plugin.user import run_pytest
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.observe.member_view import ObserveError, is_stopped
 from trouped.pytest_trouped.client import Client

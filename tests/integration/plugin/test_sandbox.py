@@ -17,8 +17,8 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import alive, process_tree, trouped_binary

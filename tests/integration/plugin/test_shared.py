@@ -15,10 +15,11 @@ from typing import Any
 
 import pytest
 
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.cluster_faults.timing import STEADY
+from tests.support.figures import Figure
 from tests.support.plugin.user import run_pytest
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT, timing_checks
 from tests.support.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import CallError, Client
@@ -295,10 +296,11 @@ def test_small(FIXTURE, number):
 
 
 @pytest.mark.slow
-@pytest.mark.alone
 @pytest.mark.parametrize("workers", [0, 2])
 @pytest.mark.parametrize("fixture", ["shared_member", "shared_cluster"])
-def test_hundred_small_tests_take_15_seconds(tmp_path: Path, fixture: str, workers: int) -> None:
+def test_hundred_small_tests_pass(
+    tmp_path: Path, fixture: str, workers: int, figure: Figure
+) -> None:
     (tmp_path / "test_small.py").write_text(SMALL_TESTS.replace("FIXTURE", fixture))
     options = f"-n{workers}", "--trouped-strict-faults", "--durations=0", "--durations-min=0"
 
@@ -309,5 +311,4 @@ def test_hundred_small_tests_take_15_seconds(tmp_path: Path, fixture: str, worke
     assert code == 0, printed
     reset = statistics.median(map(float, re.findall(r"([\d.]+)s setup", printed)))
     print(f"{fixture}, {workers} workers: {seconds:.1f} s, median reset {reset:.2f} s")  # noqa: T201
-    with timing_checks():
-        assert seconds <= 15
+    figure("all tests, s", seconds, 15)

@@ -17,9 +17,9 @@ import uvloop
 from benchmarks.load.generator import Options, load, running
 from benchmarks.servers import procfs
 from tests.support import effort
+from tests.support.figures import Figure
 from tests.support.member.backup import TROUPECTL
 from tests.support.space import expected_figures, figures, troupectl
-from tests.support.timing import timing_checks
 from trouped.actors.gateway.kv.hot_sampler import HotSampler
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.token_factory import tokens_of
@@ -28,7 +28,7 @@ from trouped.net.grpc.rpcs import RPCS
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.alone]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 KEYS = effort.scaled(1_000_000)
 BATCH = 2000
 MEMORY_BYTES_MAX = 64_000_000
@@ -79,7 +79,9 @@ def measure(member: Member, output: Path, *arguments: object) -> tuple[Any, floa
 @pytest.mark.parametrize(
     "pattern", [b"/data/%02d/%07d", b"/data/%02d-%07d/spec"], ids=["grouped", "distinct"]
 )
-def test_usage_of_many_keys_is_exact_quick_and_small(tmp_path: Path, pattern: bytes) -> None:
+def test_usage_of_many_keys_is_exact_and_small(
+    tmp_path: Path, pattern: bytes, figure: Figure
+) -> None:
     with Member(tmp_path, flags=[f"--max-txn-ops={BATCH}"]) as member:
         remote, backup = f"--endpoints={member.endpoint}", tmp_path / "backup.db"
         with Client(member.endpoint) as client:
@@ -101,9 +103,8 @@ def test_usage_of_many_keys_is_exact_quick_and_small(tmp_path: Path, pattern: by
         assert len(report["entries"]) == 30
         assert figures(report).items() <= expected.items()
         assert peak <= MEMORY_BYTES_MAX
-    with timing_checks():
-        assert max(seconds for _, seconds, _ in runs.values()) < 10
-        assert writes.result.max < 250
+    figure("slowest report, s", max(seconds for _, seconds, _ in runs.values()), 10)
+    figure("slowest put, ms", writes.result.max, 250)
 
 
 def tracking_seconds(method: str, data: bytes, rate: float) -> float:
@@ -132,9 +133,10 @@ def tracking_seconds(method: str, data: bytes, rate: float) -> float:
     return (tracked - without) / (29 * count)
 
 
+@pytest.mark.measurement
 @pytest.mark.parametrize("op", ["put", "serializable"])
 @pytest.mark.parametrize("in_flight", [1, 200])
-def test_counting_hot_keys_takes_under_2_percent(tmp_path: Path, op: str, in_flight: int) -> None:
+def test_cost_of_counting_hot_keys(tmp_path: Path, op: str, in_flight: int, figure: Figure) -> None:
     """Compares the sampler's CPU time with the gateway's, which bounds the loss of throughput.
 
     Two runs of the same load differ by more than 2 %, so comparing throughputs would show nothing.
@@ -154,5 +156,4 @@ def test_counting_hot_keys_takes_under_2_percent(tmp_path: Path, op: str, in_fli
         f"\n{op}, {in_flight} in flight, {result.ops_per_second:.0f}/s: {added * 1e9:.0f} ns of "
         f"the gateway's {per_request * 1e6:.1f} us per request, {added / per_request:.2%}"
     )
-    with timing_checks():
-        assert added <= 0.02 * per_request
+    figure("share of the gateway's CPU time, %", 100 * added / per_request, 2)

@@ -13,9 +13,10 @@ import pytest
 
 from benchmarks.load.generator import Options, load
 from benchmarks.load.latency import LoadResult
+from tests.support.answers import LONG_REQUEST_TIMEOUT
+from tests.support.figures import Figure
 from tests.support.space import ODD, ODD_TEXT, actions, alarms, logged
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT, timing_checks
 from tests.support.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import NO_SPACE
@@ -188,12 +189,11 @@ def test_follower_with_the_smallest_quota_keeps_the_cluster_writable(tmp_path: P
 
 
 @pytest.mark.slow
-@pytest.mark.alone
 @pytest.mark.parametrize(
     ("quota_mib", "value_bytes", "clients"), [(8, 8000, 1), (16, 4000, 16), (12, 1000, 100)]
 )
-def test_space_pressure_at_most_doubles_the_p99_of_writes(
-    tmp_path: Path, quota_mib: int, value_bytes: int, clients: int
+def test_space_pressure_fails_no_write(
+    tmp_path: Path, quota_mib: int, value_bytes: int, clients: int, figure: Figure
 ) -> None:
     """Writes 20 times the quota as fast as the clients can."""
     count = 20 * quota_mib * MIB // value_bytes
@@ -208,5 +208,4 @@ def test_space_pressure_at_most_doubles_the_p99_of_writes(
                 f" {actions(member)['compact']:.0f} compactions"
             )
 
-    with timing_checks():
-        assert results[1].p99 <= 2 * results[0].p99
+    figure("growth of the p99 of puts", results[1].p99 / results[0].p99, 2)

@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.figures import Figure
 from tests.support.supervisor.toy_actor import ANSWER_NS, LINES, LONG_TAG
 from tests.support.supervisor.toys import ToyMember, eventually, is_running
-from tests.support.timing import timing_checks
 from trouped.actors.wire import WIRE
 from trouped.pytest_trouped.member import freeze_all
 from trouped.supervisor.spawn.pid1 import IGNORED
@@ -322,7 +322,7 @@ def test_supervisor_that_was_frozen_kills_no_child_when_it_resumes() -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_stops_gateways_first_and_the_transport_last_with_exit_code_0(
-    number: signal.Signals,
+    number: signal.Signals, figure: Figure
 ) -> None:
     drains = {"name": "gateway-0", "drains_first": True}
     last = {"name": "transport", "stops_last": True}
@@ -330,48 +330,45 @@ def test_a_signal_stops_gateways_first_and_the_transport_last_with_exit_code_0(
         member.until_up()
         pids = [member.pid(name) for name in member.names]
 
-        _, seconds = member.stop(number)
+        seconds = member.stop(number)
 
         stopped = [line["caller"] for line in member.lines() if line["msg"] == "stopping as asked"]
         assert member.process.returncode == 0
-        with timing_checks():
-            assert seconds < 1.5
+        figure("stop, s", seconds, 1.5)
         assert stopped[0] == "gateway-0"
         assert sorted(stopped[1:-1]) == ["applier", "raft-node"]
         assert stopped[-1] == "transport"
         assert not any(map(is_running, pids))
 
 
-def test_children_that_do_not_stop_are_killed_within_the_time_a_stop_may_take() -> None:
+def test_children_that_do_not_stop_are_killed_after_their_grace_period(figure: Figure) -> None:
     drains = {"name": "gateway-0", "drains_first": True, "shutdown": 0.9}
     behaviour = {"gateway-0": "deaf", "raft-node": "deaf"}
     with ToyMember("raft-node", drains, behaviour=behaviour) as member:
         member.until_up()
 
-        seconds, own = member.stop()
+        seconds = member.stop()
 
         assert seconds > 0.9
-        with timing_checks():
-            assert own < 2.5
+        figure("stop, s", seconds, 2.5)
         assert member.process.returncode == 0
 
 
-def test_responses_in_flight_extend_the_shutdown_deadline() -> None:
+def test_responses_in_flight_extend_the_shutdown_deadline(figure: Figure) -> None:
     drains = {"name": "gateway-0", "drains_first": True, "shutdown": 0.1}
     behaviour = {"gateway-0": "answers"}
     with ToyMember("applier", drains, behaviour=behaviour) as member:
         member.until_up()
 
-        seconds, own = member.stop()
+        seconds = member.stop()
 
         stopped = [line["caller"] for line in member.lines() if line["msg"] == "stopping as asked"]
         assert stopped == ["gateway-0", "applier"]
         assert seconds > ANSWER_NS / 1e9
-        with timing_checks():
-            assert own < ANSWER_NS / 1e9 + 1.0
+        figure("stop, s", seconds, ANSWER_NS / 1e9 + 1.0)
 
 
-def test_a_second_signal_ends_everything_at_once() -> None:
+def test_a_second_signal_ends_everything_at_once(figure: Figure) -> None:
     with ToyMember("applier", behaviour={"applier": "deaf"}) as member:
         member.until_up()
 
@@ -379,10 +376,9 @@ def test_a_second_signal_ends_everything_at_once() -> None:
         eventually(
             lambda: member.shm.get("applier", Cell.STATE) == State.STOPPING, "it is stopping"
         )
-        _, seconds = member.stop()
+        seconds = member.stop()
 
-        with timing_checks():
-            assert seconds < 1.0
+        figure("stop, s", seconds, 1.0)
         assert not is_running(member.pid("applier") or 1 << 22)
 
 
@@ -424,7 +420,7 @@ def test_lines_of_all_children_arrive_whole() -> None:
         assert sum(map(len, chat.values())) + dropped == 3 * LINES
 
 
-def test_frozen_supervisor_does_not_block_a_logging_child() -> None:
+def test_frozen_supervisor_does_not_block_a_logging_child(figure: Figure) -> None:
     quiet, chatty = {"name": "quiet"}, {"name": "chatty"}
     with ToyMember(quiet, chatty, behaviour={"chatty": "chatty"}) as member:
         eventually(lambda: member.is_up("quiet"), "it runs")
@@ -435,11 +431,11 @@ def test_frozen_supervisor_does_not_block_a_logging_child() -> None:
         eventually(lambda: member.shm.get("chatty", Cell.LOOPS) > loops + 3, "its loop runs")
         member.process.send_signal(signal.SIGCONT)
 
-        with timing_checks():
-            assert member.stop()[1] < 1.5
+        figure("stop, s", member.stop(), 1.5)
+        assert member.process.returncode == 0
 
 
-def test_blocked_stderr_does_not_block_the_supervisor() -> None:
+def test_blocked_stderr_does_not_block_the_supervisor(figure: Figure) -> None:
     read, write = os.pipe()
     with ToyMember("chatty", "lessor", behaviour={"chatty": "chatty"}, stderr=write) as member:
         os.close(write)
@@ -448,8 +444,8 @@ def test_blocked_stderr_does_not_block_the_supervisor() -> None:
         os.kill(member.pid("lessor"), signal.SIGKILL)
         eventually(lambda: member.is_up("lessor", 2), "restarts still work")
 
-        with timing_checks():
-            assert member.stop()[1] < 1.5
+        figure("stop, s", member.stop(), 1.5)
+        assert member.process.returncode == 0
     os.close(read)
 
 
@@ -472,8 +468,8 @@ def test_supervisor_reports_its_tree_events_and_stats() -> None:
         assert stats["log_lines_dropped"] == 0
 
 
-@pytest.mark.slow
-def test_a_restart_from_the_zygote_takes_less_than_50_milliseconds() -> None:
+@pytest.mark.measurement
+def test_restart_from_the_zygote(figure: Figure) -> None:
     with ToyMember({"name": "applier", "restarts": 1000, "backoff_min": 0.0}) as member:
         member.until_up()
         took = []
@@ -483,5 +479,4 @@ def test_a_restart_from_the_zygote_takes_less_than_50_milliseconds() -> None:
             eventually(lambda n=incarnation: member.is_up("applier", n), "up again")  # type: ignore[misc]
             took.append(time.monotonic() - began)
 
-        with timing_checks():
-            assert statistics.median(took) < 0.05, sorted(took)
+        figure("median restart, s", statistics.median(took), 0.05)

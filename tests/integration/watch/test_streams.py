@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from tests.support.cluster_faults.history import read_state, read_states
-from tests.support.stopwatch import Stopwatch
+from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import timing_checks
 from tests.support.watch.streams import Stream, Watches, plain
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
@@ -179,21 +179,20 @@ def test_very_many_cancels_of_unknown_ids_change_nothing(client: Client, watches
 
 
 def test_a_thousand_watchers_on_one_stream_each_get_the_event(
-    member: Member, client: Client, watches: Watches
+    member: Member, client: Client, watches: Watches, figure: Figure
 ) -> None:
     stream = watches.stream()
     for _ in range(1000):
         stream.create(b"x", b"y")
     for _ in range(1000):
         assert stream.next().created
-    watch = Stopwatch.of(member.view)
+    started = time.monotonic()
 
     client.put(b"xx", b"1")
     received = [stream.next().watch_id for _ in range(1000)]
 
     assert sorted(received) == list(range(1000))
-    with timing_checks():
-        assert watch.seconds < 5
+    figure("delivery to all, s", time.monotonic() - started, 5)
 
 
 def test_gateways_subscribe_to_all_commits_only_while_they_have_watchers(tmp_path: Path) -> None:

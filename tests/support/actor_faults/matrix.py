@@ -4,8 +4,8 @@
 
 It starts its own member and prints a line per run, then a table. Each cell shows the effect on the
 slowest call of clients that never retry, and how much slower than usual that call was. The exit
-code is 1 if, in two of three runs, a cell differs from declared.py. docs/observe/isolation.md
-summarises the declared effects.
+code is 1 if a cell differs from declared.py, which a busy machine can cause too.
+docs/observe/isolation.md summarises the declared effects.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import argparse
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -33,7 +33,6 @@ from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.storage.fs.files import SCALE_VARIABLE
 
-RUNS: Final = 3
 CALM_SECONDS: Final = 0.3
 SETTLE_SECONDS: Final = 0.2
 SCALE: Final = "128"
@@ -89,19 +88,9 @@ def _term(member: Member) -> int:
         return client.call(pb.StatusRequest(), pb.StatusResponse).raftTerm
 
 
-def measure_all(
-    folder: Path,
-    rows: Sequence[tuple[str, str]],
-    runs: int,
-    on_result: Callable[[Cell], None],
-) -> list[Cell]:
-    """Measure every row once, then repeat the rows whose result is still undecided.
-
-    All rows run on one member, except DISK_FULL and SMALL_FILES, which get new ones. More than
-    half of `runs` must agree. Only speed is voted on: one run with a wrong or missing answer
-    decides its row. Returns one representative run per row.
-    """
-    tried: dict[tuple[str, str], list[Cell]] = {row: [] for row in rows}
+def measure_all(folder: Path, rows: Sequence[tuple[str, str]]) -> list[Cell]:
+    """Measure every row on one member, except DISK_FULL and SMALL_FILES, which get new ones."""
+    found: dict[tuple[str, str], Cell] = {}
     for name, environ, own in (
         ("m", {}, [row for row in rows if row not in (*SMALL_FILES, DISK_FULL)]),
         ("new", {}, [row for row in rows if row == DISK_FULL]),
@@ -112,34 +101,15 @@ def measure_all(
         flags = ["--enable-faults", "--gateways=1"]
         made = Member(folder / name, flags=flags, environ=environ)
         with made as member, Load(member.endpoint) as load:
-            while open_rows := [row for row in own if not _decided(tried[row], runs)]:
-                for actor, fault in open_rows:
-                    cell = measure(member, load, actor, fault)
-                    tried[actor, fault].append(cell)
-                    on_result(cell)
-    return [representative_run(tried[row]) for row in rows]
-
-
-def _decided(tried: Sequence[Cell], runs: int) -> bool:
-    if any(cell.is_wrong_at_any_speed() for cell in tried):
-        return True
-    good = sum(not cell.wrong() for cell in tried)
-    return len(tried) == runs or max(good, len(tried) - good) > runs // 2
-
-
-def representative_run(tried: Sequence[Cell]) -> Cell:
-    """Return the last run of the majority, or the last run if it shows a wrong answer."""
-    if tried[-1].is_wrong_at_any_speed():
-        return tried[-1]
-    good = [cell for cell in tried if not cell.wrong()]
-    bad = [cell for cell in tried if cell.wrong()]
-    return good[-1] if len(good) > len(bad) else bad[-1]
+            for row in own:
+                found[row] = measure(member, load, *row)
+                print_run(found[row])
+    return [found[row] for row in rows]
 
 
 def main(argv: Sequence[str]) -> int:
     """Run the matrix and print the table. Return 1 if any cell is not as declared."""
     parser = argparse.ArgumentParser(prog="python -m tests.support.actor_faults.matrix")
-    parser.add_argument("--runs", type=int, default=RUNS, help="more than half of them decide")
     parser.add_argument("--only", default="", metavar="ACTOR")
     parser.add_argument("--faults", default="", metavar="FAULT,FAULT")
     parser.add_argument("--short", action="store_true", help="the cells of the quick form")
@@ -149,7 +119,7 @@ def main(argv: Sequence[str]) -> int:
         rows = [row for row in SHORT if row in rows]
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="trouped-matrix-") as folder:
-        found = measure_all(Path(folder), rows, arguments.runs, print_run)
+        found = measure_all(Path(folder), rows)
     print(f"\n{table(found)}\n{time.monotonic() - began:.0f} s")  # noqa: T201
     return int(any(cell.wrong() for cell in found))
 

@@ -7,7 +7,6 @@ import random
 from tests.support.actors.names import actor_names
 from tests.support.backup.load import comparable
 from tests.support.backup.source import restored
-from tests.support.timing import timing_checks
 from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.errors import ArchiveError
 
@@ -49,8 +48,8 @@ def destroy(cluster):
         member.kill()
 
 
-def check_restores(bucket, load, scratch, count=50):
-    """Check random revisions against the source, and how many writes were lost."""
+def check_restores(bucket, load, scratch, figure, count=50):
+    """Check random revisions against the source, and report how many writes were lost."""
     last = restorable_revision(bucket)
     assert len(list_chains(bucket)) == 1
     for revision in random.sample([one for one in load.states if one < last], count):
@@ -60,5 +59,4 @@ def check_restores(bucket, load, scratch, count=50):
     lost = [at for at, revision in load.acknowledged if revision > last]
     seconds = lost[-1] - lost[0] if lost else 0.0
     print(f"{count} of {last} revisions restored; {seconds:.1f} s of writes lost")  # noqa: T201
-    with timing_checks():
-        assert seconds <= 5, f"the backup was {seconds:.1f} s behind"
+    figure("lag of the backup, s", seconds, 5)

@@ -1,4 +1,4 @@
-"""Measures a cluster's recovery from a fault, and bounds its duration and its elections."""
+"""Measures a cluster's recovery from a fault, and bounds its elections."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 from tests.support import effort
 from tests.support.cluster_faults.load import Probe
 from tests.support.cluster_faults.timing import ELECTION_SECONDS, milliseconds, percentile
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 from trouped.pytest_trouped.cluster import Cluster
 
 ROUNDS_SLOW: Final = effort.scaled(20, least=3)
@@ -37,14 +37,13 @@ class Rounds:
         self.healed: list[float] = []
         self.terms: list[tuple[int, int]] = []
 
-    def check(self, what: str) -> None:
-        """Print the results; require a median of two election timeouts and a maximum of four."""
+    def check(self, what: str, figure: Figure) -> None:
+        """Report the recovery times, and require that no round had a needless election."""
         effort.record(len(self.healed), "rounds")
         total = sum(taken for taken, _ in self.terms)
         print(f"{what}: whole after {milliseconds(self.healed)}, {total} terms")  # noqa: T201
-        with timing_checks():
-            assert percentile(self.healed, 50) <= 2 * ELECTION_SECONDS, milliseconds(self.healed)
-            assert max(self.healed) <= 4 * ELECTION_SECONDS, milliseconds(self.healed)
+        figure(f"{what}: median recovery, s", percentile(self.healed, 50), 2 * ELECTION_SECONDS)
+        figure(f"{what}: longest recovery, s", max(self.healed), 4 * ELECTION_SECONDS)
         assert needless(self.terms) == []
 
 

@@ -15,7 +15,6 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from tests.support.stopwatch import Stopwatch
 from trouped.transport.local.control import ControlClient
 from trouped.transport.shm.table import Cell, SharedTable, State
 
@@ -157,13 +156,10 @@ class ToyMember:
         """Return the messages logged so far."""
         return [line["msg"] for line in self.lines()]
 
-    def stop(self, number: int = signal.SIGTERM) -> tuple[float, float]:
-        """Send the supervisor a signal and wait for it to exit.
-
-        Returns the elapsed seconds, and those seconds minus the time spent waiting for a CPU.
-        """
+    def stop(self, number: int = signal.SIGTERM) -> float:
+        """Send the supervisor a signal, and return the seconds until it has exited."""
         self.record_pids()
-        watch = Stopwatch(lambda: [self.process.pid, *self._pids])
+        began = time.monotonic()
         self.process.send_signal(number)
-        own = watch.until_end(self.process, PATIENCE_SECONDS)
-        return time.monotonic() - watch.began, own
+        self.process.wait(PATIENCE_SECONDS)
+        return time.monotonic() - began

@@ -12,7 +12,6 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from tests.support.readable import readable
-from tests.support.stopwatch import Stopwatch
 from trouped.pytest_trouped.member import free_port
 from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.local.log import Logger
@@ -53,7 +52,6 @@ class World:
         scheme: str = "http",
     ) -> None:
         self.loop = PollLoop()
-        self.waited = 0.0
         self.members = [
             PeerMember(member_id, f"m{member_id}", (url(port, scheme),))
             for member_id, port in enumerate(free_ports(count), start=1)
@@ -109,20 +107,12 @@ class World:
         self.peers.pop(member_id).close()
 
     def run(self, until: Callable[[], object]) -> float:
-        """Run the event loop until the condition holds; return the elapsed seconds.
-
-        `waited` is set to the time that this process's threads spent waiting for a CPU, which
-        timing assertions add to their limits.
-        """
-        watch = Stopwatch()
+        """Run the event loop until the condition holds; return the elapsed seconds."""
+        began = time.monotonic()
         while not until():
-            assert time.monotonic() - watch.began < TIMEOUT_SECONDS, (
-                "timed out waiting for the condition"
-            )
+            assert time.monotonic() - began < TIMEOUT_SECONDS, "timed out waiting for the condition"
             self.run_once()
-        own, passed = watch.seconds, time.monotonic() - watch.began
-        self.waited = passed - own
-        return passed
+        return time.monotonic() - began
 
     def run_for(self, seconds: float) -> None:
         """Run the event loop for a fixed time."""

@@ -9,11 +9,11 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.member.patched import patched_trouped
 from tests.support.member.tls import SecureMember
 from tests.support.proxy.process import Proxy
 from tests.support.supervisor.toys import eventually
-from tests.support.timing import LONG_REQUEST_TIMEOUT
 from tests.support.ways import tiny_thresholds
 from tests.support.ways.json_bridge import json_bridge
 from trouped.etcdpb import rpc_pb2 as pb

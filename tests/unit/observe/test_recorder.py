@@ -229,12 +229,12 @@ def test_depth_and_rates_of_a_flooded_actor_are_exact(
     for _ in range(300):
         raft_node.handle()
 
-    view = fake.view()
+    view, began = fake.view(), time.monotonic()
     after, waiting = view.sample("raft-node"), view.waiting("raft-node")
     assert after.depth == 400
     assert after.handled - before.handled == 300
     assert [one.sequence for one in waiting] == list(range(701 - RECORDS, 701))
-    assert after.oldest_seconds == pytest.approx(waiting[0].age_seconds, abs=1.0)
+    assert abs(after.oldest_seconds - waiting[0].age_seconds) <= time.monotonic() - began + 0.01
     assert {one.type for one in waiting} == {"Propose"}
 
 

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
+from tests.support.work import Work
 from trouped.kv.v2.node import SECOND, Action, Event, Node
 from trouped.kv.v2.text import event_text, quoted
 
@@ -24,13 +23,12 @@ def test_bytes_are_written_as_go_writes_strings(text: bytes, shown: str) -> None
     assert quoted(text * 1000) == f'"{shown[1:-1] * 1000}"'  # long values take another code path
 
 
-def test_a_long_value_of_html_is_quoted_quickly() -> None:
-    began = time.process_time()
-
-    text = quoted(b"<" * 1_000_000)
+def test_a_long_value_of_html_is_quoted_without_a_step_per_character() -> None:
+    with Work() as work:
+        text = quoted(b"<" * 1_000_000)
 
     assert len(text) == 6_000_002
-    assert time.process_time() - began < 1.0  # used to block the gateway for 2.5 s
+    assert work.lines < 1000
 
 
 @pytest.mark.parametrize(

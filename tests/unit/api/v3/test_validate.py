@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
+from tests.support.work import Work
 from trouped.api.v3.validate import (
     check_delete_request,
     check_put_request,
@@ -172,7 +172,7 @@ def test_many_deletes_and_puts_are_checked_without_a_quadratic_cost() -> None:
     odd = [b"%06d" % i for i in range(1, 20_000, 2)]
     txn = TxnRequest(success=[delete(key) for key in keys] + [put(key) for key in odd])
 
-    started = time.process_time()
-    assert of_txn(txn, 100_000) is None
+    with Work() as work:
+        assert of_txn(txn, 100_000) is None
 
-    assert time.process_time() - started < 2
+    assert work.lines < 100 * len(txn.success)

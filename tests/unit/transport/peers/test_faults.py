@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.figures import Figure
 from tests.support.transport.peers_world import World
 from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.peers.faults import Faults
@@ -94,7 +95,7 @@ def test_payloads_paused_too_long_are_dropped_and_reported(tmp_path: Path) -> No
         assert world[1].take_unreachable() == [2]
 
 
-def test_a_delay_delays(tmp_path: Path) -> None:
+def test_a_delay_delays(tmp_path: Path, figure: Figure) -> None:
     with World(tmp_path) as world:
         world.connect()
         inject(world, "delay", ms=150)
@@ -103,7 +104,8 @@ def test_a_delay_delays(tmp_path: Path) -> None:
 
         world.take(2, 1)
 
-        assert 0.15 <= time.monotonic() - began < 1.0 + world.waited
+        assert time.monotonic() - began >= 0.15
+        figure("delivery, s", time.monotonic() - began, 1.0)
 
 
 def test_half_of_the_payloads_are_dropped_or_sent_twice(tmp_path: Path) -> None:

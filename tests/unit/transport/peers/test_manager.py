@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.descriptors import few_descriptors
-from tests.support.timing import timing_checks
+from tests.support.figures import Figure
 from tests.support.transport.peers_world import Proxy, World, free_ports, url
 from trouped.kv.version import VERSION
 from trouped.transport.peers import address as peer_address
@@ -22,7 +22,9 @@ pytestmark = pytest.mark.thorough
 MIB = 1 << 20
 
 
-def test_every_member_hears_every_other_and_knows_its_version(tmp_path: Path, timed: bool) -> None:
+def test_every_member_hears_every_other_and_knows_its_version(
+    tmp_path: Path, figure: Figure
+) -> None:
     with World(tmp_path, 3) as world:
         world.connect()
 
@@ -34,9 +36,7 @@ def test_every_member_hears_every_other_and_knows_its_version(tmp_path: Path, ti
         )
         assert len(links) == 3 * 2
         assert all(link.round_trip_seconds < 60 for link in links)
-        if timed:
-            with timing_checks():
-                assert all(link.round_trip_seconds < 1 for link in links)
+        figure("longest round trip, s", max(link.round_trip_seconds for link in links), 1)
 
 
 def test_payloads_arrive_once_in_lane_order_with_their_sender(
@@ -140,7 +140,7 @@ def test_oversized_payload_is_dropped_and_logged_by_the_sender(tmp_path: Path) -
         assert world[1].take_unreachable() == [2]
 
 
-def test_a_restarted_peer_is_reached_again_within_200_ms(tmp_path: Path) -> None:
+def test_a_restarted_peer_is_reached_again(tmp_path: Path, figure: Figure) -> None:
     with World(tmp_path) as world:
         world.connect()
         world.stop(2)
@@ -150,23 +150,21 @@ def test_a_restarted_peer_is_reached_again_within_200_ms(tmp_path: Path) -> None
         seconds = world.run(
             lambda: world.is_fully_connected(world[1]) and world.is_fully_connected(world[2])
         )
-        waited = world.waited
         world[1].send([2], [Lane.APPEND], [b"again"])
 
         assert world.take(2, 1).payloads == [b"again"]
-        assert seconds < 0.2 + waited
+        figure("reconnection, s", seconds, 0.2)
 
 
-def test_a_peer_that_closes_its_port_is_lost_once_and_soon(tmp_path: Path) -> None:
+def test_a_peer_that_closes_its_port_is_lost_once(tmp_path: Path, figure: Figure) -> None:
     with World(tmp_path, 3) as world:
         world.connect()
         world.stop(2)
 
         seconds = world.run(lambda: world[1].lost and world[3].lost)
-        waited = world.waited
         world.run_for(0.3)
 
-        assert seconds < 0.1 + waited
+        figure("time to notice, s", seconds, 0.1)
         assert world[1].take_lost() == [2]
         assert world[1].take_unreachable() == [2]
         assert [link.member.id for link in world[1].active()] == [3]
@@ -191,7 +189,7 @@ def test_a_peer_whose_port_stays_open_while_its_links_restart_is_not_lost(tmp_pa
         assert world[1].take_unreachable() == [2]
 
 
-def test_after_a_blackhole_messages_flow_again_at_once(tmp_path: Path, timed: bool) -> None:
+def test_after_a_blackhole_messages_flow_again(tmp_path: Path, figure: Figure) -> None:
     with World(tmp_path, start=[2]) as world:
         proxy = Proxy(int(world.members[1].urls[0].rpartition(":")[2]))
         try:
@@ -209,9 +207,7 @@ def test_after_a_blackhole_messages_flow_again_at_once(tmp_path: Path, timed: bo
             world[1].send([2], [Lane.APPEND], [b"healed"])
             seconds = world.run(lambda: b"healed" in world[2].received.payloads)
 
-            if timed:
-                with timing_checks():
-                    assert seconds < 0.4 + world.waited
+            figure("recovery, s", seconds, 0.4)
         finally:
             proxy.close()
 

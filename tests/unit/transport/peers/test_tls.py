@@ -16,7 +16,7 @@ import zmq
 
 from tests.support.certificates import Authority
 from tests.support.descriptors import few_descriptors
-from tests.support.stopwatch import Stopwatch
+from tests.support.figures import Figure
 from tests.support.transport.peers_tls import flags_of
 from tests.support.transport.peers_world import Proxy, World
 from trouped.actors.peering.tls import PeerTls
@@ -189,7 +189,7 @@ def test_bad_certificate_is_rejected_and_the_cause_is_logged(
 
 
 def test_replaced_certificates_are_used_for_the_next_links(
-    authority: Authority, tmp_path: Path
+    authority: Authority, tmp_path: Path, figure: Figure
 ) -> None:
     new = Authority(tmp_path / "new", "new")
     used = Authority(tmp_path / "used", "used")
@@ -202,14 +202,14 @@ def test_replaced_certificates_are_used_for_the_next_links(
             new.issue("n", into=f"n{number}").cert.replace(shown[number].cert)
             (new.folder / f"n{number}.key").replace(shown[number].key)
         used.path.write_bytes(new.path.read_bytes())
-        watch = Stopwatch()
+        started = time.monotonic()
         for number in (1, 2):
             for link in world[number].links.values():
                 for connection in link.connections:
                     connection.dial(connection.target)
         world.connect()
 
-        assert watch.seconds < 10
+        figure("reconnection, s", time.monotonic() - started, 10)
         port = world.listeners[1].getsockname()[1]
         context = ssl.create_default_context(cafile=str(new.path))
         own = new.issue("asking")

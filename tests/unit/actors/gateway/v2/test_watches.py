@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.kv.v2_driver import TreeDriver
+from tests.support.work import Work
 from trouped.actors.gateway.v2 import watches
 from trouped.actors.gateway.v2.watches import V2Watches
 from trouped.api.v2.form import Parameters
@@ -157,10 +157,10 @@ def test_many_directories_expire_at_once_beside_many_watches(harness: Harness) -
     below = [harness.watch(f"/t/{number}/x") for number in (7, 7, 70)]
     harness.tree.entry(V2Request(Verb.SYNC, now=9))
 
-    began = time.process_time()
-    harness.watches.poll()
+    with Work() as work:
+        harness.watches.poll()
 
-    assert time.process_time() - began < 0.5
+    assert work.lines < len(dirs) * len(beside) // 10
     assert [poll.received for poll in below] == [["expire /t/7"], ["expire /t/7"], ["expire /t/70"]]
     assert not any(poll.received for poll in beside)
     assert len(harness.watches) == len(beside)

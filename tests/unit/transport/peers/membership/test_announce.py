@@ -8,6 +8,7 @@ from pathlib import Path
 import msgpack
 import pytest
 
+from tests.support.figures import Figure
 from tests.support.transport.peers_auth import make_keys
 from tests.support.transport.peers_world import World
 from trouped.transport.peers.frame import MembershipStatus, Reason
@@ -73,7 +74,7 @@ def test_unix_reply_url_is_used_only_by_a_member_that_listens_on_one() -> None:
     assert asked.reply_urls(["unix:///run/other"]) == list(asked.urls)
 
 
-def test_removed_member_that_still_sends_is_notified(tmp_path: Path) -> None:
+def test_removed_member_that_still_sends_is_notified(tmp_path: Path, figure: Figure) -> None:
     with World(tmp_path, 3) as world:
         world.connect()
         former = world.members[2]
@@ -81,11 +82,10 @@ def test_removed_member_that_still_sends_is_notified(tmp_path: Path) -> None:
         world[2].set_members(world.members[:2], {former.id: former.urls})
 
         seconds = world.run(lambda: world[3].membership_status == MembershipStatus.REMOVED)
-        waited = world.waited
         world[3].send([1], [Lane.CONTROL], [b"vote"])
         world.run_for(0.2)
 
-        assert seconds < 1.0 + waited
+        figure("notification, s", seconds, 1.0)
         assert world[1].rejected[Reason.SENDER]
         assert not world[1].received.payloads
         assert world[1].membership_status != MembershipStatus.REMOVED

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.figures import Figure
 from tests.support.transport.peers_auth import make_keys
 from tests.support.transport.peers_world import CLUSTER, World, free_ports, url
 from trouped.transport.local.log import Logger
@@ -84,7 +85,9 @@ def test_reply_with_the_highest_applied_index_wins(tmp_path: Path) -> None:
         assert heard.announcement.index == 6
 
 
-def test_silent_member_delays_the_query_by_one_election_timeout(tmp_path: Path) -> None:
+def test_silent_member_delays_the_query_by_one_election_timeout(
+    tmp_path: Path, figure: Figure
+) -> None:
     with (
         World(tmp_path, 2, start=[1]) as world,
         socket.create_server(("127.0.0.1", 0)) as silent,
@@ -93,20 +96,21 @@ def test_silent_member_delays_the_query_by_one_election_timeout(tmp_path: Path) 
         seconds = finish(world, new)
 
         assert new.outcome().heard is not None
-        assert 0.9 < seconds < 3.0 + world.waited
+        assert seconds > 0.9
+        figure("query, s", seconds, 3.0)
 
 
-def test_query_fails_at_once_if_the_connection_is_refused(tmp_path: Path) -> None:
+def test_query_fails_if_the_connection_is_refused(tmp_path: Path, figure: Figure) -> None:
     port = free_ports(1)[0]
     with World(tmp_path, 1) as world, newcomer(world, {"m1": [url(port)]}) as member_query:
         seconds = finish(world, member_query)
 
-        assert seconds < 1.0 + world.waited
+        figure("query, s", seconds, 1.0)
         assert member_query.outcome().heard is None
         assert member_query.outcome().errors_by_url == {url(port): "connection refused"}
 
 
-def test_query_times_out_if_the_port_does_not_respond(tmp_path: Path) -> None:
+def test_query_times_out_if_the_port_does_not_respond(tmp_path: Path, figure: Figure) -> None:
     with (
         World(tmp_path, 1) as world,
         socket.create_server(("127.0.0.1", 0)) as silent,
@@ -115,7 +119,9 @@ def test_query_times_out_if_the_port_does_not_respond(tmp_path: Path) -> None:
         with newcomer(
             world, {"m1": [target_url]}, timeouts=QueryTimeouts(0.3, 5.0, 0.3)
         ) as member_query:
-            assert 0.2 < finish(world, member_query) < 2.0 + world.waited
+            seconds = finish(world, member_query)
+            assert seconds > 0.2
+            figure("query, s", seconds, 2.0)
             assert member_query.outcome().errors_by_url == {target_url: "connection timed out"}
 
 
@@ -130,7 +136,7 @@ def test_unknown_host_fails_the_query_and_leaves_no_thread(tmp_path: Path) -> No
 
 
 def test_hanging_dns_lookup_does_not_block_the_query(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, figure: Figure
 ) -> None:
     answered = threading.Event()
 
@@ -142,7 +148,7 @@ def test_hanging_dns_lookup_does_not_block_the_query(
     others = {"m2": ["http://slow.example:1"]}
     with World(tmp_path, 1) as world:
         with newcomer(world, others, timeouts=QueryTimeouts(0.2, 5.0, 0.2)) as member_query:
-            assert finish(world, member_query) < 1.0 + world.waited
+            figure("query, s", finish(world, member_query), 1.0)
 
         assert member_query.outcome().errors_by_url == {
             "http://slow.example:1": "DNS lookup timed out"
@@ -150,7 +156,7 @@ def test_hanging_dns_lookup_does_not_block_the_query(
     answered.set()
 
 
-def test_members_of_a_new_cluster_reply_with_an_empty_list(tmp_path: Path) -> None:
+def test_members_of_a_new_cluster_reply_with_an_empty_list(tmp_path: Path, figure: Figure) -> None:
     with World(tmp_path, 2, start=[]) as world, ExitStack() as stack:
         member_query = [
             stack.enter_context(query_from(world, own, {other.name: other.urls}))
@@ -161,7 +167,7 @@ def test_members_of_a_new_cluster_reply_with_an_empty_list(tmp_path: Path) -> No
             lambda: None not in [one.advance(time.monotonic()) or None for one in member_query]
         )
 
-        assert seconds < 1.0 + world.waited
+        figure("query, s", seconds, 1.0)
         assert [one.outcome().heard for one in member_query] == [None, None]
 
 
@@ -180,7 +186,7 @@ def query_from(
         opened.close()
 
 
-def test_announcement_is_used_if_no_member_replies(tmp_path: Path) -> None:
+def test_announcement_is_used_if_no_member_replies(tmp_path: Path, figure: Figure) -> None:
     """Members of older releases dial an added member, but do not understand a request."""
     with World(tmp_path, 2, start=[1]) as world:
         world[1]._answer_query = lambda *_: False  # type: ignore[method-assign]
@@ -191,7 +197,8 @@ def test_announcement_is_used_if_no_member_replies(tmp_path: Path) -> None:
             assert heard is not None
             assert heard.announcement.members == tuple(world.members)
             assert heard.cluster_id == CLUSTER
-            assert 1.5 < seconds < 5.0 + world.waited
+            assert seconds > 1.5
+            figure("query, s", seconds, 5.0)
 
 
 def test_query_over_curve_requires_an_allowed_key(tmp_path: Path) -> None:
