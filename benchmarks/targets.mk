@@ -1,13 +1,16 @@
 # Side by side with etcd; see docs/reference/benchmarks.md. ETCD_3_7=PATH names the etcd to compare with.
 .PHONY: bench bench-quick bench-kubernetes bench-idle bench-rounds bench-size bench-scale \
 	bench-compaction bench-watch bench-maintenance bench-leases bench-users bench-audit \
-	bench-backup bench-v2 bench-neighbours bench-rolling-restart bench-docs
+	bench-backup bench-v2 bench-neighbours bench-rolling-restart bench-targets bench-docs
 
 bench:             ## the loads of real clients, on three members and on one: nine minutes
 	$(PYTHON) -m benchmarks.throughput
 
 bench-quick:       ## one pair of runs of each of those loads: about two minutes
 	$(PYTHON) -m benchmarks.throughput --quick
+
+bench-targets:     ## the speed that tests report, beside targets and the last release; PATHS=... selects
+	$(PYTHON) -m tests.targets $(PATHS)
 
 bench-neighbours:  ## a modest client's latency beside a greedy one: ten minutes
 	$(PYTHON) -m benchmarks.neighbours

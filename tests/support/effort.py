@@ -12,15 +12,17 @@ from typing import Final
 import pytest
 
 VARIABLE: Final = "TROUPED_TEST_EFFORT"
+SHORT: Final = 0.1
+"""The usual effort of `make verify` and `make bench-targets`."""
 PROPERTY_PREFIX: Final = "amount of "
-_EFFORT: Final = float(os.environ.get(VARIABLE, "1"))
-IS_FULL: Final = _EFFORT >= 1
+SHARE: Final = float(os.environ.get(VARIABLE, "1"))
+IS_FULL: Final = SHARE >= 1
 _amounts: dict[str, int] = {}
 
 
 def scaled(full: int, unit: str = "", *, least: int = 1) -> int:
     """Return this run's share of an amount. With a `unit`, record it for the running test."""
-    count = max(least, round(full * _EFFORT))
+    count = max(least, round(full * SHARE))
     if unit:
         record(count, unit)
     return count

@@ -1,8 +1,8 @@
 """Runs the release check, or the named suites of it, and prints a table of the results.
 
-Without names it resumes: a suite keeps its result, also a failure, until any file changes. Suites
-with skipped tests run again. The table then goes into the manual. The exit code is 1 if a safety or
-liveness check failed, else 3 if one could not run, else 4 if the previous release was faster.
+Without names it resumes: a suite keeps its result, also a failure, until code changes or prose that
+it has read. Suites with skipped tests run again. The exit code is 1 if a guarantee failed, and
+otherwise 3 if one could not run.
 """
 
 from __future__ import annotations
@@ -19,18 +19,17 @@ from pathlib import Path
 from typing import Final
 
 from tests.support import effort
-from tests.verify import needs, table
-from tests.verify.fingerprint import fingerprint
+from tests.verify import evidence, needs, table
+from tests.verify.fingerprint import Checkout
 from tests.verify.results import Result
 from tests.verify.suites import ROOT, SUITES, Suite
 
-EFFORT: Final = 0.1
 LANES: Final = 3
 """The number of suites that run at once, unless they are `alone`. Each takes about half a core."""
 SUITE_SECONDS_MAX: Final = 1200
 """A suite that takes longer hangs. The limit grows with the effort."""
 TEARDOWN_SECONDS: Final = 60
-FAILED, NOT_VERIFIED, SLOWER = 1, 3, 4
+FAILED, NOT_VERIFIED = 1, 3
 
 
 class Run:
@@ -40,9 +39,15 @@ class Run:
         self.suite = suite
         self._report = folder / f"{suite.name}.xml"
         self._report.unlink(missing_ok=True)
+        self._evidence = folder / suite.name
+        if any(self._evidence.glob("*/failure.txt")):  # a later pass must not erase a rare failure
+            self._evidence.rename(folder / f"{suite.name}-{self._evidence.stat().st_mtime_ns}")
+        self._evidence.mkdir(exist_ok=True)
+        (self._evidence / evidence.PROSE).write_text("")
         self._began = time.monotonic()
-        self._deadline = self._began + SUITE_SECONDS_MAX * max(1, share / EFFORT)
+        self._deadline = self._began + SUITE_SECONDS_MAX * max(1, share / effort.SHORT)
         command = [sys.executable, "-m", "pytest", "-m", "slow", f"-n={suite.workers}"]
+        command += ["-p", evidence.__name__, f"--evidence={self._evidence}", "--showlocals"]
         command += ["-rA", "--durations=20", f"--junitxml={self._report}", *suite.files()]
         environ = os.environ | {
             effort.VARIABLE: str(share),
@@ -66,11 +71,13 @@ class Run:
             self.stop()
             result.failures.append(f"stopped after {result.seconds:.0f} s")
         result.add_report(self._report, self._process.wait())
+        result.prose = sorted(set((self._evidence / evidence.PROSE).read_text().splitlines()))
         return result
 
     def stop(self) -> None:
         """Interrupt pytest, so that its fixtures stop their members, and then kill what is left."""
-        self._process.send_signal(signal.SIGINT)
+        with suppress(ProcessLookupError):
+            os.killpg(self._process.pid, signal.SIGINT)
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(TEARDOWN_SECONDS)
         with suppress(ProcessLookupError):
@@ -101,7 +108,9 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
     names = [suite.name for suite in SUITES]
     parser = argparse.ArgumentParser(prog="python -m tests.verify", description=__doc__)
     parser.add_argument("suites", nargs="*", metavar="SUITE", help=", ".join(names))
-    parser.add_argument("--effort", type=float, default=EFFORT, help="1 runs the suites in full")
+    parser.add_argument(
+        "--effort", type=float, default=effort.SHORT, help="1 runs the suites in full"
+    )
     parser.add_argument(
         "--state", type=Path, default=ROOT / "build" / "verify", help="holds results and logs"
     )
@@ -115,9 +124,9 @@ def main(argv: Sequence[str]) -> int:
     options = _parse(argv)
     folder, named = options.state.resolve(), options.suites
     folder.mkdir(parents=True, exist_ok=True)
-    tested = fingerprint(ROOT)
+    tested = Checkout.read(ROOT)
     results = {
-        suite: Result.load(folder / f"{suite.name}.json", f"{tested} {options.effort}")
+        suite: Result.load(folder / f"{suite.name}.json", tested, options.effort)
         for suite in SUITES
         if suite.name in named or not named
     }
@@ -125,34 +134,33 @@ def main(argv: Sequence[str]) -> int:
         _say(f"Missing: {need}")
 
     def done(suite: Suite, result: Result) -> None:
-        if fingerprint(ROOT) != tested:
+        result.commit = tested.commit
+        result.fingerprint = tested.fingerprint(options.effort, result.prose)
+        if Checkout.read(ROOT).fingerprint(options.effort, result.prose) != result.fingerprint:
             result.skip_reasons.append("files changed during the run")
-        result.fingerprint, results[suite] = results[suite].fingerprint, result
+        results[suite] = result
         result.save(folder / f"{suite.name}.json")
-        outcome = f"{table.verdict(result)}  {table.speed(suite, result)}"
-        _say(f"{suite.name:13}{result.seconds:5.0f} s  {outcome}")
+        _say(f"{suite.name:13}{result.seconds:5.0f} s  {table.verdict(result)}")
 
     due = [one for one, old in results.items() if named or not (old.is_verified or old.failures)]
     _say(f"Running {len(due)} of {len(results)} suites. Their logs are in {folder}.")
     run_all(due, folder, options.effort, done)
 
     cores = len(os.sched_getaffinity(0))
-    text = table.format_table(results)
-    text += f"\nRun at effort {options.effort:g}, on {cores} cores.\n"
-    _say(f"\n{text}")
-    if not named:
-        table.PAGE.write_text(table.page_with(text))
+    _say(f"\n{table.format_table(results)}")
+    _say(f"Commit {tested.commit}, effort {options.effort:g}, {cores} cores.")
+    for suite, result in results.items():
+        if result.failures:
+            _say(f"The seeds and members' logs of {suite.name} are in {folder / suite.name}.")
     return exit_code(results)
 
 
 def exit_code(results: Mapping[Suite, Result]) -> int:
-    """Return the worst outcome. A bound that depends on the machine does not count."""
+    """Return the worst outcome."""
     if any(result.failures for result in results.values()):
         return FAILED
     if not all(result.is_verified or suite.is_optional for suite, result in results.items()):
         return NOT_VERIFIED
-    if any(suite.compares_speed and result.late for suite, result in results.items()):
-        return SLOWER
     return 0
 
 

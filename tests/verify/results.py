@@ -5,28 +5,23 @@ from __future__ import annotations
 import json
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Final
 from xml.etree import ElementTree
 
-import pytest
-
 from tests.support.effort import PROPERTY_PREFIX
-
-RATIO_PREFIX: Final = "ratio of "
+from tests.verify.fingerprint import Checkout
 
 
 @dataclass
 class Result:
-    """`passed` and `amounts` cover the tests whose safety and liveness checks held."""
+    """`passed` and `amounts` cover the tests that passed."""
 
     fingerprint: str = ""
+    commit: str = ""
+    prose: list[str] = field(default_factory=list)
+    """The pages that the suite has read."""
     seconds: float = 0.0
     passed: int = 0
     failures: list[str] = field(default_factory=list)
-    late: list[str] = field(default_factory=list)
-    """The tests that missed only a bound on speed."""
-    retried: list[str] = field(default_factory=list)
-    ratios: dict[str, float] = field(default_factory=dict)
     skip_reasons: list[str] = field(default_factory=list)
     amounts: dict[str, int] = field(default_factory=dict)
 
@@ -40,27 +35,19 @@ class Result:
         for case in cases:
             if "name" in case.attrib:  # or else pytest was interrupted during this test
                 self._add_case(case)
-        is_explained = self.failures or (self.late and exit_code == pytest.ExitCode.TESTS_FAILED)
-        if exit_code and not is_explained:
+        if exit_code and not self.failures:
             self.failures.append(f"pytest exited with {exit_code}")
 
     def _add_case(self, case: ElementTree.Element) -> None:
-        test, has_failed = case.attrib["name"], case.find("failure") is not None
-        properties = [(one.attrib["name"], one.attrib["value"]) for one in case.iter("property")]
-        self.retried += [test for name, _ in properties if name == "retried"]
-        if case.find("error") is not None or (has_failed and "late" not in dict(properties)):
-            self.failures.append(test)
+        if case.find("error") is not None or case.find("failure") is not None:
+            self.failures.append(case.attrib["name"])
         elif (skipped := case.find("skipped")) is not None:
             self.skip_reasons.append(skipped.attrib["message"])
         else:
             self.passed += 1
-            if has_failed:
-                self.late.append(test)
-            for name, value in properties:
-                if unit := name.partition(PROPERTY_PREFIX)[2]:
-                    self.amounts[unit] = self.amounts.get(unit, 0) + int(value)
-                elif figure := name.partition(RATIO_PREFIX)[2]:
-                    self.ratios[figure] = float(value)
+            for one in case.iter("property"):
+                if unit := one.attrib["name"].partition(PROPERTY_PREFIX)[2]:
+                    self.amounts[unit] = self.amounts.get(unit, 0) + int(one.attrib["value"])
 
     def save(self, path: Path) -> None:
         draft = path.with_suffix(".new")
@@ -68,7 +55,8 @@ class Result:
         draft.replace(path)
 
     @classmethod
-    def load(cls, path: Path, fingerprint: str) -> Result:
-        """Return the saved result if it is of the same code, and otherwise an empty one."""
-        saved = cls(**json.loads(path.read_text())) if path.exists() else cls()
-        return saved if saved.fingerprint == fingerprint else cls(fingerprint)
+    def load(cls, path: Path, checkout: Checkout, effort: float) -> Result:
+        """Return the saved result if it holds for this checkout, and otherwise an empty one."""
+        saved = json.loads(path.read_text()) if path.exists() else {}
+        holds = saved.get("fingerprint") == checkout.fingerprint(effort, saved.get("prose", ()))
+        return cls(**saved) if holds else cls()

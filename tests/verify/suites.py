@@ -18,11 +18,9 @@ class Suite:
     patterns: str
     """Globs of files and directories in tests/integration/ or tests/, separated by spaces."""
     alone: bool = False
-    """Whether it needs the whole machine, mostly because it bounds latencies."""
+    """Whether it needs the whole machine, because `doctor` would report the load of others."""
     workers: int = 0
     """The number of pytest workers, for a suite whose tests mostly wait. It needs `alone`."""
-    compares_speed: bool = False
-    """Whether its bounds are ratios from the same run, so that missing one is a regression."""
     is_optional: bool = False
     """Whether the check passes if it is skipped, because it tests neither safety nor liveness."""
 
@@ -57,21 +55,14 @@ SUITES: Final = (
     ),
     Suite(
         "failover",
-        "A killed leader or actor is replaced in time",
-        "cluster_faults/test_kill.py actor_faults/test_hundred_kills.py supervisor/test_root.py",
-        alone=True,
+        "A killed leader or actor is replaced",
+        "cluster_faults/test_kill.py actor_faults/test_hundred_kills.py",
     ),
-    Suite(
-        "partitions",
-        "Linearizable through partitions",
-        "cluster_faults/test_partitions.py",
-        alone=True,
-    ),
+    Suite("partitions", "Linearizable through partitions", "cluster_faults/test_partitions.py"),
     Suite(
         "links",
         "Linearizable over faulty links",
-        "cluster_faults/test_links.py cluster_faults/test_*_peers.py "
-        "unit/transport/peers/test_manager.py",
+        "cluster_faults/test_links.py cluster_faults/test_*_peers.py",
     ),
     Suite(
         "pauses",
@@ -90,16 +81,14 @@ SUITES: Final = (
     ),
     Suite(
         "replication",
-        "Catch-up and lost transports do not stall clients",
+        "Catch-up and lost transports fail no request",
         "cluster_faults/test_catch_up.py cluster_faults/test_direct_links.py",
-        alone=True,
     ),
     Suite("matrix", "A fault stays in its actor", "actor_faults/test_matrix.py"),
     Suite(
         "restarts",
         "Futile restarts end, and injected faults work",
-        "actor_faults/test_restart_storms.py observe/test_faults.py observe/test_standby.py "
-        "observe/test_streams.py",
+        "actor_faults/test_restart_storms.py observe/test_faults.py observe/test_standby.py",
     ),
     Suite(
         "watches",
@@ -142,10 +131,8 @@ SUITES: Final = (
     Suite("healthy", "A healthy cluster has no finding", "observe/test_healthy.py", alone=True),
     Suite(
         "costs",
-        "Requests and maintenance stay within their costs",
-        "space/test_cost.py space/test_managed.py cluster_faults/test_wake_ups.py "
-        "member/test_etcdctl.py watch/test_bad_input.py",
-        alone=True,
+        "Heavy load and maintenance fail no request",
+        "space/test_cost.py space/test_managed.py member/test_etcdctl.py watch/test_bad_input.py",
     ),
     Suite(
         "tools",
@@ -161,12 +148,5 @@ SUITES: Final = (
     Suite("chart", "The Helm chart is valid, and its commands work", "deploy/test_chart_*.py"),
     Suite(
         "grafana", "Grafana loads the demo's dashboard", "image/test_grafana.py", is_optional=True
-    ),
-    Suite(
-        "speed",
-        "As fast as the previous release",
-        "verify/test_speed.py",
-        alone=True,
-        compares_speed=True,
     ),
 )

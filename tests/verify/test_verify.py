@@ -10,16 +10,26 @@ import pytest
 
 from tests.verify import __main__ as verify
 from tests.verify import table
-from tests.verify.fingerprint import fingerprint
+from tests.verify.fingerprint import Checkout
 from tests.verify.results import Result
 from tests.verify.suites import ROOT, SUITES, Suite
 
-SLOW = re.compile(r"mark\.slow\b|\btimed: bool")
+SLOW = re.compile(r"mark\.slow\b|\bis_strict: bool")
 PASSED = '<testcase name="a"><property name="amount of kills" value="700"/></testcase>'
 FAILED = '<testcase name="b"><property name="amount of kills" value="5"/><failure/></testcase>'
-LATE = '<testcase name="d"><property name="late" value="2 s"/><failure/></testcase>'
-RETRIED = '<testcase name="e"><property name="retried" value="2 s"/></testcase>'
 SKIPPED = '<testcase name="c"><skipped message="no a|b&#10;here"/></testcase>'
+FAILING_TEST = """
+import pathlib, random, tempfile, pytest
+from trouped.pytest_trouped.member import Member
+
+README = pathlib.Path("README.md").read_text()
+
+@pytest.mark.slow
+def test_it():
+    choice = random.random()
+    with tempfile.TemporaryDirectory() as folder, Member(pathlib.Path(folder)):
+        pytest.fail(f"chose {choice}")
+"""
 
 
 def test_every_module_with_slow_tests_is_in_one_suite() -> None:
@@ -28,7 +38,7 @@ def test_every_module_with_slow_tests_is_in_one_suite() -> None:
 
     assert len(listed) == len(set(listed))
     assert slow
-    assert slow - set(listed) == set()
+    assert slow - set(listed) == {Path(__file__)}  # for FAILING_TEST
 
 
 @pytest.mark.parametrize(
@@ -39,11 +49,6 @@ def test_every_module_with_slow_tests_is_in_one_suite() -> None:
         (PASSED + SKIPPED, 0, r"1 test, 700 kills | **not verified:** 1 skipped (no a\|b here) |"),
         (PASSED + "<testcase/>", 2, "1 test, 700 kills | **failed:** pytest exited with 2 |"),
         ("", 0, "0 tests | **not verified:** not run |"),
-        (LATE, 1, "1 test | passed | late: d"),
-        (LATE, 2, "1 test | **failed:** pytest exited with 2 | late: d"),
-        (LATE.replace("<failure/>", "<failure/><error/>"), 1, "0 tests | **failed:** d |"),
-        (RETRIED, 0, "1 test | passed with retries | retried: e"),
-        (PASSED.replace("amount of kills", "ratio of put"), 0, "1 test | passed | put 700.00"),
     ],
 )
 def test_a_report_becomes_a_row(tmp_path: Path, cases: str, exit_code: int, cells: str) -> None:
@@ -59,62 +64,81 @@ def test_a_report_becomes_a_row(tmp_path: Path, cases: str, exit_code: int, cell
 @pytest.mark.parametrize(
     ("changed", "code"),
     [
-        ({"costs": Result(passed=1, late=["a"])}, 0),
         ({"grafana": Result(skip_reasons=["no image"])}, 0),
         ({"grafana": Result(failures=["a"])}, verify.FAILED),
         ({"kills": Result(passed=1, skip_reasons=["no Go"])}, verify.NOT_VERIFIED),
-        ({"speed": Result(passed=1, late=["a"])}, verify.SLOWER),
-        ({"speed": Result(passed=1, late=["a"]), "kills": Result(failures=["b"])}, verify.FAILED),
     ],
 )
-def test_the_exit_code_tells_a_fault_from_a_regression(changed, code: int) -> None:
+def test_the_exit_code_tells_a_fault_from_a_missing_check(changed, code: int) -> None:
     results = {suite: changed.get(suite.name, Result(passed=1)) for suite in SUITES}
 
     assert verify.exit_code(results) == code
 
 
 @pytest.mark.e2e
-def test_everything_but_the_table_changes_the_fingerprint(tmp_path: Path, monkeypatch) -> None:
-    subprocess.run(["git", "init", "-q", tmp_path], check=True)
-    monkeypatch.setattr(table, "PAGE", tmp_path / "docs/testing.md")
-    seen = []
-    for name in ("kv/a.py", "tests/support/a.py", "README.md", "docs/testing.md"):
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        for text in "ab":
-            (tmp_path / name).write_text(text + table.BEGIN + table.END)
-            seen.append(fingerprint(tmp_path))
+def test_a_checkout_has_its_commit_and_uncommitted_files(tmp_path: Path) -> None:
+    git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@localhost"]
+    subprocess.run([*git, "init", "-q"], check=True)
+    subprocess.run([*git, "commit", "-qm.", "--allow-empty", "--no-gpg-sign"], check=True)
+    seen = [Checkout.read(tmp_path)]
+    for text in "ab":
+        (tmp_path / "a.py").write_text(text)
+        seen.append(Checkout.read(tmp_path))
 
-    table.PAGE.write_text(table.page_with("new results"))
-
-    assert len(set(seen)) == len(seen)
-    assert fingerprint(tmp_path) == seen[-1]
+    assert len({checkout.fingerprint(1, ()) for checkout in seen}) == 3
+    assert seen[1].commit == f"{seen[0].commit} with changes"
 
 
-def test_a_second_run_resumes_unless_a_file_has_changed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    failing, skipping, *_ = SUITES
+def test_a_second_run_repeats_only_what_a_change_can_affect(tmp_path, monkeypatch, capsys) -> None:
+    failing, skipping, reading, *_ = SUITES
     results = {failing: Result(failures=["a"]), skipping: Result(passed=1, skip_reasons=["no Go"])}
-    runs, codes = [], []
+    files, runs = {"a.py": "", "read.md": "", "unread.md": ""}, []
 
     def run_all(suites, folder, share, done):
         runs.append(suites)
         for suite in suites:
-            done(suite, results.pop(suite, Result(passed=1)))
+            prose = ["read.md"] if suite is reading else []
+            done(suite, results.pop(suite, Result(passed=1, prose=prose)))
 
-    page = tmp_path / "page.md"
-    page.write_text(table.PAGE.read_text())
-    monkeypatch.setattr(table, "PAGE", page)
+    def run_after_editing(*names):
+        files.update(dict.fromkeys(names, "edited"))
+        return verify.main([f"--state={tmp_path}"]), runs.pop()
+
     monkeypatch.setattr(verify, "run_all", run_all)
     monkeypatch.setattr(verify.needs, "missing", list)
+    monkeypatch.setattr(Checkout, "read", lambda root: Checkout("abc123", files))
 
-    for files in "aab":
-        monkeypatch.setattr(verify, "fingerprint", lambda root, files=files: files)
-        codes.append(verify.main([f"--state={tmp_path}"]))
+    assert run_after_editing() == (verify.FAILED, list(SUITES))
+    assert run_after_editing() == (verify.FAILED, [skipping])
+    assert run_after_editing("unread.md") == (verify.FAILED, [])
+    assert run_after_editing("read.md") == (verify.FAILED, [reading])
+    assert run_after_editing("new.md") == (verify.FAILED, [reading])
+    capsys.readouterr()
+    assert run_after_editing("a.py") == (0, list(SUITES))
+    assert capsys.readouterr().out.count("| 1 test | passed | abc123 |") == len(SUITES)
 
-    assert runs == [list(SUITES), [skipping], list(SUITES)]
-    assert codes == [verify.FAILED, verify.FAILED, 0]
-    assert page.read_text().count("| 1 test | passed |") == len(SUITES)
+
+@pytest.mark.long
+@pytest.mark.e2e
+def test_a_failure_keeps_its_log_and_a_seed_that_repeats_it(tmp_path: Path, monkeypatch) -> None:
+    (sample := tmp_path / "test_it.py").write_text(FAILING_TEST)
+    arguments = [sample, "-p", "tests.support.seeds", f"--rootdir={ROOT}"]
+    monkeypatch.setattr(Suite, "files", lambda _: arguments)
+    choices = []
+    for workers in (0, 1):
+        suite, results = Suite("sample", "", "", workers=workers), {}
+
+        verify.run_all([suite], tmp_path, 1.0, results.__setitem__)
+
+        assert (results[suite].failures, results[suite].prose) == (["test_it"], ["README.md"])
+        (log,) = tmp_path.glob("sample/*/*m1.log")
+        assert "raft-node" in log.read_text()
+        failure = log.with_name("failure.txt").read_text()
+        monkeypatch.setenv(*failure.split()[0].split("="))
+        choices.append(re.search(r"chose 0\.\d+", failure)[0])
+
+    assert choices[0] == choices[1]
+    assert len(list(tmp_path.glob("sample*/*/failure.txt"))) == 2
 
 
 @pytest.mark.e2e

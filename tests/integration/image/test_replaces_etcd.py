@@ -56,6 +56,7 @@ def start(image: str) -> Iterator[Start]:
 
     yield run
     for container in containers:
+        print(log_of(container))  # noqa: T201 (the release check keeps this output)
         docker("rm", "--force", "--volumes", container)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from pathlib import Path
 from typing import Any, Final, Self
 from urllib.request import urlopen
@@ -72,7 +73,10 @@ class Compose:
     def __exit__(self, *exception: object) -> None:
         for client in self._clients.values():
             client.close()
-        self.run("--profile=demo", "down", "--volumes")
+        try:
+            sys.stdout.write(self.run("logs", "--no-color"))  # the release check keeps this output
+        finally:
+            self.run("--profile=demo", "down", "--volumes")
 
     def run(self, *arguments: str) -> str:
         """Run `docker compose` on this project and return its output. Raises EngineError."""
