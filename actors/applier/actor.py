@@ -34,12 +34,10 @@ from trouped.actors.runtime.free_memory import KEPT_AT_REST_BYTES, FreeMemory
 from trouped.actors.shared import markers
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.gateway_state import gateway_states
-from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine, Outcome
 from trouped.kv.operations import operations_of
 from trouped.kv.state_hash import state_hash
 from trouped.policy.state_comparison import SAMPLE_INTERVAL, SAMPLE_STEP
-from trouped.raft.conf_change import decode, next_conf_state
 from trouped.raft.state import EntryType
 from trouped.storage.archive.journal import JournaledStore
 from trouped.storage.db.database import (
@@ -51,6 +49,7 @@ from trouped.storage.db.database import (
     set_current,
     snapshot_name,
 )
+from trouped.storage.db.entries import apply_entry
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.failures import DISK_ERRORS, retry_while_disk_full
 from trouped.transport.local.context import ActorContext
@@ -257,7 +256,8 @@ class Applier(Actor):
                     self._defers |= machine.has_deferred
             else:
                 failpoints.hit("beforeApplyOneConfChange")
-                self._execute_conf_change(index, term, kind, data)
+                apply_entry(machine, index, term, kind, data)
+                publisher.report_next_commit()
             is_sampled = self._checks_state and index % SAMPLE_INTERVAL == 0
             if is_sampled or machine.held_bytes > HELD_BYTES_MAX or monotonic_ns() >= end_ns:
                 self.note_progress()  # the next transaction follows in the same Flush
@@ -272,13 +272,6 @@ class Applier(Actor):
         if self._checks_state and not self._machine.is_rehashing:
             row_sum = self._store.row_sum.value(self.note_progress)
             self._shared.add_sample(self._applied_index, state_hash(self._machine, row_sum))
-
-    def _execute_conf_change(self, index: int, term: int, kind: int, data: bytes) -> None:
-        change = decode(kind, data)
-        conf_state = next_conf_state(self._machine.conf_state, change)
-        member_change = decode_member_change(change.context)
-        self._machine.apply_conf_change(index, term, conf_state, member_change)
-        self._publisher.report_next_commit()
 
     def _retry_if_disk_full(self, error: Exception) -> None:
         """Roll back and schedule a retry if the disk is full; otherwise raise `error` again.

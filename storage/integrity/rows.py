@@ -7,6 +7,7 @@ from typing import Final, TypeAlias, cast
 
 from trouped.storage.db.database import DamagedDatabaseError
 from trouped.storage.db.queries import Queries
+from trouped.storage.db.schema import has_table
 from trouped.storage.db.zero_tails import KEY_COLUMNS, checked_value
 
 Position: TypeAlias = int | bytes | None
@@ -26,7 +27,7 @@ def _columns(table: str) -> tuple[str, str]:
 
 def _check_slice(queries: Queries, table: str, below: Position, budget_bytes: int) -> Position:
     """Check some rows, and return where to go on. Walking backwards, it never chases the writer."""
-    if not queries.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (table,)).get:
+    if not has_table(queries.execute, table):
         return None
     primary, size = _columns(table)
     where, bindings = ("", ()) if below is None else (f"WHERE {primary} < ?", (below,))

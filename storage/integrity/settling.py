@@ -19,11 +19,9 @@ from typing import Final
 
 import msgpack
 
-from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine
-from trouped.raft.conf_change import decode, next_conf_state
 from trouped.raft.errors import CompactedError
-from trouped.raft.state import Entry, EntryType
+from trouped.raft.state import Entry
 from trouped.storage.archive.journal import JournaledStore
 from trouped.storage.db.checkpoint_record import CHECKPOINT_RECORD
 from trouped.storage.db.checksum_markers import has_markers, mark_checksums
@@ -39,6 +37,7 @@ from trouped.storage.db.database import (
     set_current,
     snapshot_name,
 )
+from trouped.storage.db.entries import apply_entry
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.store import SqliteStore, load_members
 from trouped.storage.fs.checksum_vfs import can_checksum
@@ -174,7 +173,7 @@ class Settling:
             for entries in _committed(wal, first):
                 store.begin()
                 for entry in entries:
-                    _apply(machine, entry)
+                    apply_entry(machine, entry.index, entry.term, entry.type, entry.data)
                     machine.flush()
                 machine.take_lease_facts()
                 machine.counts.refused = b""
@@ -183,16 +182,6 @@ class Settling:
                     store.restart_wal()
             store.restart_wal()
         self._warn(f"applied {machine.applied_index + 1 - first} entries of the Raft log again")
-
-
-def _apply(machine: Machine, entry: Entry) -> None:
-    if entry.type == EntryType.NORMAL:
-        machine.apply(entry.index, entry.term, entry.data)
-    else:
-        change = decode(entry.type, entry.data)
-        conf_state = next_conf_state(machine.conf_state, change)
-        member_change = decode_member_change(change.context)
-        machine.apply_conf_change(entry.index, entry.term, conf_state, member_change)
 
 
 def _committed(wal: Wal, first: int) -> Iterator[list[Entry]]:

@@ -76,7 +76,7 @@ class Replay:
         machine.progress.applied_term = entry.term
         if entry.type == EntryType.NORMAL:
             machine.apply(entry.index, entry.term, entry.data)
-        else:
+        else:  # with entries lost, the change may not fit the configuration, which no backup holds
             change = decode_member_change(decode(entry.type, entry.data).context)
             machine.apply_conf_change(entry.index, entry.term, machine.conf_state, change)
         machine.take_lease_facts()

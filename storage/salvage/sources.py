@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import fcntl
 import os
 import re
@@ -12,9 +11,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from trouped.storage.db.database import CURRENT
+from trouped.storage.fs.failures import is_failed_read
 
 SECTOR_BYTES: Final = 4096
-_BAD_SECTOR: Final = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)
 DATABASE_NAME: Final = re.compile(r"(db\.\d+-\d+)(-wal)?")
 
 
@@ -82,7 +81,7 @@ class SourceFile(NamedTuple):
         try:
             data = os.pread(self.descriptor, end - start, start)
         except OSError as error:
-            if error.errno not in _BAD_SECTOR:
+            if not is_failed_read(error):
                 raise
             return None
         return data if len(data) == end - start else None  # a read stops before a bad sector

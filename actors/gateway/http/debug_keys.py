@@ -92,7 +92,7 @@ class KeyRoutes:
             process = UsageProcess(self._directory, query)
         except OSError as error:
             return _json({"error": f"cannot start the measurement: {error}"}, 503)
-        _Measurement(request, process, self._loop, self._measurements)
+        _Measurement(request, process, self._loop, self._measurements, self.gate)
         return None
 
 
@@ -105,7 +105,9 @@ class _Measurement:
         process: UsageProcess,
         loop: asyncio.AbstractEventLoop,
         running: set[_Measurement],
+        gate: EgressGate,
     ) -> None:
+        self._gate = gate
         self._request = request
         self._process = process
         self._loop = loop
@@ -123,7 +125,10 @@ class _Measurement:
 
     def _relay(self) -> None:
         output = self._process.read()
-        if output:
+        if not self._gate.allows(Outlet.KEY_NAMES):
+            self._request.write(format_event({"error": CORRUPT.text}).encode())
+            self._end()
+        elif output:
             *lines, self._partial_line = (self._partial_line + output).split(b"\n")
             for line in lines:
                 self._request.write(b"data: %s\n\n" % line)

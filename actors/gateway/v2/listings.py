@@ -19,7 +19,7 @@ from typing import Any, Final
 from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.actors.shared.sqlite_wal_reset import ListingGate
 from trouped.api.v2.keys import JSON
-from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Status
+from trouped.kv.errors import CORRUPT, REQUEST_TOO_MANY_REQUESTS, Status
 from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.net.backlog import Backlog
 from trouped.net.containment import contain
@@ -48,6 +48,8 @@ class V2Listings:
         gate: ListingGate,
         memory: ResponseMemory,
     ) -> None:
+        self.may_send: Callable[[], bool] = lambda: True
+        """Whether the member still trusts its data."""
         self._later = later
         self._gate = gate
         self._reader = reader
@@ -90,9 +92,12 @@ class V2Listings:
                 return
             self._jobs.rotate(-position)
         self._is_scheduled = False
-        request, scan, _, _ = job = self._jobs.popleft()
+        request, scan, _, refused = job = self._jobs.popleft()
         if request.closed:  # the client has disconnected
             self._end(scan)
+        elif not self.may_send():
+            self._end(scan)
+            refused(_failure(CORRUPT), 0)
         elif self._lists.may_step(scan):
             self._step(job)
         else:

@@ -63,6 +63,7 @@ class V2Routes:
         )
         gate = ListingGate(lambda: status.applier.long_reads_rest_until_ns)
         listings = V2Listings(reader, slice_scheduler(backend, reader), backend.later, gate, memory)
+        listings.may_send = lambda: self.egress_gate.allows(Outlet.V2)
 
         def count_get(found: bool, recursive: bool) -> None:
             count(GatewayMetric.V2_GETS if found else GatewayMetric.V2_GETS_FAILED)

@@ -19,13 +19,12 @@ from tests.support.actors.config import actor_config
 from tests.support.durability.recorded import belongs
 from tests.support.storage.wal_power import read_all_back
 from trouped.actors.raft_node.recovery import Recovered, recover
-from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine
 from trouped.kv.store import SUB_BITS
-from trouped.raft.conf_change import decode, next_conf_state
 from trouped.raft.log import RaftLog
-from trouped.raft.state import Entry, EntryType
+from trouped.raft.state import Entry
 from trouped.storage.db.database import open_or_create
+from trouped.storage.db.entries import apply_entry
 from trouped.storage.db.store import SqliteStore
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
@@ -165,16 +164,7 @@ def _replay(recovered: Recovered, store: SqliteStore, machine: Machine) -> None:
     store.begin()
     if machine.applied_index < log.last_index:
         for entry in log.entries(machine.applied_index + 1, log.last_index):
-            if entry.type == EntryType.NORMAL:
-                machine.apply(entry.index, entry.term, entry.data)
-            else:
-                change = decode(entry.type, entry.data)
-                machine.apply_conf_change(
-                    entry.index,
-                    entry.term,
-                    next_conf_state(machine.conf_state, change),
-                    decode_member_change(change.context),
-                )
+            apply_entry(machine, entry.index, entry.term, entry.type, entry.data)
     machine.flush()
     store.commit()
 

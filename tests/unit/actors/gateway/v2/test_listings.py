@@ -125,6 +125,16 @@ def harness(
     made.tree.driver.close()
 
 
+def test_a_doubt_about_the_data_ends_a_listing_that_has_begun(harness: Harness) -> None:
+    refusals = harness.ask(get := Get(), run=False)
+
+    harness.listings.may_send = lambda: False
+    harness.run()
+
+    assert get.received == b""
+    assert "corrupt cluster" in str(*refusals)
+
+
 def test_a_response_is_sent_in_pieces(harness: Harness) -> None:
     get = Get()
 
