@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import fcntl
 from collections.abc import Callable
-from functools import cache
 
 import pytest
 
@@ -11,11 +11,19 @@ from tests.compat.upgrade.releases import install
 
 
 @pytest.fixture(scope="session")
-def released(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], str]:
-    """Return the program of a version such as "0.1", which is installed on first use."""
+def released(
+    tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config
+) -> Callable[[str], str]:
+    """Return the program of a version such as "0.1", which is installed once for all workers."""
+    own = tmp_path_factory.getbasetemp()
+    shared = own.parent if hasattr(pytestconfig, "workerinput") else own
 
-    @cache
     def program(version: str) -> str:
-        return install(version, tmp_path_factory.mktemp("released") / "venv")
+        with (shared / f"release-{version}.path").open("a+") as record:
+            fcntl.flock(record, fcntl.LOCK_EX)
+            record.seek(0)
+            if not (path := record.read()):
+                record.write(path := install(version, shared / f"release-{version}"))
+        return path
 
     return program

@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 import threading
 import time
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
@@ -20,6 +21,7 @@ from trouped.etcdpb import rpc_pb2 as pb
 
 WATCHERS_OF_A_STREAM: Final = 6
 PAUSE_SECONDS: Final = 0.005
+REOPEN_SECONDS: Final = 0.1  # each attempt starts threads, so a member that is down costs much CPU
 DROP_CHANCE: Final = 0.001  # per stream and poll
 AWAY_SECONDS: Final = 2.0  # the longest outage, during which a compaction may overtake it
 ASK_CHANCE: Final = 0.02
@@ -45,6 +47,7 @@ class Watcher:
     first: int = -1
     received: list[tuple[int, list[Happened]]] = field(default_factory=list)
     bookmarks: list[tuple[int, int]] = field(default_factory=list)
+    event_count: int = 0
     resumed: int = 0
     gaps: list[tuple[int, int]] = field(default_factory=list)
     _pieces: list[Happened] = field(default_factory=list)
@@ -68,8 +71,7 @@ class Watcher:
     def take(self, response: pb.WatchResponse) -> None:
         """Record a response: either events or a progress notification."""
         if not response.events:
-            count = sum(len(events) for _, events in self.received)
-            self.bookmarks.append((count, response.header.revision))
+            self.bookmarks.append((self.event_count, response.header.revision))
             self.after = max(self.after, response.header.revision)
             return
         for event in response.events:
@@ -80,6 +82,7 @@ class Watcher:
             for revision, events in groupby(self._pieces, key=lambda event: event.revision):
                 self.received.append((revision, list(events)))
             self.after = self._pieces[-1].revision
+            self.event_count += len(self._pieces)
             self._pieces = []
 
     def goal(self, history: list[Happened]) -> list[Happened]:
@@ -118,7 +121,7 @@ class Watcher:
                 assert new == ((event.pair.key, event.revision) in created), "is_create"
                 assert new == (event.pair.version == 1)
         for count, bookmark in self.bookmarks:
-            assert sum(e.revision <= bookmark for e in goal) <= count, "bookmarkable"
+            assert bisect_right(goal, bookmark, key=lambda e: e.revision) <= count, "bookmarkable"
 
 
 def random_wanted(chance: random.Random) -> Wanted:
@@ -170,6 +173,7 @@ class WatcherStream:
             if self._stream is not None:
                 self._stream.close()
             self._lose()
+            self._away_until = time.monotonic() + REOPEN_SECONDS
             return
         if self._chance.random() < ASK_CHANCE:
             stream.ask_progress()
@@ -230,8 +234,7 @@ class WatcherStreams:
         """Wait until every watcher has received enough events, then close and check them."""
 
         def complete(watcher: Watcher) -> bool:
-            received = sum(len(events) for _, events in list(watcher.received))
-            return received >= len(watcher.goal(history))
+            return watcher.event_count >= len(watcher.goal(history))
 
         waiting = self.watchers
         self._wait(lambda: all(map(complete, waiting)), seconds, strict=False)
