@@ -7,13 +7,13 @@ BUILDERS ?= docker podman
 install:        ## an editable install with all development tools
 	$(PYTHON) -m pip install -e '.[dev]'
 
-test:           ## the default suite: five to eight minutes on 2 cores
+test:           ## the default suite: three to four minutes on 2 cores
 	$(PYTHON) -m pytest
 
 quick:          ## the fast tests that start no process: about a minute
 	$(PYTHON) -m pytest -m "not slow and not long and not e2e and not thorough"
 
-long:           ## tests that cannot be short; CI runs them too
+long:           ## the other tests that are not slow; CI runs them too
 	$(PYTHON) -m pytest -m "long and not slow"
 
 slow:           ## the long suites: durability, power loss, differential, etcdctl check perf

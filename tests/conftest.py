@@ -5,7 +5,6 @@ from __future__ import annotations
 import fcntl
 import gc
 import os
-import re
 import sys
 import tempfile
 from collections.abc import Generator
@@ -17,27 +16,13 @@ from typing import Any, Final
 import pytest
 from hypothesis import settings
 
+from tests.support import selection
+
 # Use the same examples in every run, and no deadline, since the machine may be slow.
 settings.register_profile("trouped", deadline=None, derandomize=True, database=None)
 settings.load_profile("trouped")
 
 WORKERS_MAX: Final = 8
-LONGEST: Final = (
-    "tests/integration/cluster_faults/test_kill.py",
-    "tests/integration/member/test_members.py",
-    "tests/integration/observe/test_standby.py",
-    "tests/integration/cluster_faults/test_serving.py",
-    "tests/integration/supervisor/test_root.py",
-    "tests/integration/cluster_faults/test_pauses.py",
-    "tests/integration/member/test_bad_disk.py",
-    "tests/integration/observe/test_explain_cluster.py",
-    "tests/integration/cluster_faults/test_links.py",
-    "tests/integration/cluster_faults/test_partitions.py",
-    "tests/integration/durability/test_kill.py",
-    "tests/integration/member/test_cluster.py",
-    "tests/integration/member/test_etcdctl.py",
-    "tests/sim/test_simulation.py",
-)
 STARTS: Final = frozenset({"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn"})
 _started: list[str] = []
 
@@ -63,6 +48,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     pluginmanager.import_plugin("tests.support.forbidden_log_lines")
     pluginmanager.import_plugin("tests.support.effort")
     pluginmanager.import_plugin("tests.support.seeds")
+    pluginmanager.register(selection)
     parser.addoption("--rewrite", action="store_true", help="regenerate golden outputs")
 
 
@@ -85,27 +71,27 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_cmdline_main(config: pytest.Config) -> None:
-    """Run the whole suite in several processes, since it mostly waits for members.
+    """Run the whole suite in several processes.
 
     This applies only if pytest-xdist is installed and no options say otherwise. Selected tests run
-    serially, and so do the suites marked `slow`, because they measure.
+    serially, and so do the suites marked `slow`, because they need a quiet machine.
     """
     options = config.option
     cores = len(os.sched_getaffinity(0))
     if (
         getattr(options, "numprocesses", 0) is None
         and not hasattr(config, "workerinput")
-        and config.args == config.getini("testpaths")
+        and selection.is_whole_suite(config)
         and "slow" not in options.markexpr.replace("not slow", "")
         and options.capture != "no"
         and not options.usepdb
         and cores > 1
     ):
-        workers = cores + 1  # waiting tests leave CPU time for one more
+        workers = cores + 2  # waiting tests leave CPU time for two more
         options.numprocesses = min(workers, WORKERS_MAX)
         options.tx = ["popen"] * options.numprocesses
         options.dist = "loadfile"  # a file's tests share its members
-        options.loadscopereorder = False  # see pytest_collection_modifyitems
+        options.loadscopereorder = False  # selection.py orders the files
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -113,11 +99,13 @@ def pytest_collection(session: pytest.Session) -> None:
     """Make each worker compile a different share of the test modules first, for all to reuse."""
     config = session.config
     told: dict[str, Any] | None = getattr(config, "workerinput", None)
-    if told is not None and config.args == config.getini("testpaths"):
+    if told is not None and selection.is_whole_suite(config):
         tests = Path(__file__).parent
         number, workers = int(told["workerid"].removeprefix("gw")), told["workercount"]
         wanted = [
-            path for path in sorted(tests.rglob("test_*.py")) if not is_left_out(path, config)
+            path
+            for path in sorted(tests.rglob("test_*.py"))
+            if not selection.is_left_out(path, config)
         ]
         for path in wanted[number::workers]:
             name = ".".join(path.relative_to(tests.parent).with_suffix("").parts)
@@ -125,42 +113,9 @@ def pytest_collection(session: pytest.Session) -> None:
                 import_module(name)
 
 
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Skip importing modules that `-m` deselects entirely; this saves a third of `make quick`."""
-    return True if is_left_out(collection_path, config) else None
-
-
-def is_left_out(path: Path, config: pytest.Config) -> bool:
-    """Whether an expression like `-m "not a and not b"` excludes a mark of the whole module."""
-    chosen: str = config.option.markexpr
-    if path.suffix != ".py" or not re.fullmatch(r"not \w+( and not \w+)*", chosen):
-        return False
-    marks = re.search(r"^pytestmark = ([^\[\n]+|\[[^\]]+\])", path.read_text(), re.MULTILINE)
-    names = re.findall(r"pytest\.mark\.(\w+)", marks[1]) if marks else []
-    return not set(names).isdisjoint(chosen.split())
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Run the longest files first, and those with `alone` tests last.
-
-    That way no worker is left with a long file at the end, and no `alone` test waits for one.
-    """
-    if hasattr(config, "workerinput"):
-        places = dict.fromkeys(map(file_of, items), len(LONGEST) + 1)
-        for mark, place in (("e2e", len(LONGEST)), ("alone", len(LONGEST) + 2)):
-            places |= {file_of(item): place for item in items if item.get_closest_marker(mark)}
-        places |= {name: place for place, name in enumerate(LONGEST)}
-        items.sort(key=lambda item: places[file_of(item)])
-
-
 def pytest_collection_finish() -> None:
     """Spare the garbage collector the modules and thousands of test items, which all stay alive."""
     gc.freeze()
-
-
-def file_of(item: pytest.Item) -> str:
-    """Return the path of a test's file, in the form that LONGEST uses."""
-    return item.nodeid.partition("::")[0]
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

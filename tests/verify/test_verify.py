@@ -41,6 +41,12 @@ def test_every_module_with_slow_tests_is_in_one_suite() -> None:
     assert slow - set(listed) == {Path(__file__)}  # for FAILING_TEST
 
 
+def test_the_manual_says_what_each_suite_establishes() -> None:
+    rows = "".join(f"| `{suite.name}` | {suite.guarantee} |\n" for suite in SUITES)
+
+    assert f"|---|---|\n{rows}\n" in (ROOT / "docs/internals/testing.md").read_text()
+
+
 @pytest.mark.parametrize(
     ("cases", "exit_code", "cells"),
     [
