@@ -5,6 +5,6 @@ instead of by statement. Here pytest collects once, and each mutant exists only 
 
 The mutants are those of mutmut's operators in function bodies. Module and class constants, default
 arguments, annotations, docstrings, `assert` messages and the case of strings are not mutated. Each
-mutant meets up to 10 s of the default suite's tests that reach its statement and start no process,
+mutant meets up to 10 s of the fast and `thorough` tests that reach its statement,
 so the score is a lower bound. A test catches it by failing or hanging, and must pass without it.
 """

@@ -1,4 +1,4 @@
-"""Draws a sample of mutants, and reports those that the default suite does not catch."""
+"""Draws a sample of mutants, and reports those that the tests do not catch."""
 
 # ruff: noqa: T201
 

@@ -1,35 +1,14 @@
-"""A pytest plugin that seeds the module `random` for each test, and names the seed of a failure."""
+"""Splits seeded test cases between the default run and the long CI run."""
 
 from __future__ import annotations
 
-import os
-import random
-import shlex
-from collections.abc import Generator
-from typing import Final
+from collections.abc import Sequence
+from typing import Any
 
 import pytest
 
-from tests.support import effort
 
-VARIABLE: Final = "TROUPED_TEST_SEED"
-SEED: Final = os.environ.get(VARIABLE) or str(random.randrange(10**9))
-
-
-def repeat_command(test: str) -> str:
-    """Return a command that runs a test again with the same random choices."""
-    variables = f"{VARIABLE}={SEED} {effort.VARIABLE}={effort.SHARE:g}"
-    return f"{variables} pytest -m '' {shlex.quote(test)}"
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    random.seed(f"{SEED} {item.nodeid}")
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    report = yield
-    if report.failed:
-        report.sections.append(("to repeat", repeat_command(report.nodeid)))
-    return report
+def some(seeds: Sequence[int], count: int) -> list[Any]:
+    """Return the seeds as pytest parameters, with all but the first `count` marked `long`."""
+    rest = [pytest.param(seed, marks=pytest.mark.long) for seed in seeds[count:]]
+    return [*seeds[:count], *rest]

@@ -17,7 +17,7 @@ from typing import Any, BinaryIO, Final
 
 import pytest
 
-from tests.support.seeds import repeat_command
+from tests.support.repeating import repeat_command
 from tests.verify.fingerprint import is_prose
 
 PROSE: Final = "prose.txt"

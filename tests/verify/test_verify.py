@@ -128,7 +128,7 @@ def test_a_second_run_repeats_only_what_a_change_can_affect(tmp_path, monkeypatc
 @pytest.mark.e2e
 def test_a_failure_keeps_its_log_and_a_seed_that_repeats_it(tmp_path: Path, monkeypatch) -> None:
     (sample := tmp_path / "test_it.py").write_text(FAILING_TEST)
-    arguments = [sample, "-p", "tests.support.seeds", f"--rootdir={ROOT}"]
+    arguments = [sample, "-p", "tests.support.repeating", f"--rootdir={ROOT}"]
     monkeypatch.setattr(Suite, "files", lambda _: arguments)
     choices = []
     for workers in (0, 1):

@@ -76,7 +76,7 @@ def puts_handled(member: Member) -> float:
     return metric(member, "grpc_server_handled_total", 'grpc_method="Put"')
 
 
-def test_a_hundred_connections_are_shared_by_both_gateways(member: Member, figure: Figure) -> None:
+def test_a_hundred_connections_are_accepted_and_counted(member: Member, figure: Figure) -> None:
     eventually(lambda: serving(member), "both gateways serve")
 
     eventually(lambda: sum(connections(member)) == 0, "no client is connected yet")

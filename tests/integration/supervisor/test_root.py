@@ -369,7 +369,7 @@ def test_responses_in_flight_extend_the_shutdown_deadline(figure: Figure) -> Non
 
 
 def test_a_second_signal_ends_everything_at_once(figure: Figure) -> None:
-    with ToyMember("applier", behaviour={"applier": "deaf"}) as member:
+    with ToyMember({"name": "applier", "shutdown": 600}, behaviour={"applier": "deaf"}) as member:
         member.until_up()
 
         member.process.send_signal(signal.SIGTERM)

@@ -129,6 +129,7 @@ def test_token_ends_when_the_source_changes_its_users_password():
 
 
 @pytest.mark.parametrize("seed", range(20))
+@pytest.mark.thorough
 def test_late_and_repeated_messages_never_unfence_the_source_of_a_promoted_cluster(seed):
     """Three mirrors act on states of any age, and all they send may arrive late and often."""
     chance, driver = random.Random(seed), Copy()

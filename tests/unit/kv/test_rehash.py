@@ -34,6 +34,7 @@ def rehashed(driver, overwritten: bytes, last: bytes) -> int:
 
 @pytest.mark.parametrize("kind", ["memory", "sqlite"])
 @pytest.mark.parametrize(("overwritten", "last"), [(b"a", b"v"), (b"b", b"v"), (b"a", b"w")])
+@pytest.mark.thorough
 def test_a_rehash_depends_only_on_the_live_keys(tmp_path, kind, overwritten, last) -> None:
     """The value must be the same in all releases."""
     found = rehashed(driver_over(kind, tmp_path), overwritten, last)

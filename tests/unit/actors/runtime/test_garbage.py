@@ -14,6 +14,7 @@ class Cycle:
 
 
 @pytest.mark.parametrize(("batches_per_second", "freed_at"), [(1, 20), (5000, 300)])
+@pytest.mark.thorough
 def test_a_cycle_that_outlives_a_period_is_freed(request, batches_per_second, freed_at):
     request.addfinalizer(gc.enable)
     gc.disable()

@@ -41,6 +41,7 @@ def test_every_description_fits_its_rpc() -> None:
 
 
 @given(st.binary(), st.binary(), st.binary().map(lambda data: data.decode(errors="replace")))
+@pytest.mark.thorough
 def test_a_line_is_one_line_of_printable_ascii(key: bytes, end: bytes, text: str) -> None:
     entry = Entry(text, text, "grpc", "Put", Result.FAILED, text, spans=[(key, end)])
 
