@@ -16,13 +16,16 @@ HOLD_SECONDS: Final = 3.0
 """Less than etcdctl's timeout, because a physical compaction is answered after pruning."""
 UPLOAD_SECONDS: Final = 1.0
 """A revision normally is in the backup this long after the end of its --backup-interval."""
+CONFIRMATION_SECONDS: Final = 2.0
+"""The time that the archiver may first have to wait for the peers' confirmation."""
 
 
 class BackupHold:
     """Computes the revision up to which history may be pruned. The caller supplies the time."""
 
     def __init__(self, interval_seconds: float) -> None:
-        self._written = Window(max(HOLD_SECONDS, interval_seconds + UPLOAD_SECONDS))
+        upload_seconds = max(HOLD_SECONDS, interval_seconds + UPLOAD_SECONDS)
+        self._written = Window(CONFIRMATION_SECONDS + upload_seconds)
         self._compacted = Window(HOLD_SECONDS)
 
     def poll(self, now: float, *, revision: int, compacted: int, archived: int) -> int:

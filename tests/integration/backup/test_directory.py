@@ -189,7 +189,7 @@ def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket, f
     with Cluster(tmp_path / "cluster", flags=flags) as cluster:
         wait_archived(cluster, bucket)
         with Load(cluster) as load:
-            kill_actors_and_leaders(cluster, load, leaders=2)
+            kill_actors_and_leaders(cluster, bucket, load, leaders=2)
             with cluster.frozen(leader := cluster.leader()):
                 cluster.wait_for(lambda: cluster.leads_without(leader), "a new leader")
             load.wait_for_samples(50)

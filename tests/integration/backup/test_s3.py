@@ -13,6 +13,7 @@ from tests.support.backup.checks import (
     check_restores,
     destroy,
     kill_actors_and_leaders,
+    restorable_revision,
     wait_archived,
 )
 from tests.support.backup.fake_s3 import fake_s3
@@ -119,8 +120,7 @@ def test_restores_equal_the_source_after_kills_throttling_and_an_outage(
     with Cluster(tmp_path / "cluster", flags=flags) as cluster:
         wait_archived(cluster, bucket)
         with Load(cluster) as load:
-            kill_actors_and_leaders(cluster, load, leaders=2)
-            load.compacts = False  # a compaction during the outage would rightly end the chain
+            kill_actors_and_leaders(cluster, bucket, load, leaders=2)
             wait_archived(cluster, bucket, load.acknowledged[-1][1])
             proxy.mode, before = "hang", len(load.acknowledged)
             time.sleep(OUTAGE_SECONDS)
@@ -128,7 +128,8 @@ def test_restores_equal_the_source_after_kills_throttling_and_an_outage(
             proxy.mode = "throttle"
             cluster.wait_for(lambda: proxy.throttled > 3, "throttled uploads")
             wait_archived(cluster, bucket, load.acknowledged[-1][1])
-            proxy.mode, load.compacts = "pass", True
+            proxy.mode = "pass"
+            load.archived = restorable_revision(bucket)
             load.wait_for_samples(100)
             destroy(cluster)
     check_restores(bucket, load, tmp_path, figure, effort.scaled(50, "restores"))

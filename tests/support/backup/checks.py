@@ -27,12 +27,14 @@ def wait_archived(cluster, bucket, revision=1):
     cluster.wait_for(lambda: restorable_revision(bucket) >= revision, f"backup of {revision}")
 
 
-def kill_actors_and_leaders(cluster, load, leaders):
+def kill_actors_and_leaders(cluster, bucket, load, leaders):
     """Kill each kind of actor on the leader, and the whole leader `leaders` times."""
     for name in ACTORS:
+        load.archived = restorable_revision(bucket)
         cluster.kill_actor(cluster.leader(), name)
         load.wait_for_samples(10)
     for _ in range(leaders):
+        load.archived = restorable_revision(bucket)
         leader = cluster.leader()
         leader.kill()
         load.wait_for_samples(20)

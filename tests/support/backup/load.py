@@ -24,12 +24,13 @@ def comparable(state):
 class Load:
     """Runs on a thread inside a `with` block."""
 
-    def __init__(self, cluster, *, compacts=True):
+    def __init__(self, cluster):
         self.states = {}
         """The source's (keys, leases, users) by revision."""
         self.acknowledged = []
         """(monotonic time, revision) of puts."""
-        self.compacts = compacts
+        self.archived = 0
+        """A revision that the backup has. Compacting further would race with the upload."""
         self._cluster = cluster
         self._chance = random.Random(1)
         self._failure = None
@@ -110,8 +111,5 @@ class Load:
         self.acknowledged.append((time.monotonic(), revision))
         if keep and revision == found.header.revision + 1:
             self.states[found.header.revision] = comparable((kvs, leases, sorted(users)))
-        if self.compacts and len(self.acknowledged) % 25 == 0:
-            # As Kubernetes does, compact to a revision that is some time old.
-            old = [one for at, one in self.acknowledged if at < time.monotonic() - 4]
-            if old:
-                client.answer(pb.CompactionRequest(revision=old[-1]))
+        if self.archived and len(self.acknowledged) % 25 == 0:
+            client.answer(pb.CompactionRequest(revision=self.archived))
