@@ -110,6 +110,8 @@ class V2Watches:
             self._seen = index
             self.on_first_watch()
         watch = Watch(request, path, since, parameters)
+        if request.writable:  # the burst begins here, since the client cannot yet read the headers
+            watch.poll = self._polls
         request.begin(Response(200, content_type=JSON, lines=lines))
         if since <= index:
             for number, name, kind in reads.events(since, index):

@@ -149,6 +149,13 @@ def test_a_cleared_index_is_refused(harness: Harness) -> None:
     assert harness.watch("/b", wait_index=5).lines[0]["node"]["modifiedIndex"] == 5
 
 
+def test_its_own_unsent_headers_do_not_end_a_watch(harness: Harness, monkeypatch) -> None:
+    monkeypatch.setattr(Poll, "begin", lambda poll, _: setattr(poll, "writable", False))
+    harness.tree.set("/a")
+
+    assert harness.watch("/a", wait_index=harness.tree.index).received == ["set /a"]
+
+
 def test_many_directories_expire_at_once_beside_many_watches(harness: Harness) -> None:
     """Regression: 1,000 expiries beside 10,000 watches once blocked a gateway for 15 s."""
     dirs = [V2Request(Verb.SET, b"/t/%d" % i, 1, expires=5, is_dir=True) for i in range(500)]
