@@ -7,7 +7,7 @@ BUILDERS ?= docker podman
 install:        ## an editable install with all development tools
 	$(PYTHON) -m pip install -e '.[dev]'
 
-test:           ## the default suite: three to four minutes on 2 cores
+test:           ## the default suite: three to five minutes on 2 cores
 	$(PYTHON) -m pytest
 
 quick:          ## the fast tests that start no process: about a minute

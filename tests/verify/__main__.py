@@ -143,6 +143,8 @@ def main(argv: Sequence[str]) -> int:
         _say(f"{suite.name:13}{result.seconds:5.0f} s  {table.verdict(result)}")
 
     due = [one for one, old in results.items() if named or not (old.is_verified or old.failures)]
+    if named:  # the caller may have put the longest first
+        due.sort(key=lambda suite: named.index(suite.name))
     _say(f"Running {len(due)} of {len(results)} suites. Their logs are in {folder}.")
     run_all(due, folder, options.effort, done)
 

@@ -122,6 +122,8 @@ def test_a_second_run_repeats_only_what_a_change_can_affect(tmp_path, monkeypatc
     capsys.readouterr()
     assert run_after_editing("a.py") == (0, list(SUITES))
     assert capsys.readouterr().out.count("| 1 test | passed | abc123 |") == len(SUITES)
+    verify.main([f"--state={tmp_path}", reading.name, failing.name])
+    assert runs == [[reading, failing]]
 
 
 @pytest.mark.long
