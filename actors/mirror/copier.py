@@ -255,10 +255,9 @@ class Copier:
             await self._update(events)
 
     def _next_to_check(self, lease_ids: set[int]) -> set[int]:
-        waiting = self._unchecked_leases = self._unchecked_leases or list(lease_ids)
-        due = lease_ids.intersection(waiting[:LEASES_PER_POLL])
-        del waiting[:LEASES_PER_POLL]
-        return due
+        waiting = list(lease_ids.intersection(self._unchecked_leases) or lease_ids)
+        self._unchecked_leases = waiting[LEASES_PER_POLL:]
+        return set(waiting[:LEASES_PER_POLL])
 
     async def _granted_ttls(self, lease_ids: Iterable[int]) -> dict[int, int]:
         """Return the TTL with which each lease was granted; 0 for one that has been revoked."""

@@ -26,8 +26,8 @@ from tests.verify.suites import ROOT, SUITES, Suite
 
 LANES: Final = 3
 """The number of suites that run at once, unless they are `alone`. Each takes about half a core."""
-SUITE_SECONDS_MAX: Final = 3600
-"""A suite that takes longer hangs: the longest needs a quarter. The limit grows with the effort."""
+SUITE_SECONDS_MAX: Final = 1200
+"""A suite that takes longer hangs. The limit grows with the effort."""
 TEARDOWN_SECONDS: Final = 60
 FAILED, NOT_VERIFIED = 1, 3
 

@@ -192,6 +192,8 @@ def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket, f
             kill_actors_and_leaders(cluster, bucket, load, leaders=2)
             with cluster.frozen(leader := cluster.leader()):
                 cluster.wait_for(lambda: cluster.leads_without(leader), "a new leader")
+            load.wait_for_samples(1)
+            wait_archived(cluster, bucket, load.acknowledged[-1][1])  # the backup has gone on
             load.wait_for_samples(50)
             destroy(cluster)
     assert troupectl("backup", "verify", url).returncode == 0

@@ -257,7 +257,7 @@ def run_until(loop: asyncio.AbstractEventLoop, until: Any) -> None:
     async def wait() -> None:
         began = time.monotonic()
         while not until():
-            assert time.monotonic() - began < 60.0
+            assert time.monotonic() - began < 10.0
             await asyncio.sleep(0.01)
 
     loop.run_until_complete(wait())
