@@ -10,7 +10,8 @@ its `next` revision.
 2. A merge keeps the feed that is further behind, so that no watcher misses an event. Each watcher
    skips the events that it has already received.
 3. A watcher is detached from its feed while its client does not read responses. When the client
-   reads again, the watcher resumes at the revision where it stopped.
+   reads again, the watcher resumes at its first unsent event. Its last sent event may be much
+   older, and the revisions in between may have been compacted.
 4. If the connection to the member is lost, all feeds resume at another member, transparently to the
    clients.
 
@@ -353,10 +354,12 @@ class Source:
             message = response.SerializeToString()
         before = feed.next
         last = events[-1].kv.mod_revision if events else response.header.revision
+        first = events[0].kv.mod_revision if events else last + 1
         for watcher in list(feed.watchers):
             if not events and not watcher.wants_progress:
                 continue
-            if not watcher.stream.call.writable:  # rule 3: resume before this response
+            if not watcher.stream.call.writable:  # rule 3: resume with this response
+                watcher.next = max(watcher.next, first)
                 self.remove(watcher)
                 watcher.stream.waits(watcher)
                 continue
