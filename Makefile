@@ -36,6 +36,7 @@ dist:           ## the wheel, source archive, chart and image in dist/, with che
 
 lint:           ## what CI checks besides the tests
 	ruff check .
+	ruff check --config .ci/environment.toml .
 	ruff format --check .
 	mypy
 	lint-imports setup.cfg

@@ -37,6 +37,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol, cast
 
+from trouped.base.environment import env
 from trouped.net.backlog import Backlog
 from trouped.net.client_names import SeparatePeer
 from trouped.net.containment import contain
@@ -497,13 +498,13 @@ class ClientServer:
         router: Mapping[bytes, Method],
         http_routes: HttpRoutes,
         limits: Limits,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] | None = None,
     ) -> None:
         self.loop = loop
         self.router = router
         self.http_routes = http_routes
         self.limits = limits
-        self.clock = clock
+        self.clock = clock = clock or env.monotonic
         self.buffer = memoryview(
             mmap.mmap(-1, RECEIVE_BYTES, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         )
@@ -530,7 +531,7 @@ class ClientServer:
         self.holds = False
         self.dirty: list[ClientProtocol] = []
         """The clients whose output the next flush writes."""
-        self._protocols: set[ClientProtocol] = set()
+        self._protocols: dict[ClientProtocol, None] = {}
         self._sockets: dict[socket.socket, Callable[[ClientServer], ClientProtocol]] = {}
         self._paused = False
         self._accepting: set[asyncio.Task[object]] = set()
@@ -637,13 +638,13 @@ class ClientServer:
             self.rejected += 1
             self.note_failure(f"the limit of {len(self._protocols)} connections is reached")
             return False
-        self._protocols.add(protocol)
+        self._protocols[protocol] = None
         return True
 
     def forget(self, protocol: ClientProtocol) -> None:
         """Unregister a connection that has ended."""
         self.on_activity()
-        self._protocols.discard(protocol)
+        self._protocols.pop(protocol, None)
         self.backlog.remove(protocol)
 
     def end_leaderless(self) -> None:
@@ -742,7 +743,7 @@ class ClientServer:
 
     def date(self) -> str:
         """Return the current time for the HTTP Date header, cached for one second."""
-        now = int(time.time())
+        now = int(env.time())
         if now != self._date[0]:
             self._date = (now, time.strftime("%a, %d %b %Y %H:%M:%S GMT", time.gmtime(now)))
         return self._date[1]

@@ -18,7 +18,6 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import islice
-from time import monotonic, monotonic_ns
 from typing import Any, Final
 
 from trouped.actors.applier.disk_space import DiskSpace, Waiting
@@ -34,6 +33,7 @@ from trouped.actors.runtime.free_memory import KEPT_AT_REST_BYTES, FreeMemory
 from trouped.actors.shared import markers
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.gateway_state import gateway_states
+from trouped.base.environment import env
 from trouped.kv.machine import Machine, Outcome
 from trouped.kv.operations import operations_of
 from trouped.kv.state_hash import state_hash
@@ -160,7 +160,7 @@ class Applier(Actor):
     def prune(self, message: Prune) -> None:
         """Queue one step of deleting compacted history, to run after the waiting entries."""
         compacted = min(message.revision, self._machine.compact_revision)
-        revision = self._prune_hold.limit(monotonic(), compacted)
+        revision = self._prune_hold.limit(env.monotonic(), compacted)
         self._maintenance.request_prune(Prune(message.rows, revision))
 
     @handles(Vacuum)
@@ -207,17 +207,17 @@ class Applier(Actor):
     def _apply_transaction(self, entries: list[Waiting]) -> None:
         """Execute the first waiting entries in one transaction, commit it, and publish it."""
         machine = self._machine
-        began_ns = monotonic_ns()
+        began_ns = env.monotonic_ns()
         try:
             self._begin()
             answers = self._execute(entries, began_ns + APPLY_SECONDS_MAX * 1e9)
             rows = machine.flush()
-            executed_ns = monotonic_ns() - began_ns
+            executed_ns = env.monotonic_ns() - began_ns
             self._commit()
         except DISK_ERRORS as error:
             self._retry_if_disk_full(error)
             return
-        took_ns = monotonic_ns() - began_ns
+        took_ns = env.monotonic_ns() - began_ns
         self._shared.work_ns += took_ns
         progress, ops = machine.progress, b"".join(self._ops)
         del self._waiting[: progress.applied_index - self._applied_index]
@@ -227,7 +227,7 @@ class Applier(Actor):
         if self._applied_index % SAMPLE_STEP == 0:
             self._sample_state()
         if self._defers:
-            self._prune_hold.deferred_at, self._defers = monotonic(), False
+            self._prune_hold.deferred_at, self._defers = env.monotonic(), False
         self._times.transactions.append((ops, self._counts.refused, executed_ns, took_ns))
         self._ops, self._counts.refused = [], b""
         if took_ns > self._slow_ns:
@@ -259,7 +259,7 @@ class Applier(Actor):
                 apply_entry(machine, index, term, kind, data)
                 publisher.report_next_commit()
             is_sampled = self._checks_state and index % SAMPLE_INTERVAL == 0
-            if is_sampled or machine.held_bytes > HELD_BYTES_MAX or monotonic_ns() >= end_ns:
+            if is_sampled or machine.held_bytes > HELD_BYTES_MAX or env.monotonic_ns() >= end_ns:
                 self.note_progress()  # the next transaction follows in the same Flush
                 break
         if machine.held_bytes > KEPT_AT_REST_BYTES:

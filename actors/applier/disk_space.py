@@ -9,7 +9,6 @@ The flag is also set while inodes are short, before the Raft log blocks for lack
 
 from __future__ import annotations
 
-import time
 from itertools import accumulate, takewhile
 from pathlib import Path
 from typing import Final, TypeAlias
@@ -20,6 +19,7 @@ from trouped.actors.runtime.disk_reserve import Ballast
 from trouped.actors.shared.applier_state import NO_INODES, ApplierStateWriter
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import LOG_BYTES_MAX
+from trouped.base.environment import env
 from trouped.policy.volume import PARTS, Volume
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.db.volume import allocate_for_checkpoint, measure
@@ -134,7 +134,7 @@ class DiskSpace:
 
     def admit(self, store: SqliteStore, entries: list[Waiting]) -> list[Waiting]:
         """Return the first entries, as many as one transaction may take now; possibly none."""
-        if time.monotonic() < self.retry_at:
+        if env.monotonic() < self.retry_at:
             return []
         if self._has_failed:
             entries = entries[:1]
@@ -150,7 +150,7 @@ class DiskSpace:
 
         The Raft log gives up space only after a checkpoint, so one that cannot finish is final.
         """
-        now = time.monotonic()
+        now = env.monotonic()
         if self._held_since is None:
             self._held_since = now
         if now >= self._held_since + HOLD_SECONDS:
@@ -178,7 +178,7 @@ class DiskSpace:
         freed = self._free_space(error)
         self._actor.note_progress()
         if not freed:
-            time.sleep(RETRY_SECONDS_MAX)
+            env.sleep(RETRY_SECONDS_MAX)
 
     def make_room(self, store: SqliteStore, error: Exception) -> int:
         """Free space and reset the SQLite WAL after a rollback; return the bytes freed."""
@@ -191,7 +191,7 @@ class DiskSpace:
         """Make room after a transaction failed on a full disk, and schedule a retry."""
         self._has_failed = True
         freed = self.make_room(store, error)
-        now = time.monotonic()
+        now = env.monotonic()
         self.retry_at = now if freed else now + self._retry_pause
         self._retry_pause = min(RETRY_SECONDS_MAX, 2 * self._retry_pause)
         self._actor.actor_inbox.wake_at(self.retry_at)
@@ -212,7 +212,7 @@ class DiskSpace:
     def _free_space(self, error: Exception) -> int:
         """Ask for retained segments, or else delete the ballast. Return the bytes freed now."""
         self.is_tight = True
-        if time.monotonic_ns() < self._raft.retains_until_ns:
+        if env.monotonic_ns() < self._raft.retains_until_ns:
             self._shared.space_requests += 1
             self._actor.log.warning("waiting for the space of retained segments", error=str(error))
             return 0

@@ -13,7 +13,6 @@ short steps, called slices, so that client writes never wait long.
 from __future__ import annotations
 
 from collections.abc import Callable
-from time import monotonic
 from typing import Final
 
 from trouped.actors.applier.disk_space import DiskSpace
@@ -32,6 +31,7 @@ from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.sqlite_wal_reset import BYTES_LEFT_MAX, LOG_BYTES_MAX, WalReset
+from trouped.base.environment import env
 from trouped.kv.machine import Machine
 from trouped.kv.operations import Operation
 from trouped.storage.db.store import SqliteStore
@@ -209,13 +209,13 @@ class Maintenance:
     def _prune_what_fits(self, request: Prune) -> PruneProgress | None:
         """Prune a slice, or a shorter one on a full disk. Returns None if not one row fits."""
         store, rows = self._store, request.rows
-        if monotonic() < self._prune_retry_at:
+        if env.monotonic() < self._prune_retry_at:
             return None
         written = store.total_changes() - self._changes_at_prune
-        deadline = monotonic() + PRUNE_SECONDS
+        deadline = env.monotonic() + PRUNE_SECONDS
 
         def is_enough(examined: int) -> bool:
-            return examined >= written and monotonic() >= deadline
+            return examined >= written and env.monotonic() >= deadline
 
         for attempt_rows in (rows, max(1, rows // 16), 1):
             try:
@@ -225,7 +225,7 @@ class Maintenance:
                     raise
                 store.rollback()
                 self._disk.make_room(store, error)
-        self._prune_retry_at = monotonic() + REPEAT_SECONDS
+        self._prune_retry_at = env.monotonic() + REPEAT_SECONDS
         return None
 
     def publish_pruned_revision(self) -> None:

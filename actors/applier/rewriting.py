@@ -10,12 +10,12 @@ A rewrite that fails, or that a snapshot or a restart interrupts, leaves the dat
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.runtime.base import Actor
+from trouped.base.environment import env
 from trouped.storage.db import page_size
 from trouped.storage.db.migration import load_migration
 from trouped.storage.db.store import SqliteStore
@@ -63,7 +63,7 @@ class Rewriting:
 
     def start_if_useful(self, *, defragments: bool) -> bool:
         """Start a rewrite if it is worth its cost; return whether one has started."""
-        now = time.monotonic()
+        now = env.monotonic()
         if now < self._retry_at:
             return False
         try:
@@ -81,7 +81,7 @@ class Rewriting:
     def step(self) -> None:
         """Copy one slice if it is due. No transaction may be open."""
         assert self._rewrite is not None
-        began = time.monotonic()
+        began = env.monotonic()
         if began >= self._next_slice:
             try:
                 finished = self._rewrite.step(self._actor.note_progress)
@@ -90,7 +90,7 @@ class Rewriting:
                     raise  # CURRENT was replaced but not synced, so neither file may be written
                 self._failed(error)
                 return
-            now = time.monotonic()
+            now = env.monotonic()
             if finished:
                 self._end()
                 self._on_replaced()
@@ -103,7 +103,7 @@ class Rewriting:
         self._end()
         if is_damage(error):
             raise error
-        self._retry_at = time.monotonic() + RETRY_SECONDS
+        self._retry_at = env.monotonic() + RETRY_SECONDS
         self._actor.log.warning(
             "failed to rewrite the database", error=f"{type(error).__name__}: {error}"
         )

@@ -15,9 +15,7 @@ Crashes   on any other message, and on an unexpected error of its thread. A fail
 
 from __future__ import annotations
 
-import time
 from functools import partial
-from threading import Event, Thread
 from typing import Any, Final
 
 from trouped.actors.archiver.failures import Failures
@@ -33,6 +31,7 @@ from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
+from trouped.base.environment import env
 from trouped.policy.egress import Outlet
 from trouped.storage.archive.changes import Mark
 from trouped.storage.archive.clock import Clock
@@ -79,15 +78,14 @@ class Archiver(Actor):
         self._saved: tuple[object, ...] = ()
         self._saved_ms = 0
         self._failure: BaseException | None = None
-        self._stopping = Event()
-        self._thread = Thread(target=self._upload, name="uploader", daemon=True)
+        self._stopping = env.event()
 
     def on_start(self) -> None:
         """Start the uploader's thread."""
         seconds = self.context.config.backup_snapshot_interval_seconds
         self.metric(ArchiverMetric.SNAPSHOT_INTERVAL_MS, round(1000 * seconds))
         self._publish()
-        self._thread.start()
+        self._thread = env.start_thread("uploader", self._upload)
 
     @handles(Tick)
     def tick(self, _: Tick) -> None:
@@ -108,14 +106,14 @@ class Archiver(Actor):
     def on_stop(self) -> None:
         """Wait for the upload of the last changes, and warn if it does not succeed in time."""
         self._stopping.set()
-        deadline = time.monotonic() + QUICK_STOP_SECONDS + LAST_UPLOAD_SECONDS
+        deadline = env.monotonic() + QUICK_STOP_SECONDS + LAST_UPLOAD_SECONDS
         self._thread.join(QUICK_STOP_SECONDS)
         if self._uploader.unconfirmed():  # normal after a write, so it deserves no warning
             self._thread.join(LAST_CONFIRMATION_MS / 1000)
         if self._thread.is_alive() and (shortfall := self._uploader.shortfall()):
             # Said now, because a service manager may kill the member during the wait.
             self.log.warning("the backup is behind; delaying the stop", **shortfall)
-            self._thread.join(deadline - time.monotonic())
+            self._thread.join(deadline - env.monotonic())
             if not self._uploader.shortfall():
                 self.log.info("the backup has caught up")
         if shortfall := self._uploader.shortfall():
@@ -150,9 +148,9 @@ class Archiver(Actor):
         try:
             while not self._stopping.wait(seconds):
                 self._uploader.step()
-            deadline = time.monotonic() + LAST_UPLOAD_SECONDS
-            while not self._uploader.finish() and time.monotonic() < deadline:
-                time.sleep(LAST_POLL_SECONDS)
+            deadline = env.monotonic() + LAST_UPLOAD_SECONDS
+            while not self._uploader.finish() and env.monotonic() < deadline:
+                env.sleep(LAST_POLL_SECONDS)
             self._snapshots.stop()
         except BaseException as error:  # noqa: BLE001  # the next tick crashes the actor with it
             self._failure = error

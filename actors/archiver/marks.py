@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable
-from threading import Lock
 from typing import Final
 
+from trouped.base.environment import env
 from trouped.storage.archive.changes import Mark
 from trouped.storage.archive.segment import Position
 
@@ -24,7 +24,7 @@ class Marks:
     """A bounded, thread-safe list of marks. When it is full, it is thinned out evenly in time."""
 
     def __init__(self, marks: Iterable[Mark] = ()) -> None:
-        self._lock = Lock()
+        self._lock = env.lock()
         self._archived: list[Mark] = []
         self._waiting = list(marks)
 

@@ -17,7 +17,6 @@ Crashes   on a message of any other type. An unfinished job resumes from the pro
 
 from __future__ import annotations
 
-import time
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, Final
 
@@ -42,6 +41,7 @@ from trouped.actors.shared.archiver_state import ArchiverState
 from trouped.actors.shared.defragmentation import Defragmentation
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.actors.shared.raft_state import RaftState
+from trouped.base.environment import env
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.kv.batch import Op, encode_batch
 from trouped.policy.auto_compaction import AutoCompaction, policy
@@ -120,14 +120,14 @@ class Compactor(Actor):
         self._compact_revision = max(0, message.revision)
         if message.pruned_to < message.revision and not self._pruning:
             self._pruning = self._pruning_progresses = True
-            self._started = time.monotonic()
+            self._started = env.monotonic()
             self._pruned = 0
             self.actor_inbox.wake_at(self._started)
 
     @handles(Pruned)
     def pruned(self, message: Pruned) -> None:
         """Record a finished step of pruning, and schedule the next step after a pause."""
-        now = time.monotonic()
+        now = env.monotonic()
         if self._in_flight:
             self._pauses.observe(now - self._slice_sent_at)
         self._in_flight = False
@@ -140,7 +140,7 @@ class Compactor(Actor):
             self._pruning = False
             took = now - self._started
             self._totals.observe(took)
-            self.metric(CompactorMetric.LAST_SECONDS, int(time.time()))
+            self.metric(CompactorMetric.LAST_SECONDS, int(env.time()))
             self.log.info(
                 "finished scheduled compaction",
                 compact_revision=message.revision,
@@ -162,7 +162,7 @@ class Compactor(Actor):
     @handles(Vacuumed)
     def vacuumed(self, message: Vacuumed) -> None:
         """Record a finished step of defragmentation, and schedule the next step after a pause."""
-        due = self._defragmentation.vacuumed(Vacuuming(message.outcome), time.monotonic())
+        due = self._defragmentation.vacuumed(Vacuuming(message.outcome), env.monotonic())
         self.actor_inbox.wake_at(due)
 
     @handles(PeerReceived)
@@ -239,7 +239,7 @@ class Compactor(Actor):
                 self._next_slice = message.now + self._sleep
                 self.actor_inbox.wake_at(self._next_slice)
             else:
-                self._slice_sent_at = time.monotonic()
+                self._slice_sent_at = env.monotonic()
                 self._in_flight = self.send("applier", Prune(self._rows_per_slice, compact))
         self._defragmentation.poll(message.now, prunes=self._pruning and self._pruning_progresses)
         if self._policy is not None and message.now >= self._policy.next_poll:
@@ -277,7 +277,7 @@ class Compactor(Actor):
         return any(0 < gateway.unread_revision < compact for gateway in self._gateways)
 
     def _is_leader(self) -> bool:
-        now = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+        now = env.boottime_ns()
         return self._grant.deadline_ns + NANOSECONDS // 10 > now
 
     def stats(self) -> dict[str, Any]:
@@ -290,7 +290,7 @@ class Compactor(Actor):
             "manages_space": self._space is not None,
             "leader": self._is_leader(),
             "mode": self._policy.mode if self._policy is not None else "off",
-            "next_run_seconds": None if due is None else round(max(0.0, due - time.monotonic()), 3),
+            "next_run_seconds": None if due is None else round(max(0.0, due - env.monotonic()), 3),
         }
 
 

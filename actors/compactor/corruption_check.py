@@ -10,7 +10,6 @@ A check is a generator that is stepped until it finishes. It is dropped if leade
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Generator
 from pathlib import Path
 from typing import Final
@@ -26,6 +25,7 @@ from trouped.actors.compactor.hash_messages import (
 )
 from trouped.actors.compactor.hasher import REST_SECONDS, Hasher
 from trouped.base.actor_config import ActorConfig
+from trouped.base.environment import env
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.log import Logger
@@ -64,8 +64,8 @@ class CorruptionChecks:
         self._round: Round | None = None
         self._check: Steps | None = None
         self._checked_to = 0
-        self._request_number = time.time_ns()
-        now = time.monotonic()
+        self._request_number = env.time_ns()
+        now = env.monotonic()
         self._schedule: list[tuple[Callable[[], Steps], float]] = []
         if newest := config.corrupt_check_time_seconds:
             self._schedule.append((self._check_newest, newest))
@@ -78,7 +78,7 @@ class CorruptionChecks:
 
     def receive(self, senders: list[int], payloads: list[bytes]) -> None:
         """Handle hash requests and responses from the compactors of peers."""
-        now = time.monotonic()
+        now = env.monotonic()
         for sender, payload in zip(senders, payloads, strict=True):
             try:
                 received = decode(payload)
@@ -172,9 +172,9 @@ class CorruptionChecks:
         self, peers: list[int], own: PeerHashResponse
     ) -> Generator[None, None, dict[int, PeerHashResponse | None]]:
         request = self._new_request(own.hash_revision, own.applied_index)
-        now = time.monotonic()
+        now = env.monotonic()
         self._round = hash_round = Round(peers, request, self._send, self._timeout_seconds, now)
-        while not hash_round.poll(time.monotonic()):
+        while not hash_round.poll(env.monotonic()):
             yield
         return hash_round.answers
 

@@ -7,12 +7,12 @@ a comparison with a peer that has not reached that next compaction.
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.compactor.hash_messages import Outcome, PeerHashRequest, PeerHashResponse
+from trouped.base.environment import env
 from trouped.base.records import replaced
 from trouped.kv.errors import COMPACTED, EtcdError
 from trouped.storage.db.database import exists
@@ -35,7 +35,7 @@ class Job:
         self._cache = cache
         self.response: PeerHashResponse | None = None
         self._scan: HistoryHash | None = None
-        self._began = time.monotonic()
+        self._began = env.monotonic()
 
     def work(self, reader: Reader) -> bool:
         """Compute the hash for up to WORK_SECONDS.
@@ -44,14 +44,14 @@ class Job:
         """
         wanted = self.request
         scan = self._scan = self._scan or reader.hash_history(wanted.revision, wanted.floor)
-        now = time.monotonic()
+        now = env.monotonic()
         until = now + WORK_SECONDS
         try:
             while now < until:
                 if scan.step():
                     self._finish(scan)
                     return True
-                now = time.monotonic()
+                now = env.monotonic()
                 if not scan.revision:
                     if now >= self._began + BEHIND_SECONDS:
                         self.end(Outcome.FUTURE)

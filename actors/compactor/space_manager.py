@@ -6,7 +6,6 @@ The volume is measured at every poll, because other programs change it too.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from functools import partial
 from math import inf
@@ -20,6 +19,7 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.defragmentation import Defragmentation
 from trouped.actors.shared.raft_state import RaftState
+from trouped.base.environment import env
 from trouped.base.records import replaced
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.kv.batch import Op
@@ -87,7 +87,7 @@ class SpaceManager:
         facts = self._current_facts(is_pruning=is_pruning)
         if facts is not None:
             # A revision must not be dated before it was read, or it would leave the window early.
-            now = time.monotonic()
+            now = env.monotonic()
             self._act(now, facts)
             self._warn_of_foreign_alarms(now, facts)
             pause = self._policy.seconds_until_full(facts) / POLLS_UNTIL_FULL

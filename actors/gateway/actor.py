@@ -19,7 +19,6 @@ services call), dispatcher.py (the queues), session.py, startup.py and timers.py
 
 from __future__ import annotations
 
-import time
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -35,9 +34,9 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.base import handles, run
-from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.runtime.faults import REFUSED
 from trouped.actors.runtime.loop_actor import LoopActor
+from trouped.base.environment import env
 from trouped.kv.errors import STOPPED
 from trouped.kv.store import HistoryRow
 from trouped.transport.local.context import ActorContext
@@ -86,7 +85,7 @@ class Gateway(LoopActor):
         self._generation = self._status.applier.generation
         reader = open_database(resources)
         if reader is None:
-            self.loop.call_later(self._start_pause(time.monotonic()), self.begin)
+            self.loop.call_later(self._start_pause(env.monotonic()), self.begin)
             return
         serving = wire(resources, reader)
         serve_backlog = partial(self._serve_backlog, serving)
@@ -96,7 +95,7 @@ class Gateway(LoopActor):
         self._listeners.report_activity_to(self._end_rest)
         resources.shared.accepted = self.context.incarnation
         self._serving = serving
-        serving.session.try_open(time.monotonic())
+        serving.session.try_open(env.monotonic())
 
     def _start_pause(self, now: float) -> float:
         """Return the seconds to wait before checking again whether start-up can proceed.
@@ -147,7 +146,7 @@ class Gateway(LoopActor):
         self.run_timers_within(TICK_SECONDS)
         try:
             self._refresh(self._serving)
-            self._timers.catch_up(time.monotonic())
+            self._timers.catch_up(env.monotonic())
         except Exception as error:  # it must crash the actor, even if a connection contains it
             self._loop_failed(self.loop, {"exception": error})
             raise
@@ -172,16 +171,16 @@ class Gateway(LoopActor):
         if reads.needs_flush:
             if reads.due:
                 self._refresh(serving)
-            pause = reads.flush(time.monotonic())
+            pause = reads.flush(env.monotonic())
         if proposals.needs_flush:
             if local.guard.on:
                 self._refresh(serving)
-            if held := proposals.flush(time.monotonic()):
+            if held := proposals.flush(env.monotonic()):
                 pause = min(held, pause or inf)
         if local.lease_calls.queued:
-            local.lease_calls.flush(time.monotonic())
+            local.lease_calls.flush(env.monotonic())
         if local.member_changes.waiting:
-            local.member_changes.poll(time.monotonic())
+            local.member_changes.poll(env.monotonic())
         if reads.has_serializable_clients:
             serving.subscription.subscribe_if_needed()
         if self._listeners.clients.dirty:
@@ -206,7 +205,7 @@ class Gateway(LoopActor):
         local, status = serving.local, self._status
         local.header.term = status.raft.term
         if local.guard.on:  # after a pause, requests arrive before the tick
-            local.guard.now = boottime_ns() / 1e9
+            local.guard.now = env.boottime_ns() / 1e9
         generation = status.applier.generation
         if generation != self._generation:
             self._generation = generation
@@ -257,7 +256,7 @@ class Gateway(LoopActor):
     @handles(LeaderIs)
     def leader_is(self, message: LeaderIs) -> None:
         """Note a change of leader, and resend whatever the previous leader left unanswered."""
-        serving, now = self._serving, time.monotonic()
+        serving, now = self._serving, env.monotonic()
         if serving is None:
             return
         self._refresh(serving)
@@ -280,13 +279,13 @@ class Gateway(LoopActor):
             return
         local, session = self._serving.local, self._serving.session
         if not local.proposals.open:
-            session.try_open(time.monotonic())
+            session.try_open(env.monotonic())
         elif message.sender in ("raft-node", "applier"):
             session.recover()
         if message.sender == "raft-node":
             local.reads.ask_again()
         elif message.sender == "lessor":
-            local.lease_calls.ask_again(time.monotonic())
+            local.lease_calls.ask_again(env.monotonic())
 
     def welcome(self, receiver: str, have: int) -> list[int]:
         """Prepare the Welcome, the handshake that reopens the message stream to `receiver`.
@@ -310,9 +309,7 @@ class Gateway(LoopActor):
         return {
             "slow": lambda _: dict(self._resources.slow_requests.to_list()),
             "hot": self._hot,
-            "vitals": lambda _: (
-                self._serving.vitals.read(time.monotonic()) if self._serving else {}
-            ),
+            "vitals": lambda _: self._serving.vitals.read(env.monotonic()) if self._serving else {},
             "client-fault": self._order_client_fault,
         }
 

@@ -6,7 +6,6 @@ of migration/, which wraps it. This module adds the operations that take several
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -22,6 +21,7 @@ from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.lease_clocks import read_expiries
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Dispatcher
+from trouped.base.environment import env
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from trouped.kv.auth.permissions import check_range, check_txn
 from trouped.kv.store import Deferred
@@ -170,10 +170,10 @@ class GatewayBackend:
 
         The read is serializable, because the hash is used to compare the members' own databases.
         """
-        began = time.monotonic()
+        began = env.monotonic()
 
         def hashed(*found: int) -> None:
-            self._hash_took.observe(time.monotonic() - began)
+            self._hash_took.observe(env.monotonic() - began)
             finished(*found)
 
         def serve(view: View, call: Call) -> None:
@@ -202,10 +202,10 @@ class GatewayBackend:
 
     def hash_state(self, call: Call, finished: Callable[[int, int], None]) -> None:
         """Hash all replicated state in short steps, and call `finished(revision, hash)`."""
-        began = time.monotonic()
+        began = env.monotonic()
 
         def hashed(revision: int, digest: int, *_: int) -> None:
-            self._state_hash_took.observe(time.monotonic() - began)
+            self._state_hash_took.observe(env.monotonic() - began)
             finished(revision, digest)
 
         def serve(view: View, call: Call) -> None:
@@ -229,7 +229,7 @@ class GatewayBackend:
 
     def move_leader(self, call: Call, target: int) -> None:
         """Transfer leadership to the voter `target`, and answer the call once it is the leader."""
-        self.local.transfers.begin(call, target, time.monotonic())
+        self.local.transfers.begin(call, target, env.monotonic())
 
     def status(self) -> SharedMemberStatus:
         """Return this member's status, which is read from shared memory."""

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+import weakref
 from collections import deque
 from collections.abc import Callable
-from time import monotonic
 from typing import Final
+
+from trouped.base.environment import env
 
 SLICE_SECONDS: Final = 0.0008
 
@@ -24,6 +26,7 @@ class BulkSteps:
         self._steps: deque[Callable[[], None]] = deque()
         self._is_active = False
         self._always_ready = os.eventfd(1)
+        weakref.finalize(self, os.close, self._always_ready).atexit = False
 
     def add(self, step: Callable[[], None]) -> None:
         """Run `step` once. Unless the loop is busy with other steps, it runs in this iteration."""
@@ -38,10 +41,10 @@ class BulkSteps:
         self._loop.call_soon(self._loop.call_soon, self._run_slice)
 
     def _run_slice(self) -> None:
-        steps, until = self._steps, monotonic() + SLICE_SECONDS
+        steps, until = self._steps, env.monotonic() + SLICE_SECONDS
         while steps:
             steps.popleft()()
-            if monotonic() >= until:
+            if env.monotonic() >= until:
                 break
         self._is_active = bool(steps)
         if steps:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
-from time import monotonic
 from typing import Any, Final
 
 from trouped.base.actor_config import ActorConfig
+from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.net.tls.certificates import Certificates, TlsSettings
@@ -43,7 +43,7 @@ def tls_protocols(
     log_limit = LogLimit(REFUSAL_LOG_SECONDS, REFUSAL_LOG_BURST)
 
     def log_refusal(peer: str, why: str) -> None:
-        if log_limit.allows(monotonic()):
+        if log_limit.allows(env.monotonic()):
             fields: dict[str, Any] = {"remote-addr": peer, "error": why}
             if log_limit.suppressed:
                 fields["others-before"] = log_limit.suppressed

@@ -8,7 +8,6 @@ queued, so a refused request costs almost nothing.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -33,6 +32,7 @@ from trouped.actors.messages import LeaseAsk, Propose, ReadIndex
 from trouped.api.backend import Changed, LeaseAnswer, T, W, Waiter
 from trouped.api.header import HeaderWriter
 from trouped.api.v3.kv import SMALL_RESPONSE_BYTES
+from trouped.base.environment import env
 from trouped.kv.batch import Caller, Op
 from trouped.kv.cluster import Kind, Member
 from trouped.kv.errors import (
@@ -104,7 +104,7 @@ class LocalDispatcher:
             again=self._propose_again,
             is_removed=self.is_removed,
             applier_work_ns=lambda: status.applier.work_ns,
-            clock=time.monotonic,
+            clock=env.monotonic,
         )
         self.reads = self._make_reads(timeout)
         self.lazy_follower = LazyFollower(
@@ -145,10 +145,10 @@ class LocalDispatcher:
             self._send_read_index,
             timeout,
             self._timeouts.of_read,
-            started=time.monotonic(),
+            started=env.monotonic(),
             on_view=self.guard.refresh,
             gate=self._gate,
-            clock=time.monotonic,
+            clock=env.monotonic,
         )
 
     def _make_member_changes(self, timeout: float) -> MemberChanges:
@@ -182,7 +182,7 @@ class LocalDispatcher:
         """
         self._no_space = self._status.no_space
         self._overloaded = self._is_overloaded()
-        self._log_stalled = self._status.is_log_stalled(time.monotonic_ns())
+        self._log_stalled = self._status.is_log_stalled(env.monotonic_ns())
 
     def _is_overloaded(self) -> bool:
         return self._status.committed_index - self._status.applied_index > UNAPPLIED_MAX
@@ -280,7 +280,7 @@ class LocalDispatcher:
         status = self._status
         if status.is_sole_voter or not status.leader:
             return False
-        return not self.reads.is_stalled(time.monotonic(), seconds)
+        return not self.reads.is_stalled(env.monotonic(), seconds)
 
     def _read_then_end(self, waiter: CatchUp) -> None:
         self.probe(waiter, lambda view, _: waiter.end(), serializable=False)

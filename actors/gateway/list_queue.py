@@ -12,11 +12,11 @@ Small lists, such as the pages of a large one, need not queue until the memory n
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from time import monotonic_ns
 from typing import Final, Protocol
 
 from trouped.actors.gateway.other_gateway import OtherGateway
 from trouped.actors.shared.gateway_state import GatewayStateWriter
+from trouped.base.environment import env
 from trouped.kv.errors import RESPONSE_TOO_LARGE, Status
 from trouped.observe import units
 
@@ -72,7 +72,7 @@ class ListQueue:
         self._memory = memory
         self._own = own
         self._others = others
-        self._holding: set[ListRead] = set()
+        self._holding: dict[ListRead, None] = {}
         self._stalled: set[ListRead] = set()  # of those, the ones whose client does not read
         self._rewound: set[ListRead] = set()  # by `make_room`; they queue before their next step
         self._queue: dict[ListRead, int] = {}  # with the time of joining, oldest first
@@ -95,7 +95,7 @@ class ListQueue:
             if read not in self._rewound and self._fits(read):
                 return True
             self._rewound.discard(read)
-            self._queue[read] = monotonic_ns()
+            self._queue[read] = env.monotonic_ns()
             self._own.list_queued_ns = next(iter(self._queue.values()))
         if read is not self._first():
             self.rewind(read)
@@ -120,7 +120,7 @@ class ListQueue:
     def stepped(self, read: ListRead) -> bool:
         """Account for a list's last step. Return False if the list can never fit."""
         size = read.held_bytes
-        self._holding.add(read)
+        self._holding[read] = None
         self._memory.hold(read, size)
         return size <= self._memory.list_bytes_max
 
@@ -135,7 +135,7 @@ class ListQueue:
 
     def end(self, read: ListRead) -> None:
         """Forget a list that was answered or has failed."""
-        self._holding.discard(read)
+        self._holding.pop(read, None)
         self._stalled.discard(read)
         self._rewound.discard(read)
         self._memory.hold(read, 0)
@@ -144,7 +144,7 @@ class ListQueue:
     def rewind(self, read: ListRead) -> None:
         """Free the memory of a list, which starts over at its next step."""
         read.rewind()
-        self._holding.discard(read)
+        self._holding.pop(read, None)
         self._memory.hold(read, 0)
 
     def make_room(self) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import resource
 import socket
-import time
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -21,6 +20,7 @@ from trouped.actors.metrics.client_versions import ClientRequests
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.api.backend import Backend
+from trouped.base.environment import env
 from trouped.net import containment
 from trouped.net.backlog import Backlog
 from trouped.net.grpc.connection import Kind, Limits, Method
@@ -123,7 +123,7 @@ class Listeners:
         for server in self._http_servers.values():
             server.backlog = self._backlog
             server.may_accept = self._may_accept_http
-        self._balance.tick(time.monotonic())
+        self._balance.tick(env.monotonic())
         self._listen(loop)
 
     def _listen(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -161,7 +161,7 @@ class Listeners:
 
     def _client_waits(self) -> None:
         self._on_activity()
-        self._balance.tick(time.monotonic(), client_waits=True)
+        self._balance.tick(env.monotonic(), client_waits=True)
 
     def release(self) -> None:
         """Serve the clients that were waiting for the member to become ready."""
@@ -182,6 +182,6 @@ class Listeners:
         """Stop accepting, let in-flight requests finish, and give streams a short grace period."""
         servers = (self.clients, *self._http_servers.values())
         if any(server.has_responses_in_flight for server in servers):
-            until = time.monotonic() + answer_seconds
+            until = env.monotonic() + answer_seconds
             self._shared.answers_until = int(until * 1e9)
         await asyncio.gather(*(each.shutdown(DRAIN_SECONDS, answer_seconds) for each in servers))

@@ -6,11 +6,11 @@ must not hold up the other gateways until it is restarted.
 
 from __future__ import annotations
 
-from time import monotonic
 from typing import Final
 
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.actors.shared.process_state import ProcessState
+from trouped.base.environment import env
 from trouped.transport.shm.table import SharedTable, State
 
 FROZEN_SECONDS: Final = 1.0
@@ -29,9 +29,9 @@ class OtherGateway:
     def is_frozen(self) -> bool:
         """Whether its heartbeat has not changed since it was read FROZEN_SECONDS or more ago."""
         if (turns := self._state.turns) != self._turns:
-            self._turns, self._turned_at = turns, monotonic()
+            self._turns, self._turned_at = turns, env.monotonic()
             return False
-        return monotonic() - self._turned_at >= FROZEN_SECONDS
+        return env.monotonic() - self._turned_at >= FROZEN_SECONDS
 
     @property
     def response_bytes(self) -> int:

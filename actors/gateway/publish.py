@@ -17,7 +17,6 @@ attributes, as after a plain restart, the member serves clients at once, even wi
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
@@ -26,6 +25,7 @@ import msgpack
 from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.runtime import failpoints
+from trouped.base.environment import env
 from trouped.kv.batch import Op
 from trouped.kv.cluster import Member
 from trouped.kv.errors import Status
@@ -56,7 +56,7 @@ class Publisher:
         client_urls: Sequence[str],
         ready: Callable[[], None],
         lowest_release: Callable[[], int],
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] | None = None,
     ) -> None:
         """`ready()` is called once the member's name and client URLs have been published.
 
@@ -64,7 +64,7 @@ class Publisher:
         members.
         """
         self._lowest_release = lowest_release
-        self._clock = clock
+        self._clock = clock or env.monotonic
         self._agreement_deadline: float | None = None
         self._proposals = proposals
         self._reader = reader

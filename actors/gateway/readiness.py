@@ -9,7 +9,6 @@ is safe, because such a gateway queues its clients' requests until it can propos
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -17,6 +16,7 @@ from typing import Final
 from trouped.actors.gateway.kv.reads import Serve
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.api.backend import W
+from trouped.base.environment import env
 from trouped.kv.errors import TIMEOUT
 from trouped.storage.read.reader import View
 from trouped.transport.shm.table import SharedTable
@@ -59,12 +59,12 @@ class Readiness:
         """
 
         def probe(call: W, serve: Serve[W], *, serializable: bool) -> None:
-            deadline = time.monotonic() + self._timeout
+            deadline = env.monotonic() + self._timeout
 
             def serve_when_ready(view: View, call: W) -> None:
                 if serializable or (self.is_ready() and not is_joining()):
                     serve(view, call)
-                elif time.monotonic() >= deadline:
+                elif env.monotonic() >= deadline:
                     call.fail(TIMEOUT)
                 else:
                     self._later(POLL_SECONDS, attempt)

@@ -6,9 +6,6 @@ Everything that needs the database is built later, by wiring.py.
 
 from __future__ import annotations
 
-import random
-import time
-
 from trouped.actors.gateway.admin.defrag_calls import Defragments
 from trouped.actors.gateway.bulk_steps import BulkSteps
 from trouped.actors.gateway.egress_gate import EgressGate
@@ -24,6 +21,7 @@ from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.token_factory import tokens_of
+from trouped.base.environment import env
 from trouped.policy.memory import response_capacity
 from trouped.transport.local.cgroup import usable_memory_bytes
 
@@ -36,8 +34,8 @@ class Resources:
         config = context.config
         self.actor = actor
         """Provides the event loop, the mailbox, the logger and the metrics in shared memory."""
-        self.started = time.monotonic()
-        self.session_id = random.SystemRandom().getrandbits(63) | 1
+        self.started = env.monotonic()
+        self.session_id = env.random().getrandbits(63) | 1
         self.slot = int(name.rpartition("-")[2])
         """The N of `gateway-N`. Gateway 0 does the work that is needed once per member."""
         self.directory = context.data_dir / "member" / "db"

@@ -19,13 +19,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from math import inf
-from time import monotonic
 from typing import Final
 
 from trouped.actors.gateway.list_queue import ListQueue
 from trouped.actors.gateway.other_gateway import OtherGateway
 from trouped.actors.runtime.free_memory import return_to_kernel
 from trouped.actors.shared.gateway_state import GatewayStateWriter
+from trouped.base.environment import env
 from trouped.net.backlog import Backlog
 
 STALLED_SECONDS: Final = 5.0
@@ -63,7 +63,7 @@ class ResponseMemory:
         self.backlog = Backlog()
         self.backlog.check = self.measure
         self.lists = ListQueue(self, own, others)
-        self._resize(monotonic())
+        self._resize(env.monotonic())
 
     @property
     def list_bytes_max(self) -> int:
@@ -81,7 +81,7 @@ class ResponseMemory:
     def measure(self) -> None:
         """Publish this gateway's use, and compare that of all gateways with the capacity."""
         backlog, capacity = self.backlog, self.capacity
-        backlog.measure(monotonic())
+        backlog.measure(env.monotonic())
         used = self._own_bytes()
         # The allocator may put new responses into fresh pages, although it has freed ones.
         if used < self._resident - capacity // 16 // (1 + len(self._others)):

@@ -7,7 +7,6 @@ anything else. kv/proposals.py holds the session's requests.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -21,6 +20,7 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.process_state import ProcessState
+from trouped.base.environment import env
 
 OPENING_SECONDS: Final = 0.2
 """The interval between attempts to open the session."""
@@ -89,7 +89,7 @@ class Session:
         if not self._proposals.open:
             return
         found = self._actor.observer.found
-        resent = recover(self._reader, self._proposals, time.monotonic(), found)
+        resent = recover(self._reader, self._proposals, env.monotonic(), found)
         self._actor.count(GatewayMetric.REPROPOSED, resent)
         self._reads.wake()
 

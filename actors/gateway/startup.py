@@ -7,14 +7,13 @@ the clients that connected early and were kept waiting.
 
 from __future__ import annotations
 
-import time
-
 from trouped.actors.gateway.admin.cluster_version import ClusterVersion
 from trouped.actors.gateway.admin.defrag_calls import DefragHealth
 from trouped.actors.gateway.backend import GatewayBackend
 from trouped.actors.gateway.publish import Publisher
 from trouped.actors.gateway.resources import Resources
 from trouped.api.v3.health import HealthService
+from trouped.base.environment import env
 
 
 class Startup:
@@ -52,7 +51,7 @@ class Startup:
 
     def session_opened(self) -> None:
         """Propose the cluster version and the member's name and URLs, once the session is open."""
-        self.update_cluster_version(time.monotonic())
+        self.update_cluster_version(env.monotonic())
         self.publish()
 
     def publish(self) -> None:

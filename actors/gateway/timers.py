@@ -15,9 +15,9 @@ from typing import Final
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.wiring import Components
 from trouped.actors.metrics.layout import GatewayMetric
-from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.runtime.loop_actor import TIMER_SECONDS
+from trouped.base.environment import env
 from trouped.kv.errors import MIGRATION_NO_FLAG, EtcdError
 from trouped.policy.egress import Outlet
 
@@ -97,7 +97,7 @@ class Timers:
     def catch_up(self, now: float) -> None:
         """After a rest, update the flags and clocks that requests expect to be a tick old."""
         self._check_member(now)
-        self._resources.guard.now = boottime_ns() / 1e9
+        self._resources.guard.now = env.boottime_ns() / 1e9
         self._components.watches.watch.tick(now)
 
     def _check_member(self, now: float) -> None:
@@ -108,7 +108,7 @@ class Timers:
 
     def tick_tokens(self) -> None:
         """Advance the authenticator's clock, and renew and expire simple tokens."""
-        self._resources.guard.now = boottime_ns() / 1e9
+        self._resources.guard.now = env.boottime_ns() / 1e9
         upkeep = self._components.token_upkeep
         if upkeep is not None:
             upkeep.run(deletes=self._resources.is_cluster_coordinator)

@@ -6,7 +6,6 @@ the chain of interceptors.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from functools import cache, partial
 from typing import TYPE_CHECKING
@@ -30,7 +29,6 @@ from trouped.actors.metrics.health_counts import CheckCounts
 from trouped.actors.metrics.memory import ActorMemory
 from trouped.actors.metrics.request import EXTENSIVE, RequestTimes
 from trouped.actors.peering.joining import promotes_itself
-from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
 from trouped.api.auth.admin_only import require_root
 from trouped.api.auth.tokens import SimpleTokens
@@ -41,6 +39,7 @@ from trouped.api.v3.kv import KvService
 from trouped.api.v3.lease import LeaseService, min_ttl_seconds
 from trouped.api.v3.maintenance import MaintenanceService
 from trouped.base.actor_config import ActorConfig
+from trouped.base.environment import env
 from trouped.base.records import slotted
 from trouped.net.grpc.connection import Method
 from trouped.net.grpc.interceptors import HeaderCheck
@@ -146,7 +145,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
             hot,
             resources.listeners,
             backend.local.proposals,
-            time.monotonic(),
+            env.monotonic(),
         ),
         refresh_metrics=refresh_metrics,
     )
@@ -262,7 +261,7 @@ def _token_upkeep(
         return None
     file = AgesFile(actor.context.data_dir, actor.name, actor.log)
     upkeep = TokenUpkeep(guard, guard.tokens, backend.reader, backend.local.proposals, file)
-    upkeep.restore(boottime_ns() / 1e9, has_run=has_run)
+    upkeep.restore(env.boottime_ns() / 1e9, has_run=has_run)
     return upkeep
 
 

@@ -22,7 +22,6 @@ handles its messages in between.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final
@@ -46,12 +45,12 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.layout import LessorMetric
 from trouped.actors.runtime.base import NANOSECONDS, Actor, handles, run
-from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.lease_clocks import ClockFile
 from trouped.actors.shared.process_state import ProcessState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
+from trouped.base.environment import env
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.lease_ops import LeaseEvent, encode_checkpoints, encode_expiry
 from trouped.kv.store import Lease
@@ -90,7 +89,7 @@ class LessorActor(Actor):
         self._synced = 0  # all lease changes up to this index are known
         self._last_change = (0, 0)  # index of a lease change in shared memory, and when it was seen
         self._must_read = False
-        self._last_tick = boottime_ns()
+        self._last_tick = env.boottime_ns()
         self._is_resting = False  # whether the last tick found a leader without clocks
         self._expiry_paused_until = 0
         self._compensated_until = 0  # avoids counting a stall twice
@@ -121,7 +120,7 @@ class LessorActor(Actor):
             self._demote()
         elif message.deadline_ns and message.deadline_ns <= known.deadline_ns:
             return
-        elif self._term and known.deadline_ns < (now := boottime_ns()):
+        elif self._term and known.deadline_ns < (now := env.boottime_ns()):
             self._compensate_stall(now, now - max(known.deadline_ns, self._compensated_until))
         self._grant = message
         if not message.deadline_ns:
@@ -158,12 +157,12 @@ class LessorActor(Actor):
             yield
         self._file.begin(grant.term)
         self._synced, self._must_read = reader.applied_index(), False
-        began = boottime_ns()
+        began = env.boottime_ns()
         if not kept:
             self._file.at_work(began)
         yield from self._core.promote(reader.lease_pages(), began, self._extension_ns, kept)
         self._term = grant.term
-        now = self._last_tick = boottime_ns()  # the longer pauses of a follower are not stalls
+        now = self._last_tick = env.boottime_ns()  # the longer pauses of a follower are not stalls
         self._core.postpone(now - began)  # nothing was renewed during the load
         self._compensate_stall(now, began - self._file.worked_at)
         leases = len(self._core.clocks)
@@ -181,7 +180,7 @@ class LessorActor(Actor):
                 self._expiry_paused_until, now + min(gap, self._extension_ns)
             )
             self._core.postpone(min(gap, now - self._compensated_until))
-            self._compensated_until = boottime_ns()
+            self._compensated_until = env.boottime_ns()
 
     def _transport_stall_ns(self, now: int) -> int:
         """Return for how long a stuck transport has held up other members' keep-alives, or 0."""
@@ -214,7 +213,7 @@ class LessorActor(Actor):
         """
         if not self._core.primary or message.index <= self._synced:
             return
-        now, core = boottime_ns(), self._core
+        now, core = env.boottime_ns(), self._core
         for event, lease_id, seconds, granted_index in zip(
             message.events, message.leases, message.seconds, message.granted_indexes, strict=True
         ):
@@ -244,7 +243,7 @@ class LessorActor(Actor):
         if reader is None or not (missed or self._must_read):
             return
         self._synced, self._must_read = reader.applied_index(), False
-        yield from self._core.reconcile(reader.lease_pages(), boottime_ns)
+        yield from self._core.reconcile(reader.lease_pages(), env.boottime_ns)
 
     def _read_leases(self, now: int) -> None:
         """Take the next steps of loading or rereading the leases, if either is needed."""
@@ -253,14 +252,14 @@ class LessorActor(Actor):
         if len(list(islice(self._reading, STEPS_PER_FLUSH))) < STEPS_PER_FLUSH:
             self._reading = None
         else:
-            self.actor_inbox.wake_at(time.monotonic())
+            self.actor_inbox.wake_at(env.monotonic())
 
     # --- requests ---------------------------------------------------------------------------------
 
     @handles(LeaseAsk)
     def asked(self, message: LeaseAsk) -> None:
         """Answer a gateway's lease requests, or forward them to the leader's lessor."""
-        now = boottime_ns()
+        now = env.boottime_ns()
         gateway = message.gateway
         if self._is_primary(now):
             seconds = self._answer(message.leases, message.kinds, now)
@@ -277,7 +276,7 @@ class LessorActor(Actor):
     @handles(PeerReceived)
     def peer_received(self, message: PeerReceived) -> None:
         """Answer requests from other members' lessors, and relay their responses to gateways."""
-        now = boottime_ns()
+        now = env.boottime_ns()
         for sender, payload in zip(message.senders, message.payloads, strict=True):
             try:
                 received = decode_lease_peer(payload)
@@ -360,12 +359,12 @@ class LessorActor(Actor):
         for gateway, (ids, seconds) in answers.items():
             if self.links.is_open(gateway):
                 self.send(gateway, LeaseTold(ids, seconds), len(ids))
-        self._propose_due(boottime_ns())
+        self._propose_due(env.boottime_ns())
         if self._is_resting:
-            if not self._may_rest(boottime_ns()):
-                self.actor_inbox.wake_at(time.monotonic())
+            if not self._may_rest(env.boottime_ns()):
+                self.actor_inbox.wake_at(env.monotonic())
         elif self._grant.deadline_ns:
-            self.actor_inbox.wake_at(time.monotonic() + LEADER_TICK_SECONDS)
+            self.actor_inbox.wake_at(env.monotonic() + LEADER_TICK_SECONDS)
 
     def _may_rest(self, now: int) -> bool:
         """Return whether this is the primary lessor, and nothing can expire."""
@@ -376,7 +375,7 @@ class LessorActor(Actor):
     @handles(Tick)
     def tick(self, _: Tick) -> None:
         """Detect a stall since the previous tick, and update the metrics."""
-        now = boottime_ns()
+        now = env.boottime_ns()
         worked_at = max(self._last_tick, self._compensated_until)
         own_stall_ns = 0 if self._is_resting else now - worked_at
         self._compensate_stall(now, max(own_stall_ns, self._transport_stall_ns(now)))
@@ -412,7 +411,7 @@ class LessorActor(Actor):
         due = self._core.next_due(now)
         if due is not None:
             wait = max(due, self._expiry_paused_until) - now
-            self.actor_inbox.wake_at(time.monotonic() + wait / NANOSECONDS)
+            self.actor_inbox.wake_at(env.monotonic() + wait / NANOSECONDS)
 
     def _sync_v2(self, now: int) -> None:
         """Propose a SYNC request, which deletes expired v2 keys, once such a key is due to expire.
@@ -423,7 +422,7 @@ class LessorActor(Actor):
         """
         due = self._applier.v2_expiry
         lowest = self._transport.lowest_release  # the release plus one; 0 if unknown
-        if not due or 0 < lowest <= V2_RELEASE or due > (time_of_day := time.time_ns()):
+        if not due or 0 < lowest <= V2_RELEASE or due > (time_of_day := env.time_ns()):
             return
         if due != self._v2_proposed[0] or now >= self._v2_proposed[1] + STALL_NS:
             from trouped.kv.v2.request import V2Request, Verb, encode_request
@@ -446,7 +445,7 @@ class LessorActor(Actor):
 
     def stats(self) -> dict[str, Any]:
         """Return the leader lease, the lease counters and the leases that expire next."""
-        now = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+        now = env.boottime_ns()
         return {
             "term": self._grant.term,
             "deadline_ns": self._grant.deadline_ns,

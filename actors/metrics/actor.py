@@ -6,7 +6,6 @@ quantile, this module exports a counter or a histogram. Counters continue across
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -19,6 +18,7 @@ from prometheus_client.core import (
 
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.instrumentation import MESSAGE_NAMES
+from trouped.base.environment import env
 from trouped.observe.member_view import cpu_seconds, doing_seconds, is_stopped, undelivered
 from trouped.transport.shm.latency import Durations, Latency, busy_ns, read
 from trouped.transport.shm.table import Cell, Edge, SharedTable
@@ -38,7 +38,7 @@ _FAMILIES: Final = (
 
 def _oldest_seconds(shm: SharedTable, actor: str) -> float:
     sent = min((record.time_ns for _, record in undelivered(shm, actor)), default=0)
-    return max(0.0, (time.monotonic_ns() - sent) / 1e9) if sent else 0.0
+    return max(0.0, (env.monotonic_ns() - sent) / 1e9) if sent else 0.0
 
 
 def _handled(shm: SharedTable, actor: str) -> int:

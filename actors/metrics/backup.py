@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.actors.shared.raft_state import RaftState
+from trouped.base.environment import env
 from trouped.transport.shm.table import Cell, SharedTable
 
 
@@ -21,7 +21,7 @@ def backup_families(shm: SharedTable) -> Iterator[Metric]:
         return shm.get("archiver", Cell.METRICS + slot)
 
     is_leader, complete_ms = RaftState(shm).is_leader, read(ArchiverMetric.COMPLETE_MS)
-    lag = max(0.0, time.time() - complete_ms / 1000) if is_leader and complete_ms else 0.0
+    lag = max(0.0, env.time() - complete_ms / 1000) if is_leader and complete_ms else 0.0
     for name, text, value in (
         ("archiving", "1 if this member is the one that writes the backup.", is_leader),
         ("lag_seconds", "Time since the backup was last up to date; 0 on followers.", lag),

@@ -7,8 +7,6 @@ diagnosis runs shortly before each.
 
 from __future__ import annotations
 
-import threading
-import time
 from collections import Counter
 from collections.abc import Iterator
 from functools import cached_property, partial
@@ -19,6 +17,7 @@ from typing import Any, Final
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from trouped.actors.metrics.memory import Loop
+from trouped.base.environment import env
 from trouped.net import containment
 from trouped.observe.cluster.members import Members, local_members
 from trouped.observe.cluster.overview import overview
@@ -42,16 +41,16 @@ class FindingsMetric:
         self._is_running = False
 
     def _scraped(self) -> None:
-        now = time.monotonic()
+        now = env.monotonic()
         interval, self._scraped_at = now - self._scraped_at, now
         self._loop.call_later(0, self._start)
         if FRESH_SECONDS < interval < INTERVAL_SECONDS_MAX:
             self._loop.call_later(interval - LEAD_SECONDS, self._start)
 
     def _start(self) -> None:
-        now = time.monotonic()
+        now = env.monotonic()
         if not self._is_running and now >= self._started_at + FRESH_SECONDS:
-            threading.Thread(target=self._diagnose, name="findings", daemon=True).start()
+            env.start_thread("findings", self._diagnose)
             self._is_running, self._started_at = True, now
 
     def families(self) -> Iterator[Metric]:
@@ -69,11 +68,11 @@ class FindingsMetric:
             counts.update((one["kind"], one["member"], one["severity"]) for one in self._findings)
             for labels, count in counts.items():
                 found.add_metric(labels, count)
-            age.add_metric((), round(time.monotonic() - self._found_at, 1))
+            age.add_metric((), round(env.monotonic() - self._found_at, 1))
         yield from (found, age)
 
     def _finish(self, findings: list[dict[str, Any]] | None) -> None:
-        self._findings, self._found_at, self._is_running = findings, time.monotonic(), False
+        self._findings, self._found_at, self._is_running = findings, env.monotonic(), False
 
     # --- on the thread ----------------------------------------------------------------------------
 

@@ -7,10 +7,10 @@ is the most recent one among all gateways.
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
 from trouped.actors.metrics.layout import GatewayMetric
+from trouped.base.environment import env
 from trouped.transport.shm.table import Cell, SharedTable
 
 LIVEZ: Final = ("serializable_read",)
@@ -35,7 +35,7 @@ class CheckCounts:
         """Record the result of one check."""
         offset = self._own + _OFFSETS[endpoint, check]
         self._shm_slots[offset + (not passed)] += 1
-        self._shm_slots[offset + 2] = time.monotonic_ns() & ~1 | passed
+        self._shm_slots[offset + 2] = env.monotonic_ns() & ~1 | passed
 
 
 def total(shm: SharedTable) -> dict[tuple[str, str], tuple[int, int, bool]]:

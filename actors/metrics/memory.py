@@ -8,11 +8,10 @@ owner of the cache may pass a function (`extra`) with other slow work to run on 
 
 from __future__ import annotations
 
-import threading
-import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from trouped.base.environment import env
 from trouped.observe.member_view import pss_bytes
 from trouped.transport.shm.table import Cell, SharedTable
 
@@ -69,18 +68,18 @@ class ActorMemory:
         self._loop.call_later(WAIT_SECONDS, lambda: self._give_up(done))
         if not self._reading:
             self._reading = True
-            threading.Thread(target=self._measure, name="memory", daemon=True).start()
+            env.start_thread("memory", self._measure)
 
     @property
     def _is_extra_due(self) -> bool:
         return (
             self._extra_measurement is not None
-            and time.monotonic() - self._extra_measured_at >= EXTRA_INTERVAL_SECONDS
+            and env.monotonic() - self._extra_measured_at >= EXTRA_INTERVAL_SECONDS
         )
 
     @property
     def _is_fresh(self) -> bool:
-        return time.monotonic() - self._read_at < FRESH_SECONDS and all(
+        return env.monotonic() - self._read_at < FRESH_SECONDS and all(
             self._read[name][0] == self._pid(name) for name in self._names
         )
 
@@ -94,7 +93,7 @@ class ActorMemory:
 
     def _finish(self, read: dict[str, tuple[int, int]]) -> None:
         if read is not self._read:
-            self._read, self._read_at = read, time.monotonic()
+            self._read, self._read_at = read, env.monotonic()
         self._reading = False
         waiting, self._waiting = self._waiting, []
         for done in waiting:
@@ -109,7 +108,7 @@ class ActorMemory:
             read = {name: (pid, pss_bytes(pid)) for name, pid in pids.items()}
         if self._extra_measurement is not None:
             self._extra_measurement()
-            self._extra_measured_at = time.monotonic()
+            self._extra_measured_at = env.monotonic()
         try:
             self._loop.call_soon_threadsafe(lambda: self._finish(read))
         except RuntimeError:  # the loop is closed, so no scrape is waiting

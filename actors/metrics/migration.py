@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from trouped.actors.metrics.layout import MirrorMetric
+from trouped.base.environment import env
 from trouped.kv.migration.state import Phase
 from trouped.transport.shm.table import Cell, SharedTable
 
@@ -28,5 +28,5 @@ def migration_families(shm: SharedTable) -> Iterator[Metric]:
     yield GaugeMetricFamily(
         "trouped_follow_lag_seconds",
         "Time since the copy was last up to date, or since another member was last copying.",
-        max(0.0, time.monotonic() - complete_ms / 1000) if copies else 0.0,
+        max(0.0, env.monotonic() - complete_ms / 1000) if copies else 0.0,
     )

@@ -13,7 +13,6 @@ Crashes   on any message. A failure of the source is reported and retried instea
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import Any, Final
 
 from trouped.actors.messages import Propose
@@ -28,6 +27,7 @@ from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.source.client import Source
 from trouped.actors.source.connection import client_of, credentials_problem
 from trouped.actors.source.replica import Replica
+from trouped.base.environment import env
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import MIGRATION_HAS_DATA, MIGRATION_OLD_MEMBERS
 from trouped.kv.migration.state import MIGRATION_RELEASE, Phase
@@ -151,7 +151,7 @@ class Mirror(LoopActor):
         await self._jobs.run(self._term)
 
     def _note_complete(self, ago: float = 0.0) -> None:
-        self.metric(MirrorMetric.COMPLETE_MS, int(1000 * (time.monotonic() - ago)))
+        self.metric(MirrorMetric.COMPLETE_MS, int(1000 * (env.monotonic() - ago)))
 
     def stats(self) -> dict[str, Any]:
         """Return the migration's phase, and the jobs that are failing."""

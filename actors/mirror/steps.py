@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
 from trouped.actors.source.connection import SourceError
 from trouped.actors.source.replica import Replica
+from trouped.base.environment import env
 from trouped.kv.migration.state import ENDED, Step, Verb, encode_step, has_ended, may_propose
 from trouped.net.client.errors import CallError
 
@@ -33,7 +33,7 @@ class Steps:
     def __init__(self, replica: Replica, propose: Callable[[bytes], None]) -> None:
         self._replica = replica
         self._propose = propose
-        self._owner = random.SystemRandom().getrandbits(62) + 1
+        self._owner = env.random().getrandbits(62) + 1
         self._number = 0
         self._lock = asyncio.Lock()
 

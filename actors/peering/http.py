@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Any, Final
 
+from trouped.base.environment import env
 from trouped.kv.version import VERSION
 from trouped.transport.peers.peer import PeerMember
 
@@ -57,7 +58,7 @@ def _response(
     if not kind:
         kind = "text/plain; charset=utf-8"
         fields += "X-Content-Type-Options: nosniff\r\n"
-    date = time.strftime("%a, %d %b %Y %H:%M:%S GMT", time.gmtime())
+    date = time.strftime("%a, %d %b %Y %H:%M:%S GMT", time.gmtime(env.time()))
     head = (
         f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Type: {kind}\r\n{fields}"
         f"Date: {date}\r\nContent-Length: {len(body)}\r\nConnection: close\r\n\r\n"

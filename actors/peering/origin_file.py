@@ -5,11 +5,11 @@ The raft node writes the file, and the transport reads it. Releases before 0.5 i
 
 from __future__ import annotations
 
-import random
 from pathlib import Path
 from typing import Final
 from zlib import crc32
 
+from trouped.base.environment import env
 from trouped.policy.origin.identity import EMPTY_SEED, ORIGIN_BYTES, UNKNOWN, Origin, decode_origin
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import LostDataError
@@ -39,7 +39,7 @@ def write_origin(data_dir: Path, origin: Origin) -> None:
 
 def random_part() -> int:
     """Return a random seed or nonce."""
-    return random.SystemRandom().randrange(EMPTY_SEED + 1, 1 << 64)
+    return env.random().randrange(EMPTY_SEED + 1, 1 << 64)
 
 
 def _with_checksum(data: bytes) -> bytes:

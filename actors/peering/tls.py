@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import socket
 import ssl
-import threading
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from trouped.actors.peering.address_check import AddressCheck
 from trouped.actors.peering.http import PeerHttpEndpoints
 from trouped.actors.peering.plaintext_fallback import is_marked, may_fall_back
 from trouped.base.actor_config import ActorConfig
+from trouped.base.environment import env
 from trouped.net.go_syntax import quote
 from trouped.net.tls.certificates import (
     WRONG_NAME,
@@ -123,7 +123,7 @@ class PeerTls:
         inbound, outbound = settings_of(config)
         self._inbound = Certificates(inbound, self._log_reload, _inbound_context)
         self._outbound = Certificates(outbound, self._log_reload, make_dialling_context)
-        self._lock = threading.Lock()
+        self._lock = env.lock()
 
     def _log_reload(self, msg: str, error: str) -> None:
         """Log a certificate reload or its failure, unless it repeats the previous line.

@@ -20,8 +20,6 @@ messages: it submits the queued requests, sends what is due, and carries out the
 
 from __future__ import annotations
 
-import random
-import time
 from functools import partial
 from typing import Any, Final
 
@@ -75,6 +73,7 @@ from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState
+from trouped.base.environment import env
 from trouped.policy.egress import Outlet
 from trouped.raft.election_timer import ElectionTimer
 from trouped.raft.messages import MsgProp
@@ -96,7 +95,7 @@ class RaftNode(Actor):
         config = context.config
         self._tick_length = config.heartbeat_interval_ms / 1000
         self._election_timeout = config.election_timeout_ms / 1000
-        self._next_tick = time.monotonic() + self._tick_length
+        self._next_tick = env.monotonic() + self._tick_length
         self._shared = RaftStateWriter(self.shm)
         self._applier = ApplierState(self.shm)
         self._transport = TransportState(self.shm)
@@ -104,7 +103,7 @@ class RaftNode(Actor):
         self._peers = PeerStatus(self.shm)
         self._clients = ClientActivity(self.shm)
         self._reject_log = RejectLog(self.log, self.count)
-        self._random = random.SystemRandom()
+        self._random = env.random()
         self._sole_voter = SoleVoter(self._shared)
 
     # --- startup ---------------------------------------------------------------------------------
@@ -147,12 +146,12 @@ class RaftNode(Actor):
         )
         self._election_timer = ElectionTimer(
             self._node,
-            lambda: self._peers.answered_after(time.monotonic() - self._election_timeout),
+            lambda: self._peers.answered_after(env.monotonic() - self._election_timeout),
             lambda: self._disk.time_sync() / self._tick_length,
         )
         self._stalls = Stalls(self, self._node, self._tick_length)
         self._elections.alone(recovered.stored.conf_state.voters)
-        while self._ready.process(time.monotonic()):
+        while self._ready.process(env.monotonic()):
             pass
 
     def _build_write_path(self, recovered: Recovered) -> None:
@@ -227,7 +226,7 @@ class RaftNode(Actor):
                 self.log.info("campaigning at once: led this term a moment ago", term=term)
         elif receiver == "lessor":
             # A new lessor cannot serve requests until it has a leader lease.
-            self._leadership.renew_lease(time.monotonic())
+            self._leadership.renew_lease(env.monotonic())
         return [self._id, self._cluster_id]
 
     @handles(Welcome)
@@ -294,7 +293,7 @@ class RaftNode(Actor):
     @handles(PeerPlaces)
     def peer_places(self, message: PeerPlaces) -> None:
         """Update the addresses at which peers can be dialled directly."""
-        self._sender.set_places(message, time.monotonic())
+        self._sender.set_places(message, env.monotonic())
 
     @handles(PeerLinks)
     def peer_links(self, message: PeerLinks) -> None:
@@ -313,7 +312,7 @@ class RaftNode(Actor):
     @handles(SnapshotStatus)
     def snapshot_status(self, message: SnapshotStatus) -> None:
         """Handle the end of a snapshot transfer: replication resumes, or Raft probes the peer."""
-        self._snapshot_sends.finished(message, time.monotonic())
+        self._snapshot_sends.finished(message, env.monotonic())
 
     @handles(SnapshotReceived)
     def snapshot_received(self, message: SnapshotReceived) -> None:
@@ -391,14 +390,14 @@ class RaftNode(Actor):
         to = self._elections.leave(self._peers)
         if to:
             self.log.info("leadership transfer starting", **{"transferee-member-id": f"{to:x}"})
-        self.actor_inbox.wake_at(time.monotonic())
+        self.actor_inbox.wake_at(env.monotonic())
 
     # --- the end of a batch of messages ----------------------------------------------------------
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:
         """Submit the queued requests, carry out the core's output, and feed the applier."""
-        raft, now = self._raft, time.monotonic()
+        raft, now = self._raft, env.monotonic()
         if raft.tracker.singleton and not self._sole_voter.active:
             self._lead_alone()
         while True:
@@ -412,11 +411,11 @@ class RaftNode(Actor):
                 self._replicator.send_due(now, hurry=self._disk.sync_ns > LAZY_NS)
             if not self._ready.process(now):
                 break
-            now = time.monotonic()  # the output has elected this member, or ended a round
+            now = env.monotonic()  # the output has elected this member, or ended a round
         if self._apply_queue.sent_index < raft.log.committed:
             self._apply_queue.send_due(raft.log.committed, now)
         if raft.behind:  # last, so that no client waits for it
-            self._catch_up.send_due(time.monotonic())
+            self._catch_up.send_due(env.monotonic())
             if self._ready.process(now):
                 self.actor_inbox.wake_at(now)
 

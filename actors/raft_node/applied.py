@@ -6,14 +6,13 @@ database. The Raft log is compacted only up to an index that the database holds 
 
 from __future__ import annotations
 
-import time
-
 from trouped.actors.peering.admission import Admission
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.log import DurableLog
 from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.base.environment import env
 from trouped.raft.conf_change import decode, removes
 from trouped.raft.raw_node import RawNode
 
@@ -57,7 +56,7 @@ class AppliedProgress:
             self._disk.conf_applied(position, self._node.apply_conf_change(change))
             self._sender.membership_changed(position)
             if removes(change, self._node.raft.id):
-                self._admission.removed(time.monotonic())
+                self._admission.removed(env.monotonic())
         self._node.applied_to(index)
 
     def database_durable(self, index: int) -> None:

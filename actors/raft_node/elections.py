@@ -19,12 +19,11 @@ leader.
 
 from __future__ import annotations
 
-import random
-import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from trouped.actors.shared.peer_status import PeerStatus
+from trouped.base.environment import env
 from trouped.base.records import message
 from trouped.raft.raw_node import RawNode
 
@@ -67,7 +66,7 @@ class Elections:
         """
         self._node = node
         self._may_force_until = (
-            time.monotonic() + force_window_seconds if force_window_seconds else 0.0
+            env.monotonic() + force_window_seconds if force_window_seconds else 0.0
         )
         self._led_term = node.raft.term
         self._fast_forward = fast_forward
@@ -78,7 +77,7 @@ class Elections:
         self._campaign_until = 0.0
         self._cycle_seconds = 0.0  # the time in which every member can campaign once
         self._leave_by: float | None = None
-        self._random = random.SystemRandom()
+        self._random = env.random()
 
     def alone(self, voters: Sequence[int]) -> None:
         """Campaign at once if this member is the only voter (rule 1)."""
@@ -91,7 +90,7 @@ class Elections:
         Called when the transport has connected. Returns whether a campaign was started.
         """
         raft = self._node.raft
-        in_time = 0.0 < time.monotonic() < self._may_force_until
+        in_time = 0.0 < env.monotonic() < self._may_force_until
         # In a later term, another member may already have been elected.
         may_force = in_time and not raft.lead and raft.term == self._led_term
         self._may_force_until = 0.0
@@ -108,7 +107,7 @@ class Elections:
         if not lead or lead not in members or not self._node.raft.pre_vote:
             return None
         self._node.forget_leader()
-        now = time.monotonic()
+        now = env.monotonic()
         self._campaign_until = now + self._election_timeout
         raft = self._node.raft
         others = raft.tracker.config.all_voters() - {lead, raft.id}
@@ -154,7 +153,7 @@ class Elections:
         Returns the id of the member that leadership is being transferred to, or 0 if there is no
         transfer.
         """
-        self._leave_by = time.monotonic()
+        self._leave_by = env.monotonic()
         to = hand_over(self._node, peers) if self._node.is_leader else 0
         if to:
             self._leave_by += min(TRANSFER_SECONDS_MAX, self._election_timeout)

@@ -7,12 +7,12 @@ message for which there is no direct connection meets the fault in the transport
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from trouped.actors.raft_node.peer_connections import Owner, PeerConnections
+from trouped.base.environment import env
 from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.peers.faults import Fault, Faults
 from trouped.transport.peers.lanes import CHANNELS
@@ -53,7 +53,7 @@ class FaultyConnections(PeerConnections):
             return super().send(member, lane, payload)
         if self._lanes[member][lane].outbound is None:
             return False
-        now, fault = time.monotonic(), fault or Fault()
+        now, fault = env.monotonic(), fault or Fault()
         if (member, lane) not in self._held:
             self._held[member, lane] = Outbox(CHANNELS[lane].outbox_bytes, self._wait_seconds_max)
         for _ in range(fault.copies_to_send()):
@@ -92,4 +92,4 @@ class FaultyConnections(PeerConnections):
 
     def _fault(self, member: int) -> Fault | None:
         self._faults.refresh()
-        return self._faults.of(member, time.monotonic()) if self._faults.table else None
+        return self._faults.of(member, env.monotonic()) if self._faults.table else None

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from trouped.actors.messages import Grant
 from trouped.actors.runtime.base import NANOSECONDS
-from trouped.actors.runtime.boottime import boottime_ns
+from trouped.base.environment import env
 
 GRANT_CONTEXT = b"grant"
 
@@ -52,7 +52,7 @@ class LeaderLease:
         if len(self._asked) > 10:
             self._asked.clear()
         context = GRANT_CONTEXT + self._counter.to_bytes(8, "big")
-        self._asked[context] = boottime_ns()
+        self._asked[context] = env.boottime_ns()
         return context
 
     def answered(self, context: bytes, term: int, first_index: int) -> Grant | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 
 from trouped.actors.messages import Grant, LeaderIs
@@ -11,6 +10,7 @@ from trouped.actors.raft_node.leader_lease import LeaderLease
 from trouped.actors.raft_node.roles import RoleStatus
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.base.environment import env
 from trouped.raft.raw_node import RawNode
 from trouped.raft.state import Entry
 
@@ -49,7 +49,7 @@ class Leadership:
         if self._node.is_leader:
             own = (entry.index for entry in entries if entry.term == self.term)
             self.term_first_index = next(own, self.term_first_index)
-            self.renew_lease(time.monotonic())
+            self.renew_lease(env.monotonic())
         else:
             self._send_grant(self.lease.ended(self.term))
         for name in actor.shm.names:

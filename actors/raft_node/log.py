@@ -10,10 +10,9 @@
 
 from __future__ import annotations
 
-import time
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from itertools import count
 from typing import Final
@@ -25,6 +24,7 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.disk_reserve import LogSpace
 from trouped.actors.runtime.instrumentation import NOTED_NS, SYNC_TAG
 from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.base.environment import env
 from trouped.raft.node import Raft
 from trouped.raft.size import payload_size
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot
@@ -65,7 +65,7 @@ class DurableLog:
         self._sync_times_ns: list[int] = []  # since the metrics were published
         self._write_times_ns: list[int] = []
         self._written: list[Entry] = []
-        self._preparer = ThreadPoolExecutor(1, "log-prepare")
+        self._preparer = env.executor("log-prepare")
         self._preparing: Future[None] | None = None
         self.sync_ns = 0
         """How long the last sync took."""
@@ -90,12 +90,12 @@ class DurableLog:
     def sync(self) -> None:
         """Make everything that was written durable."""
         failpoints.hit("walBeforeSync")
-        self._shared.sync_since_ns = started = time.monotonic_ns()
+        self._shared.sync_since_ns = started = env.monotonic_ns()
         self.wal.sync()
         if not self.wal.is_end_named():
             self._write_back()
         self._shared.sync_since_ns = 0
-        self.synced_at_ns = ended = time.monotonic_ns()
+        self.synced_at_ns = ended = env.monotonic_ns()
         self.sync_ns = took = ended - started
         self._sync_times_ns.append(took)
         if took >= NOTED_NS:
@@ -168,7 +168,7 @@ class DurableLog:
             self._out_of_space(str(error))
             with suppress(WalSpaceError):  # releasing renames a segment, which may need free space
                 self.wal.release(self._snapshot_index, min(2, self._config.max_wals))
-            time.sleep(SPACE_RETRY_SECONDS)
+            env.sleep(SPACE_RETRY_SECONDS)
             try:
                 write()
             except WalSpaceError as again:

@@ -14,7 +14,6 @@ a message from the transport.
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -25,6 +24,7 @@ import zmq
 
 from trouped.actors.metrics.layout import PEER_SLOTS, DirectMetric, RaftMetric
 from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.base.environment import env
 from trouped.base.records import slotted
 from trouped.net import tcp_info
 from trouped.transport.local.log import Logger
@@ -163,7 +163,7 @@ class PeerConnections:
         if outbound is None:
             return False
         if outbound.unsent:
-            self._dropped(member, outbound.queue(time.monotonic(), payload))
+            self._dropped(member, outbound.queue(env.monotonic(), payload))
             return True
         try:
             outbound.send(payload)
@@ -191,7 +191,7 @@ class PeerConnections:
             if outbound.is_closed():
                 raise ConnectionResetError
             if was_full:
-                self._dropped(member, outbound.resume(time.monotonic()))
+                self._dropped(member, outbound.resume(env.monotonic()))
         except OSError:
             self._lose(member, outbound)
             return
@@ -211,7 +211,7 @@ class PeerConnections:
         self._count_segments(member, state)
         self._close(outbound)
         state.outbound, state.segments = None, (0, 0)
-        state.next_try = time.monotonic() + state.pause
+        state.next_try = env.monotonic() + state.pause
         state.pause = min(2 * state.pause, PAUSE_SECONDS_MAX)
         self._counters[member][DirectMetric.FAILURES] += 1
         self._count_connections(member)
@@ -265,7 +265,7 @@ class PeerConnections:
 
     def _use_dialled(self, completed: Dialled) -> None:
         """Start using a dialled connection, or back off if dialling failed."""
-        member, now = completed.peer_address.member, time.monotonic()
+        member, now = completed.peer_address.member, env.monotonic()
         state, outbound = self._lanes[member][completed.lane], completed.outbound
         state.is_dialling = False
         if outbound is None:
@@ -346,7 +346,7 @@ class PeerConnections:
             counters[DirectMetric.HANDLED] += frames
             counters[DirectMetric.HANDLED_ITEMS] += payloads
             counters[DirectMetric.RECEIVED_BYTES] += size
-            self._counters.heard[inbound.sender][0] = time.monotonic_ns()
+            self._counters.heard[inbound.sender][0] = env.monotonic_ns()
 
     def _count_connections(self, member: int) -> None:
         counters, states = self._counters[member], self._lanes.get(member, ())

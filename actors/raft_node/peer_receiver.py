@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from functools import partial
 
 from trouped.actors.messages import PeerReceived
@@ -15,6 +14,7 @@ from trouped.actors.raft_node.origin_keeper import OriginKeeper
 from trouped.actors.raft_node.recovery import check_not_rolled_back
 from trouped.actors.raft_node.reject_log import RejectLog
 from trouped.actors.runtime.base import Actor
+from trouped.base.environment import env
 from trouped.raft.errors import InvariantError, StepPeerNotFoundError
 from trouped.raft.messages import MsgApp, MsgAppResp, MsgHeartbeatResp, MsgProp, MsgReadIndex
 from trouped.raft.raw_node import RawNode
@@ -68,7 +68,7 @@ class PeerReceiver:
             elif type(message) is MsgProp:
                 self._proposals.add_other(message)
             elif type(message) is MsgReadIndex:
-                self._replicator.has_readers(message.from_, time.monotonic())
+                self._replicator.has_readers(message.from_, env.monotonic())
                 self._reads.add_forwarded(message)
             elif not (
                 type(message) is MsgApp
@@ -82,9 +82,9 @@ class PeerReceiver:
                     check_not_rolled_back(self._context, message, self._node.raft.log.last_index)
                     raise
                 if type(message) is MsgAppResp:
-                    self._replicator.acknowledged(sender, time.monotonic())
+                    self._replicator.acknowledged(sender, env.monotonic())
                 elif type(message) is MsgHeartbeatResp:
-                    self._replicator.confirmed(sender, time.monotonic())
+                    self._replicator.confirmed(sender, env.monotonic())
 
 
 def _is_catch_up(message: MsgApp) -> bool:

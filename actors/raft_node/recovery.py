@@ -14,7 +14,6 @@ Rules:
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
@@ -30,6 +29,7 @@ from trouped.actors.peering.plaintext_fallback import is_marked, mark
 from trouped.actors.raft_node.first_origin import begin_origin, recover_origin
 from trouped.actors.raft_node.retention import SPARE_BYTES, is_enabled
 from trouped.base.actor_config import ActorConfig
+from trouped.base.environment import env
 from trouped.base.records import slotted
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.kv.identity import cluster_id as cluster_id_of
@@ -100,7 +100,7 @@ def recover(
 
     def wait(error: Exception) -> None:
         log.error("no space left for the log", error=str(error))
-        time.sleep(SPACE_SECONDS)
+        env.sleep(SPACE_SECONDS)
 
     size = scaled(SEGMENT_BYTES)
     retain = is_enabled(context.config) and files.free_bytes(directory) >= SPARE_BYTES

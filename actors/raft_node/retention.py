@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from time import monotonic_ns
 from typing import Final
 
 from trouped.actors.peering.joining import log_directory
@@ -26,6 +25,7 @@ from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.base.actor_config import ActorConfig
+from trouped.base.environment import env
 from trouped.raft.node import Raft
 from trouped.storage.db.volume import database_file_bytes, is_same_volume
 from trouped.storage.fs.files import scaled
@@ -121,7 +121,7 @@ class Retention:
         if not self._retained:
             return
         if self._shares_volume:
-            self._shared.retains_until_ns = monotonic_ns() + OFFER_NS
+            self._shared.retains_until_ns = env.monotonic_ns() + OFFER_NS
         if (
             self._wal.free_bytes() < self._spare_bytes
             or self._applier.no_space

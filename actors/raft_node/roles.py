@@ -20,8 +20,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from trouped.actors.metrics.layout import RaftMetric
-from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.base.environment import env
 from trouped.raft.raw_node import RawNode
 from trouped.transport.local.log import Logger
 
@@ -59,7 +59,7 @@ class RoleStatus:
         self._shared.led_term = 0
         self._shared.is_leader = 0
         self._shared.leader = 0
-        left_ns = led_at + self._force_window_ns - boottime_ns()
+        left_ns = led_at + self._force_window_ns - env.boottime_ns()
         return left_ns / 1e9 if led_term == term > 0 and left_ns > 0 else 0.0
 
     def stamp(self, node: RawNode) -> None:
@@ -67,7 +67,7 @@ class RoleStatus:
         if not node.is_leader:
             self._stamped = 0
             return
-        now = boottime_ns()
+        now = env.boottime_ns()
         if 0 < self._stamped < now - self._late_ns and len(node.status().progress) > 1:
             self._count(RaftMetric.HEARTBEATS_LATE)
         self._stamped = now

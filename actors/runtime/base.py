@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import gc
 import sys
-import time
 from collections.abc import Callable
 from functools import partial
 from types import TracebackType
@@ -29,6 +28,7 @@ from trouped.actors.runtime.instrumentation import FLUSH_TAG as FLUSH_TAG
 from trouped.actors.runtime.instrumentation import TICK_TAG as TICK_TAG
 from trouped.actors.runtime.tap import described
 from trouped.actors.wire import codec, neighbours
+from trouped.base.environment import env
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import DAMAGE_MANUAL, STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
 from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE, quarantine_for
@@ -87,7 +87,7 @@ class Actor(pykka.ThreadingActor):
         self.metrics = self._shm_slots[self._block + Cell.METRICS : self._block + BLOCK_SLOTS]
         """This actor's counters in shared memory, indexed by the offsets of metrics/layout.py."""
         self.failure: BaseException | None = None
-        self._garbage = GarbageCollector(time.monotonic())
+        self._garbage = GarbageCollector(env.monotonic())
         self.links = Links(
             shm=self.shm,
             name=context.name,
@@ -97,7 +97,7 @@ class Actor(pykka.ThreadingActor):
             codec=codec,
             have=self.have,
             welcome=self.welcome,
-            clock=time.monotonic,
+            clock=env.monotonic,
             correlations=CORRELATIONS,
         )
         self.send: Callable[..., bool] = self.links.send
@@ -149,7 +149,7 @@ class Actor(pykka.ThreadingActor):
 
     def note_progress(self) -> None:
         """Signal progress to the watchdog, so that a long wait is not mistaken for a hang."""
-        self._shm_slots[self._block + Cell.SINCE_NS] = time.monotonic_ns()
+        self._shm_slots[self._block + Cell.SINCE_NS] = env.monotonic_ns()
         self._shm_slots[self._block + Cell.LOOPS] += 1
 
     def collect_garbage(self, now: float) -> None:
@@ -194,7 +194,7 @@ class Actor(pykka.ThreadingActor):
 
     def queued(self) -> list[dict[str, Any]]:
         """Return up to QUEUED_SHOWN messages that were received but not handled, oldest first."""
-        frames, now = self.actor_inbox.peek()[:QUEUED_SHOWN], time.monotonic_ns()
+        frames, now = self.actor_inbox.peek()[:QUEUED_SHOWN], env.monotonic_ns()
         return [
             {
                 "sender": sender,
@@ -258,7 +258,10 @@ class Actor(pykka.ThreadingActor):
             },
         )
         control.start()
-        super()._actor_loop()
+        try:
+            super()._actor_loop()
+        finally:  # a simulated process ends, but pykka's registry lives on
+            pykka.ActorRegistry.unregister(self.actor_ref)
         self.links.close()
         if self.failure is not None:
             raise self.failure

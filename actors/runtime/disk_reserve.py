@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.base.environment import env
 from trouped.storage.fs.factory import default_files
 from trouped.transport.local.log import Logger
 
@@ -33,7 +34,7 @@ class Ballast:
         self._files = default_files()
         self._path = directory / "ballast"
         # A shorter file was left by a process killed while creating it, and does not count.
-        least = self._size(os.statvfs(directory))
+        least = self._size(env.statvfs(directory))
         self._present = self._path.exists() and self._path.stat().st_size >= least
 
     @property
@@ -44,7 +45,7 @@ class Ballast:
     @property
     def size_bytes(self) -> int:
         """The full size of the ballast file."""
-        return self._size(os.statvfs(self._path.parent))
+        return self._size(env.statvfs(self._path.parent))
 
     @property
     def wal_reserve_bytes(self) -> int:
@@ -58,7 +59,7 @@ class Ballast:
         """Create the file if it is missing and twice its size is free; return whether it exists."""
         if self._present:
             return True
-        disk = os.statvfs(self._path.parent)
+        disk = env.statvfs(self._path.parent)
         size = self._size(disk)
         if self._files.free_bytes(self._path.parent) < 2 * size:
             return False

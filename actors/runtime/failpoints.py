@@ -24,15 +24,13 @@ from __future__ import annotations
 import json
 import mmap
 import os
-import random
 import re
 import sys
-import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
+from trouped.base.environment import env
 from trouped.base.records import frozen
 from trouped.transport.local.fault_ledger import Entry, open_entry
 
@@ -171,18 +169,18 @@ class Failpoints:
         run_dir: Path,
         progress: Callable[[], None],
         *,
-        chance: Callable[[], float] = random.random,
-        sleep: Callable[[float], None] = time.sleep,
-        clock: Callable[[], float] = time.monotonic,
+        chance: Callable[[], float] | None = None,
+        sleep: Callable[[float], None] | None = None,
+        clock: Callable[[], float] | None = None,
         debugger: str = DEBUGGER,
     ) -> None:
         """`progress` is called during a `sleep` action, so that the watchdog does not intervene."""
         self._counts = Counts(run_dir / FILE)
         self._path = run_dir / TERMS_FILE
         self._progress = progress
-        self._chance = chance
-        self._sleep = sleep
-        self._clock = clock
+        self._chance = chance or env.random().random
+        self._sleep = sleep or env.sleep
+        self._clock = clock or env.monotonic
         self._debugger = debugger
         self._generation = 0
         self._terms: dict[str, tuple[tuple[Term, ...], float, Entry]] = {}
@@ -249,7 +247,7 @@ class Failpoints:
             message = f'exec: "{self._debugger}": executable file not found in $PATH'
             raise FailpointPanicError(message)
         started = subprocess.Popen([self._debugger, sys.executable, str(os.getpid())])
-        threading.Thread(target=started.wait, name="debugger", daemon=True).start()
+        env.start_thread("debugger", started.wait)
         self._wait(DEBUGGER_SECONDS)
 
 

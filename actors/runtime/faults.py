@@ -14,15 +14,13 @@ from __future__ import annotations
 import ctypes
 import mmap
 import os
-import random
-import threading
-import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 
 from trouped.actors.messages import Noise
 from trouped.actors.runtime.instrumentation import FLUSH_TAG, Observer
 from trouped.actors.wire import WIRE
+from trouped.base.environment import Event, env
 from trouped.base.records import message
 from trouped.faults.verbs import (
     DELAY_SECONDS_MAX,
@@ -118,7 +116,7 @@ class FaultTarget(Protocol):
         """Signal progress to the supervisor's watchdog."""
 
 
-def hold_memory(size: int, until: float, release: threading.Event) -> None:
+def hold_memory(size: int, until: float, release: Event) -> None:
     """Allocate and touch `size` bytes, and free them at `until` (CLOCK_MONOTONIC) or on `release`.
 
     Memory is allocated in steps, so that the actor's thread keeps running. If an allocation fails,
@@ -127,7 +125,7 @@ def hold_memory(size: int, until: float, release: threading.Event) -> None:
     areas: list[mmap.mmap] = []
     kind = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
     try:
-        while size > 0 and not release.is_set() and time.monotonic() < until:
+        while size > 0 and not release.is_set() and env.monotonic() < until:
             step = min(size, HOG_STEP_BYTES)
             try:
                 area = mmap.mmap(-1, step, flags=kind)
@@ -137,14 +135,14 @@ def hold_memory(size: int, until: float, release: threading.Event) -> None:
             # ctypes releases the GIL. Page faults can be slow, above all in a virtual machine.
             ctypes.memset(ctypes.addressof(ctypes.c_char.from_buffer(area)), 1, step)
             size -= step
-        release.wait(max(0.0, until - time.monotonic()))
+        release.wait(max(0.0, until - env.monotonic()))
     finally:
         for area in areas:
             area.close()
 
 
 def _spin(entry: Entry) -> None:
-    while time.monotonic() < entry.until:
+    while env.monotonic() < entry.until:
         pass
 
 
@@ -156,7 +154,7 @@ class ActorFaults:
         self._actor = actor
         self._name = name
         self._ledger = ledger
-        self._hogs: dict[Entry, threading.Event] = {}  # setting the event frees the memory
+        self._hogs: dict[Entry, Event] = {}  # setting the event frees the memory
         self._rules: dict[Entry, Rule] = {}
         self._hang_entry: Entry | None = None  # of a hang that waits for its message
         self._hang_tag = 0
@@ -194,9 +192,9 @@ class ActorFaults:
     def run_fault(self, fault: Fault) -> None:
         """Execute a fault on the actor's own thread, unless it has ended while it waited."""
         entry = fault.entry
-        if time.monotonic() >= entry.until:
+        if env.monotonic() >= entry.until:
             return
-        entry.last_until(time.monotonic() + fault.seconds)
+        entry.last_until(env.monotonic() + fault.seconds)
         if fault.verb == "flood":
             self._send_noise(fault)
             return
@@ -205,8 +203,8 @@ class ActorFaults:
             raise InjectedFaultError("told to crash")
         if fault.verb == "hang":
             _spin(entry)
-        while time.monotonic() < entry.until:
-            time.sleep(SUSPEND_POLL_SECONDS)
+        while env.monotonic() < entry.until:
+            env.sleep(SUSPEND_POLL_SECONDS)
             self._actor.note_progress()
 
     def _send_noise(self, fault: Fault) -> None:
@@ -218,11 +216,11 @@ class ActorFaults:
                 self._actor.note_progress()
             self._actor.links.send(fault.to, noise)
             fault.entry.hit()
-        fault.entry.last_until(time.monotonic())
+        fault.entry.last_until(env.monotonic())
 
     def before(self, tag: int) -> None:
         """Apply an active `hang` or `slow` fault before a message with this tag is handled."""
-        now = time.monotonic()
+        now = env.monotonic()
         hang, slow = (
             entry if entry is not None and now < entry.until else None
             for entry in (self._hang_entry, self._slow_entry)
@@ -235,7 +233,7 @@ class ActorFaults:
         if slow is not None and (tag < FLUSH_TAG or self._slow_one_in == 1):
             if self._slow_seen % self._slow_one_in == 0:
                 slow.hit()
-                time.sleep(self._slow_seconds)
+                env.sleep(self._slow_seconds)
             self._slow_seen += 1
 
     # --- fault requests ---------------------------------------------------------------------------
@@ -259,9 +257,12 @@ class ActorFaults:
     def _crash(self, request: dict[str, Any], _: float) -> dict[str, Any]:
         """Crash after a short delay, so that the response to this request is sent first."""
         fault = Fault("crash", self._record(request, FOR_SECONDS_MAX))
-        timer = threading.Timer(CRASH_SECONDS, self._actor.inject, (fault,))
-        timer.daemon = True
-        timer.start()
+
+        def crash() -> None:
+            env.sleep(CRASH_SECONDS)
+            self._actor.inject(fault)
+
+        env.start_thread("crash", crash)
         return {"in": CRASH_SECONDS}
 
     def _hang(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
@@ -309,9 +310,9 @@ class ActorFaults:
             raise BadFaultError(f"a hog takes between 1 and {HOG_BYTES_MAX} bytes, not {size}")
         entry = self._record(request, seconds, bytes=size)
         self._drop_ended()
-        self._hogs[entry] = threading.Event()
+        self._hogs[entry] = env.event()
         held = (size, entry.until, self._hogs[entry])
-        threading.Thread(target=hold_memory, args=held, name="hog", daemon=True).start()
+        env.start_thread("hog", hold_memory, *held)
         entry.hit()
         return {"for": seconds, "bytes": size}
 
@@ -325,7 +326,7 @@ class ActorFaults:
 
     def _drop_ended(self) -> None:
         """Undo the hogs and edge faults that have ended. Other faults poll their ledger entries."""
-        now = time.monotonic()
+        now = env.monotonic()
         for entry in [entry for entry in self._hogs if entry.until <= now]:
             self._hogs.pop(entry).set()
         self._rules = {entry: rule for entry, rule in self._rules.items() if entry.until > now}
@@ -341,7 +342,7 @@ class ActorFaults:
         options = {name: request[name] for name in ("type", "ratio", "ms") if request.get(name)}
         entry = self._record(request, seconds, f":{receiver}", **options)
         rule = Rule(request["verb"], receiver, tag, entry.until, ratio, ms / 1000, entry.hit)
-        faults = links.faults or EdgeFaults(time.monotonic, random.SystemRandom().random)
+        faults = links.faults or EdgeFaults(env.monotonic, env.random().random)
         self._drop_ended()
         self._rules[entry] = rule
         faults.rules = tuple(self._rules.values())

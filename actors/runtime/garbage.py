@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import gc
 from typing import Final
+
+from trouped.base.environment import env
 
 PERIOD_SECONDS: Final = 10.0
 IDLE_BATCHES: Final = 1000
@@ -28,7 +29,7 @@ class GarbageCollector:
             return
         if batches - self._batches < IDLE_BATCHES or now >= self._full_due:
             self._full_due = now + FULL_PERIOD_SECONDS_MAX
-            gc.collect()
+            env.collect_garbage()
         else:
-            gc.collect(0)
+            env.collect_garbage(0)
         self._due, self._batches = now + PERIOD_SECONDS, batches

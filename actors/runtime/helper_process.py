@@ -5,9 +5,10 @@ from __future__ import annotations
 import signal
 import sys
 from subprocess import DEVNULL, PIPE, Popen
-from typing import IO, Final
+from typing import IO, Final, cast
 from weakref import WeakKeyDictionary
 
+from trouped.base.environment import env
 from trouped.observe import units
 from trouped.transport.local.cgroup import Cgroup
 
@@ -28,6 +29,8 @@ def start_helper(
     niceness then counts only within one. In the actors' session the child would use up their share,
     which doubles the latency of puts.
     """
+    if env.start_helper is not None:
+        return cast("Popen[bytes]", env.start_helper(module, arguments, stdin))
     command = [sys.executable, "-P", "-m", module, *map(str, arguments)]
     kills = _CGROUP.oom_kills()
     process = Popen(command, stdin=stdin, stdout=stdout, stderr=stderr, start_new_session=True)

@@ -13,12 +13,12 @@ Nothing is done per request.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from time import monotonic_ns
 from typing import Any, Final
 
 from trouped.actors import messages
 from trouped.actors.runtime.tap import Taps
 from trouped.actors.wire import WIRE, codec
+from trouped.base.environment import env
 from trouped.transport.local.mailbox import Flush
 from trouped.transport.local.streams import Correlations, Links
 from trouped.transport.shm import latency
@@ -110,7 +110,7 @@ class Observer:
             return
         message, tag, sent_ns = accepted
         cells = self._cells
-        cells[Cell.SINCE_NS] = began = monotonic_ns()
+        cells[Cell.SINCE_NS] = began = env.monotonic_ns()
         cells[Cell.TAG] = tag
         record = self._recorder.add(Kind.IN, frame, began)
         self._waits.append(began - sent_ns)
@@ -120,7 +120,7 @@ class Observer:
         if self.fault is not None:
             self.fault(tag)
         self._handlers[tag](message)
-        ended = monotonic_ns()
+        ended = env.monotonic_ns()
         self._recorder.finish(record, ended)
         self._works.append(ended - began)
         self._has_batch = True
@@ -140,7 +140,7 @@ class Observer:
         waited in the mailbox, so it has no waiting time.
         """
         cells = self._cells
-        cells[Cell.SINCE_NS] = began = monotonic_ns()
+        cells[Cell.SINCE_NS] = began = env.monotonic_ns()
         cells[Cell.TAG] = _PEER_RECEIVED
         count = len(payloads)
         header = event_header(
@@ -158,7 +158,7 @@ class Observer:
         if self.fault is not None:
             self.fault(_PEER_RECEIVED)
         handler(sender, payloads)
-        ended = monotonic_ns()
+        ended = env.monotonic_ns()
         self._recorder.finish(record, ended)
         self._works.append(ended - began)
         self._has_batch = True
@@ -170,20 +170,20 @@ class Observer:
         header = event_header(
             _PEER_MESSAGES, own, self._transport, correlation=member, items=1, size=size
         )
-        self._recorder.add(Kind.OUT, header, monotonic_ns())
+        self._recorder.add(Kind.OUT, header, env.monotonic_ns())
         if self.taps.open:
             message = messages.PeerMessages([member], [lane], [payload])
-            self.taps.sent("transport", message, 1, monotonic_ns(), 0, size)
+            self.taps.sent("transport", message, 1, env.monotonic_ns(), 0, size)
 
     def handle_local(self, handler: Callable[[Any], None], message: Any, tag: int) -> None:
         """Handle a message that did not come from another actor, such as a Tick."""
         cells = self._cells
-        cells[Cell.SINCE_NS] = began = monotonic_ns()
+        cells[Cell.SINCE_NS] = began = env.monotonic_ns()
         cells[Cell.TAG] = tag
         if self.fault is not None:
             self.fault(tag)
         handler(message)
-        work = monotonic_ns() - began
+        work = env.monotonic_ns() - began
         self._totals[Latency.TICK_NS] += work
         if work >= NOTED_NS:
             self.note(tag, began, work)
@@ -193,7 +193,7 @@ class Observer:
     def handle_flush(self, handler: Callable[[Flush], None]) -> None:
         """End a batch by calling the handler of Flush."""
         cells = self._cells
-        cells[Cell.SINCE_NS] = began = monotonic_ns()
+        cells[Cell.SINCE_NS] = began = env.monotonic_ns()
         cells[Cell.TAG] = FLUSH_TAG
         if self.fault is not None:
             self.fault(FLUSH_TAG)
@@ -203,7 +203,7 @@ class Observer:
 
     def flushed(self, began: int) -> None:
         """Record the end of a Flush that started at `began` (CLOCK_MONOTONIC in ns)."""
-        ended = monotonic_ns()
+        ended = env.monotonic_ns()
         cells = self._cells
         cells[Cell.BATCHES] += 1
         if self._has_batch:
@@ -220,7 +220,7 @@ class Observer:
 
     def publish(self) -> None:
         """Add the durations since the last call to the histograms in shared memory."""
-        self._publish_at_ns = monotonic_ns() + PUBLISH_NS
+        self._publish_at_ns = env.monotonic_ns() + PUBLISH_NS
         if self._works:
             latency.add(self._shm, self._name, Latency.WAIT, self._waits)
             latency.add(self._shm, self._name, Latency.WORK, self._works)
@@ -234,7 +234,7 @@ class Observer:
 
         The record stands in for the applier's Applied message, which may never arrive.
         """
-        now, own = monotonic_ns(), self._position
+        now, own = env.monotonic_ns(), self._position
         header = event_header(_APPLIED, own, own, correlation=correlation, items=items)
         self._recorder.add(Kind.LOCAL, header, now, now)
 

@@ -7,13 +7,13 @@ before `flush_iteration` is called, so the iteration's output is sent as one bat
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from typing import Any, Final
 
 import uvloop
 
 from trouped.actors.runtime.base import Actor
+from trouped.base.environment import env
 from trouped.transport.local.context import ActorContext
 from trouped.transport.shm.table import Cell
 
@@ -26,7 +26,7 @@ class LoopActor(Actor):
 
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
-        self.loop = uvloop.new_event_loop()
+        self.loop: asyncio.AbstractEventLoop = (env.new_event_loop or uvloop.new_event_loop)()
         self._flush_scheduled = False
         self._flush_timer: asyncio.TimerHandle | None = None
         self._flush_at = 0.0
@@ -57,7 +57,7 @@ class LoopActor(Actor):
 
     def run_timers_within(self, seconds: float) -> None:
         """Bring the next call of `run_timers` forward, unless it is due that soon."""
-        if self._timer is not None and time.monotonic() + seconds < self._timer_at:
+        if self._timer is not None and env.monotonic() + seconds < self._timer_at:
             self._timer.cancel()
             self._set_timer(seconds)
 
@@ -76,7 +76,6 @@ class LoopActor(Actor):
 
     def _actor_loop_running(self) -> None:
         loop = self.loop
-        asyncio.set_event_loop(loop)
         for descriptor, callback in self.actor_inbox.callbacks.items():
             loop.add_reader(descriptor, self._readable, callback)
         loop.call_soon(self.begin)
@@ -100,7 +99,7 @@ class LoopActor(Actor):
 
     def _on_timer(self) -> None:
         """Run the timers: stream handshakes, garbage collection and the actor's own."""
-        now, self._timer = time.monotonic(), None
+        now, self._timer = env.monotonic(), None
         self.links.tick(now)
         self.collect_garbage(now)
         self.observer.publish()
@@ -109,12 +108,12 @@ class LoopActor(Actor):
         self._set_timer(pause)
 
     def _set_timer(self, seconds: float) -> None:
-        self._timer_at = time.monotonic() + seconds
+        self._timer_at = env.monotonic() + seconds
         self._timer = self.loop.call_later(seconds, self._on_timer)
 
     def _flush_turn(self) -> None:
         self._flush_scheduled = False
-        began = time.monotonic_ns()
+        began = env.monotonic_ns()
         pause = self.flush_iteration()
         if pause or self._flush_timer is not None:
             self._set_flush_timer(began / 1e9, pause)

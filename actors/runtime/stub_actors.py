@@ -7,7 +7,6 @@ receives the actor's messages in order.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Mapping
 from dataclasses import field
 from pathlib import Path
@@ -17,6 +16,7 @@ import zmq
 
 from trouped.actors.runtime.instrumentation import CORRELATIONS
 from trouped.actors.wire import codec, kind, neighbours
+from trouped.base.environment import env
 from trouped.base.records import frozen, slotted
 from trouped.transport.local.streams import Links, Welcome
 from trouped.transport.shm.table import Cell, SharedTable, State
@@ -82,7 +82,7 @@ class Neighbours:
             codec=codec,
             have=lambda _: self._stubs[peer].have,
             welcome=lambda *_: self._stubs[peer].info,
-            clock=time.monotonic,
+            clock=env.monotonic,
             correlations=CORRELATIONS,
         )
         self._poller.register(links.socket, zmq.POLLIN)
@@ -133,7 +133,7 @@ class Neighbours:
 
         Returns early if one of `descriptors` becomes readable.
         """
-        now = time.monotonic()
+        now = env.monotonic()
         until = now + seconds
         extra = list(descriptors)
         for descriptor in extra:
@@ -144,7 +144,7 @@ class Neighbours:
                 pause = max(0.0, min(until, hello) - now)
                 ready = dict(self._poller.poll(int(pause * 1000) + bool(pause)))
                 heard = [one for socket in ready for one in self._drain(socket)]
-                now = time.monotonic()
+                now = env.monotonic()
                 if heard or now >= until or any(descriptor in ready for descriptor in extra):
                     return heard
         finally:
@@ -179,7 +179,7 @@ class Neighbours:
             if isinstance(message, Welcome):
                 self.welcomes[peer] = message.info
             else:
-                found.append(Heard(peer, message, time.monotonic()))
+                found.append(Heard(peer, message, env.monotonic()))
 
     def close(self) -> None:
         """Close every socket."""

@@ -12,13 +12,13 @@ JSON, which can be replayed into an isolated actor.
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from trouped.actors import messages
 from trouped.actors.json_form import SHOWN, replayable, to_json
+from trouped.base.environment import env
 from trouped.base.records import field_names
 from trouped.kv.batch import BatchDecodeError, Op, decode_batch
 
@@ -60,7 +60,7 @@ class Tap:
         self._bytes_in = 0
         self._bytes_out = 0
         self.dropped = 0
-        self.read_at = time.monotonic()
+        self.read_at = env.monotonic()
 
     def __len__(self) -> int:
         """Return the number of unread messages."""
@@ -81,7 +81,7 @@ class Tap:
 
     def read(self) -> list[dict[str, Any]]:
         """Remove and format the oldest messages, at most READ_MAX."""
-        self.read_at = time.monotonic()
+        self.read_at = env.monotonic()
         found = []
         for _ in range(min(READ_MAX, len(self._seen))):
             seen = self._seen.popleft()
@@ -136,7 +136,7 @@ class Taps:
 
     def _drop_abandoned(self) -> list[Tap]:
         """Close the taps that are no longer read; return the others."""
-        now = time.monotonic()
+        now = env.monotonic()
         for number, tap in tuple(self._taps.items()):
             if now - tap.read_at > UNREAD_SECONDS:
                 self._taps.pop(number, None)

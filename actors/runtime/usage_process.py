@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import threading
 from pathlib import Path
 from typing import Final
 
 import msgpack
 
 from trouped.actors.runtime.helper_process import start_helper
+from trouped.base.environment import env
 from trouped.storage.usage.prefixes import Query
 
 PROGRAM: Final = "trouped.storage.usage.program"
@@ -43,4 +43,4 @@ class UsageProcess:
         """End the program if it still runs. A thread reaps it, because that can take a while."""
         self._process.kill()
         self._output.close()
-        threading.Thread(target=self._process.wait, name="usage-close", daemon=True).start()
+        env.start_thread("usage-close", self._process.wait)

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import mmap
 import os
+import weakref
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -37,6 +38,7 @@ class ClockFile:
     def __init__(self, path: Path) -> None:
         """Open the file, creating it if necessary."""
         self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._close_descriptor = weakref.finalize(self, os.close, self._descriptor)
         self._free: list[int] = []
         self._slots = 0
         size = os.fstat(self._descriptor).st_size
@@ -68,7 +70,7 @@ class ClockFile:
         self._shm_slots.release()
         if self._map is not None:
             self._map.close()
-        os.close(self._descriptor)
+        self._close_descriptor()
 
     def load(self, term: int) -> Iterator[dict[tuple[int, int], int]]:
         """Yield pages of expiries by (lease ID, granted index), if the file belongs to `term`."""

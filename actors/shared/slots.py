@@ -17,6 +17,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import ClassVar, overload
 
+from trouped.base.environment import env
 from trouped.transport.shm.table import Cell, SharedTable
 
 
@@ -71,9 +72,10 @@ class SharedState:
 
     def __init__(self, shm: SharedTable, name: str = "") -> None:
         """`name` selects the actor if there are several of its kind."""
-        first = shm.block(name or self.owner)
+        name = name or self.owner
+        first = shm.block(name)
         cells = shm.slots[first : first + Cell.METRICS]
-        self.cells = cells if isinstance(self, Writer) else cells.toreadonly()
+        self.cells = cells if isinstance(self, Writer) else env.shared_slots(name, cells)
 
     @classmethod
     def slots(cls) -> dict[str, Slot]:

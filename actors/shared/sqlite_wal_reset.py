@@ -17,10 +17,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from time import monotonic, monotonic_ns, sleep
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.shared.applier_state import ApplierState, ApplierStateWriter
+from trouped.base.environment import env
 from trouped.storage.fs.files import scaled
 from trouped.transport.shm.table import SharedTable
 
@@ -72,7 +72,7 @@ class WalReset:
             self._skips_report = False
             self._ask_for_checkpoint()
             return
-        now, is_paused = monotonic(), self._shared.long_reads_rest_until_ns > monotonic_ns()
+        now, is_paused = env.monotonic(), self._shared.long_reads_rest_until_ns > env.monotonic_ns()
         if bytes_left <= BYTES_LEFT_MAX and (is_paused or now >= self._next):
             if store.restart_wal():
                 self._shared.long_reads_rest_until_ns = 0
@@ -91,9 +91,9 @@ class WalReset:
         if store.wal_bytes() < LOG_BYTES_MAX:
             self._prunes_from = 0.0
         elif not self._prunes_from:
-            self._prunes_from, self._skips_report = monotonic() + PAUSE_SECONDS, True
+            self._prunes_from, self._skips_report = env.monotonic() + PAUSE_SECONDS, True
             self._ask_for_checkpoint()
-        return monotonic() < self._prunes_from
+        return env.monotonic() < self._prunes_from
 
     def fit(self, store: SqliteStore, limit_bytes: int, file_bytes: int) -> bool:
         """Keep the WAL, whose file has `file_bytes`, near a limit; return whether it was reset.
@@ -106,10 +106,10 @@ class WalReset:
         is_oversized = file_bytes > 2 * limit_bytes
         if not is_oversized and (limit_bytes >= LOG_BYTES_MAX or excess_bytes < 0):
             return False
-        if (now := monotonic()) < self._next_fit:
+        if (now := env.monotonic()) < self._next_fit:
             return False
         if not store.restart_wal():
-            self._next_fit = monotonic() + SHORT_PAUSE_SECONDS
+            self._next_fit = env.monotonic() + SHORT_PAUSE_SECONDS
             self._pause_long_reads(now)
             if excess_bytes <= self._shared.room_bytes or not self._wait_for_reset(store):
                 return False
@@ -123,26 +123,26 @@ class WalReset:
 
         A backup may not end for long, so this waits only once, and for a second at most.
         """
-        deadline = monotonic() + PAUSE_SECONDS
+        deadline = env.monotonic() + PAUSE_SECONDS
         while not self._has_waited:
-            sleep(SHORT_PAUSE_SECONDS)
+            env.sleep(SHORT_PAUSE_SECONDS)
             if store.restart_wal():
                 return True
-            self._has_waited = monotonic() >= deadline
+            self._has_waited = env.monotonic() >= deadline
         return False
 
     def _pause_long_reads(self, now: float) -> bool:
         if now < self._next_rest:
             return False
         self._next_rest = now + REST_EVERY_SECONDS
-        self._shared.long_reads_rest_until_ns = monotonic_ns() + REST_NS
+        self._shared.long_reads_rest_until_ns = env.monotonic_ns() + REST_NS
         return True
 
 
 def long_reads_rest(shm: SharedTable) -> Callable[[], bool]:
     """Return a function that reports whether long reads must release the database now."""
     applier = ApplierState(shm)
-    return lambda: applier.long_reads_rest_until_ns > monotonic_ns()
+    return lambda: applier.long_reads_rest_until_ns > env.monotonic_ns()
 
 
 class ListingGate:
@@ -152,11 +152,11 @@ class ListingGate:
     """
 
     def __init__(
-        self, rest_until_ns: Callable[[], int], clock: Callable[[], float] = monotonic
+        self, rest_until_ns: Callable[[], int], clock: Callable[[], float] | None = None
     ) -> None:
         """`rest_until_ns()` is ApplierState.long_reads_rest_until_ns, which a reset clears."""
         self._rest_until_ns = rest_until_ns
-        self._clock = clock
+        self._clock = clock or env.monotonic
         self._closed_at = -inf
 
     def is_closed(self) -> bool:

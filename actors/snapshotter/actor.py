@@ -16,7 +16,6 @@ receiver.py lists the steps that a received snapshot goes through before the raf
 
 from __future__ import annotations
 
-import time
 from typing import Any, Final
 
 from trouped.actors.messages import (
@@ -54,6 +53,7 @@ from trouped.actors.snapshotter.peer_messages import (
 )
 from trouped.actors.snapshotter.receiver import SnapshotReceiver
 from trouped.actors.snapshotter.sender import SnapshotSender
+from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
 from trouped.policy.copies import surplus
 from trouped.policy.egress import Outlet
@@ -110,12 +110,12 @@ class Snapshotter(Actor):
         self._generation = self._applier.generation
         self._raft_log_bytes_at_checkpoint = self._raft.wal_bytes
         self._next_checkpoint = 0.0
-        self._next_purge = time.monotonic() + PURGE_SECONDS
+        self._next_purge = env.monotonic() + PURGE_SECONDS
         self._scrub = Scrub(
             context.data_dir / "member", log_directory(context), self._scrub_failed, self._retire
         )
         self.metric(SnapshotterMetric.SCRUBBED_AT, self._scrub.passed_at)
-        self._next_scrub = time.monotonic() + STEP_SECONDS
+        self._next_scrub = env.monotonic() + STEP_SECONDS
         self._log_limit = LogLimit(PROBLEM_SECONDS)
         self._took = Histogram(self.shm, self.name, SnapshotterMetric.CHECKPOINT)
         self._making_took = snapshot_times(self.shm, SnapshotterMetric.MAKE)
@@ -156,8 +156,8 @@ class Snapshotter(Actor):
         self.log.info("sending database snapshot", **{"remote-peer-id": f"{message.to:x}"})
         self._checkpoint()  # pages in the SQLite WAL lack their checksums, which are slow to add
         self._memory.use()
-        self._sender.start(snap, time.monotonic())
-        self.actor_inbox.wake_at(time.monotonic())
+        self._sender.start(snap, env.monotonic())
+        self.actor_inbox.wake_at(env.monotonic())
 
     @handles(PeerReceived)
     def peer_received(self, message: PeerReceived) -> None:
@@ -166,7 +166,7 @@ class Snapshotter(Actor):
             return  # the peers will retry
         assert self._sender is not None
         assert self._receiver is not None
-        now = time.monotonic()
+        now = env.monotonic()
         for sender, payload in zip(message.senders, message.payloads, strict=True):
             try:
                 body = decode(payload)
@@ -196,7 +196,7 @@ class Snapshotter(Actor):
             if message.now >= due:
                 self._checkpoint()
         if self._open():
-            self._transfer(time.monotonic())
+            self._transfer(env.monotonic())
         self._memory.tick(message.now)
         if self._applier.generation != self._generation:
             self._generation = self._applier.generation
@@ -209,7 +209,7 @@ class Snapshotter(Actor):
         may_scrub = message.now >= self._next_scrub and self._raft.member_id
         if may_scrub and (checkpointer := self._current_checkpointer()):
             pause = self._scrub.step(checkpointer)
-            self._next_scrub = time.monotonic() + pause
+            self._next_scrub = env.monotonic() + pause
             if pause < STAGE_SECONDS:  # the ticks of a resting actor are too far apart
                 self.actor_inbox.wake_at(self._next_scrub)
             self.metric(SnapshotterMetric.SCRUBBED_AT, self._scrub.passed_at)
@@ -247,15 +247,15 @@ class Snapshotter(Actor):
         checkpointer = self._current_checkpointer()
         if checkpointer is None:
             return
-        started = time.monotonic_ns()
+        started = env.monotonic_ns()
         logged = self._raft.wal_bytes
-        self._next_checkpoint = time.monotonic() + RETRY_SECONDS
+        self._next_checkpoint = env.monotonic() + RETRY_SECONDS
         self._checkpoint_requested = False
         try:
             result = checkpointer.run()
         except DiskFullError:
             return  # nothing became durable; the applier reports the full disk
-        self._took.observe(time.monotonic_ns() - started)
+        self._took.observe(env.monotonic_ns() - started)
         self.count(SnapshotterMetric.CHECKPOINTS)
         self._copied = max(0, self._latest.log_bytes - result.bytes_left)
         self.send("applier", Checkpointed(result.bytes_left))

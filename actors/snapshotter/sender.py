@@ -22,7 +22,6 @@ Invariants:
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Generator
 from dataclasses import field
 from pathlib import Path
@@ -47,6 +46,7 @@ from trouped.actors.snapshotter.peer_messages import (
     Message,
     Offer,
 )
+from trouped.base.environment import env
 from trouped.base.records import slotted
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
@@ -166,7 +166,7 @@ class SnapshotSender:
         self._is_reset_overdue = is_reset_overdue
         self._room_bytes = room_bytes
         self._rate = rate
-        self._ids = random.SystemRandom()
+        self._ids = env.random()
         self._sources: list[_Source] = []
         self._waiting: dict[int, MsgSnap] = {}
         self._transfers: dict[int, _Transfer] = {}

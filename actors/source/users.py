@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -11,6 +10,7 @@ from typing import Final
 from trouped.actors.source.client import Source
 from trouped.actors.source.connection import DivergedError, probe
 from trouped.actors.source.replica import Replica
+from trouped.base.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
 from trouped.kv.migration.state import NOTE_RELEASE, Step, note_step
@@ -56,7 +56,7 @@ class SourceUsers:
             return auth
         if earlier and (seconds := polls.patience(position, asyncio.get_running_loop().time())):
             with suppress(TimeoutError):
-                async with asyncio.timeout(seconds * random.random()):
+                async with asyncio.timeout(seconds * env.random().random()):
                     await replica.until(
                         lambda: (
                             replica.state.note != earlier and covers(replica.state.note, position)

@@ -20,7 +20,6 @@ database does not list yet announce themselves (transport/peers/membership/annou
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
@@ -57,6 +56,7 @@ from trouped.actors.transport.identity import identity
 from trouped.actors.transport.joins import Joins
 from trouped.actors.transport.refusals import Refusals
 from trouped.actors.transport.state_check import ClusterFacts, StateCheck
+from trouped.base.environment import env
 from trouped.base.records import replaced
 from trouped.kv.rehash import REHASH_RELEASE
 from trouped.policy.egress import UNLIMITED, Trust
@@ -143,7 +143,7 @@ class Transport(Actor):
         self._next_members = self._ticked_at = 0.0
         self._was_settled = False  # ever since the last tick, which has published that state
         self._direct_addresses: list[PeerAddress] = []
-        self._next_warning = time.monotonic() + UNHEALTHY_SECONDS
+        self._next_warning = env.monotonic() + UNHEALTHY_SECONDS
         self._round_trips = round_trips(self.shm)
         self._direct = DirectStatus(self.shm)
         self._published_totals = [0] * (len(_COUNTED) + len(Reason))
@@ -243,7 +243,7 @@ class Transport(Actor):
 
     def _is_compared(self, peer: int) -> bool:
         """Compare with a peer before a snapshot can replace its data; return False to wait."""
-        check, peers, now = self._state_check, self._peers, time.monotonic()
+        check, peers, now = self._state_check, self._peers, env.monotonic()
         assert peers is not None
         link = peers.links.get(peer)
         if check is None or link is None or not link.member.bootstrapped:
@@ -623,7 +623,7 @@ class Transport(Actor):
         if self._debug_relay is not None:
             if len(self._members) > 1 and (notice := read_notice(self.context.run_dir)):
                 self._debug_relay.announce_exit(notice)
-                time.sleep(NOTICE_SECONDS)
+                env.sleep(NOTICE_SECONDS)
             self._debug_relay.close()
         if self._peers is not None:
             self._peers.close()

@@ -17,6 +17,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.base.environment import env
 from trouped.base.redaction import redact_bytes
 from trouped.faults.injector import inject_relayed
 from trouped.observe.cluster.queries import KEEP, MemberQueries, Privilege
@@ -77,7 +78,7 @@ class DebugService:
         if not self._threads.acquire(blocking=False):
             raise ObserveError("too many concurrent debug requests")
         try:
-            threading.Thread(target=self._answer, args=work, name="debug", daemon=True).start()
+            env.start_thread("debug", self._answer, *work)
         except RuntimeError as error:
             self._threads.release()
             raise ObserveError(str(error)) from None

@@ -7,8 +7,6 @@ owns the peer port and knows which peers are alive.
 
 from __future__ import annotations
 
-import random
-import time
 from typing import Final
 
 from trouped.actors.metrics.layout import TransportMetric
@@ -17,6 +15,7 @@ from trouped.actors.peering.joining import promotes_itself
 from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.raft_state import RaftState
+from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
 from trouped.kv.cluster import MemberChange
 from trouped.policy.join.protocol import JoinRequest, Obstacle
@@ -59,7 +58,7 @@ class Joins:
         self._awaits_promotion = promotes_itself(actor.context)
         self._steps = JoinSteps(
             actor.context.member_name,
-            lambda: random.SystemRandom().getrandbits(63) | 1,
+            lambda: env.random().getrandbits(63) | 1,
             is_enabled=config.manage_members,
             election_seconds=config.election_timeout_ms / 1000,
             learners_max=config.max_learners,
@@ -72,7 +71,7 @@ class Joins:
 
     def answer(self, asked: MemberListRequest, key: bytes) -> bytes:
         """Return the reply to a joiner that presented the CURVE key `key`. Raises ValueError."""
-        request, now = decode_request(asked), time.monotonic()
+        request, now = decode_request(asked), env.monotonic()
         keys = self._peers.settings.keys
         owns_name = keys is None or key in keys.of(request.name, ())
         state = self._state(now)
@@ -94,7 +93,7 @@ class Joins:
 
     def waiting(self) -> list[dict[str, object]]:
         """Describe the joiners that are asking. Only a leader knows why they wait. Thread-safe."""
-        now = time.monotonic()
+        now = env.monotonic()
         return [
             {"name": name, "seconds": round(last - first, 1), "reason": reason}
             for name, (first, last, reason) in self._waiting.items()

@@ -8,7 +8,6 @@ configured.
 from __future__ import annotations
 
 import json
-import time
 from hashlib import pbkdf2_hmac, sha256
 from math import inf
 from pathlib import Path
@@ -27,6 +26,7 @@ from cryptography.x509 import load_pem_x509_certificate
 from jwt.algorithms import HMACAlgorithm
 
 from trouped.api.auth.tokens import Source
+from trouped.base.environment import env
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
 from trouped.net.go_syntax import parse_duration
 from trouped.net.tls import pem
@@ -120,7 +120,7 @@ class JwtTokens:
         """Return a signed token for `user`. Raises ValueError if there is only a public key."""
         if self._signing_key is None:
             raise ValueError(VERIFY_ONLY)
-        claims = {"username": user, "revision": revision, "exp": int(time.time() + self.ttl)}
+        claims = {"username": user, "revision": revision, "exp": int(env.time() + self.ttl)}
         if self.is_provisional:
             claims[_PROVISIONAL] = True
         payload = json.dumps(claims, separators=(",", ":")).encode()
@@ -147,7 +147,7 @@ def _seconds_left(claims: Any) -> float:
     """Return how long a token stays valid. Raises ValueError or TypeError if it is not valid."""
     if not isinstance(claims, dict):
         raise TypeError("the claims are not a JSON object")
-    now, expires = time.time(), claims.get("exp", inf)
+    now, expires = env.time(), claims.get("exp", inf)
     if not claims.get("nbf", 0) <= now < expires:
         raise ValueError("the token has expired or is not valid yet")
     return float(expires) - now

@@ -13,9 +13,10 @@ trouped 0.2, which read them as wall-clock times.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable
 from math import inf
+
+from trouped.base.environment import env
 
 
 class TokenAges:
@@ -26,7 +27,7 @@ class TokenAges:
     """
 
     def __init__(self) -> None:
-        self.wall_clock: Callable[[], float] = time.time
+        self.wall_clock: Callable[[], float] = env.time
         self.first_seen: dict[int, float] = {}
         self.inheriting = False
         """Whether the member was just upgraded from trouped 0.2, which saved no token ages.

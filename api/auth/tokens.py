@@ -7,7 +7,6 @@ the user name itself (see jwt_tokens.py).
 
 from __future__ import annotations
 
-import random
 from collections.abc import Mapping
 from hashlib import sha256
 from math import inf
@@ -15,6 +14,7 @@ from string import ascii_letters
 from typing import Final, Protocol
 
 from trouped.api.auth.token_ages import TokenAges
+from trouped.base.environment import env
 from trouped.kv.auth.management import decode_used
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
@@ -97,7 +97,7 @@ class SimpleTokens:
 
 def new_letters() -> str:
     """Return the random part of a new simple token."""
-    return "".join(random.SystemRandom().choices(ascii_letters, k=LETTERS))
+    return "".join(env.random().choices(ascii_letters, k=LETTERS))
 
 
 def digest(letters: str) -> bytes:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from time import monotonic
 from typing import Any, Final, cast
 
 from google.protobuf.message import Message
 
 from trouped.api.json.codec import dumped, pieces, to_json
 from trouped.api.json.large_responses import DIVISIBLE, response_texts
+from trouped.base.environment import env
 from trouped.etcdpb.pool import parse_trusted
 from trouped.kv.errors import STOPPED, USER_EMPTY, Code
 from trouped.net.backlog import Backlog
@@ -108,11 +108,11 @@ class _SlicedWriter:
             request.on_writable = self._write_slice
             return
         self._backlog.progressed(self)
-        until = monotonic() + SLICE_SECONDS
+        until = env.monotonic() + SLICE_SECONDS
         written: list[str] = []
         for piece in self._pieces:
             written.append(piece)
-            if monotonic() >= until:
+            if env.monotonic() >= until:
                 self._soon(guarded(request, self._write_slice))
                 request.write("".join(written).encode())
                 return

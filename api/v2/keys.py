@@ -13,13 +13,13 @@ Rules:
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
 from trouped.api.backend import Answer, Backend, View
 from trouped.api.v2.form import Parameters, read_parameters
 from trouped.api.v2.responses import ERRORS, error_text, file_text, get_texts
+from trouped.base.environment import env
 from trouped.kv.batch import Op
 from trouped.kv.errors import NO_SPACE, REQUEST_TOO_LARGE, Status
 from trouped.kv.v2.errors import V2Code, V2Error
@@ -203,7 +203,7 @@ class KeysService:
 
         The caller must check that writes are allowed.
         """
-        data = encode_set(path, time.time_ns(), value, unguarded=self._unguarded)
+        data = encode_set(path, env.time_ns(), value, unguarded=self._unguarded)
         self._backend.propose(Op.V2, data, answer)
 
     # --- responses --------------------------------------------------------------------------------
@@ -281,7 +281,7 @@ class KeysService:
         The members of a newly bootstrapped cluster may still be starting, so wait for them for up
         to START_SECONDS.
         """
-        backend, begun = self._backend, time.monotonic()
+        backend, begun = self._backend, env.monotonic()
 
         def refuse(why: bytes) -> None:
             pending.close()
@@ -305,7 +305,7 @@ class KeysService:
                 backend.soon(guarded(pending, propose))
             elif view.release():
                 refuse(OLD_MEMBERS)
-            elif time.monotonic() - begun < START_SECONDS:
+            elif env.monotonic() - begun < START_SECONDS:
                 backend.later(POLL_SECONDS, guarded(pending, poll))
             else:
                 refuse(SILENT_MEMBERS)
@@ -342,7 +342,7 @@ class KeysService:
 
     def _get(self, request: Request, view: View, path: bytes, *, recursive: bool) -> None:
         """Serve a get: at once if the response is small, otherwise as an incremental listing."""
-        now = time.time_ns()
+        now = env.time_ns()
         reads = view.v2()
         prefetch, self._prefetch = self._prefetch, []
         if len(prefetch) > 1:
@@ -393,7 +393,7 @@ def _join_if_short(pieces: Iterator[str]) -> str | None:
 
 def _to_v2_request(method: str, path: bytes, parameters: Parameters, unguarded: bool) -> V2Request:
     """Translate a PUT, POST or DELETE into a request for the v2 state machine."""
-    now = time.time_ns()
+    now = env.time_ns()
     expires = NEVER
     if parameters.ttl is not None:
         expires = now + parameters.ttl * SECOND

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import re
-import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from trouped.api.backend import Backend, View
 from trouped.api.json.go_errors import TOO_SOON, reason
+from trouped.base.environment import env
 from trouped.kv.cluster import Kind, Member
 from trouped.kv.errors import MEMBER_NOT_FOUND, PEER_URL_EXIST, USER_EMPTY, Status
 from trouped.kv.v2.text import quoted
@@ -164,11 +164,11 @@ class MembersService:
         In a new cluster, first wait up to START_SECONDS for some member to publish a client URL.
         """
         waiting = _PendingRequest(self, request, 0)
-        until = time.monotonic() + START_SECONDS
+        until = env.monotonic() + START_SECONDS
 
         def serve(view: View, waiting: _PendingRequest) -> None:
             members = view.members()
-            if any(member.client_urls for member in members) or time.monotonic() > until:
+            if any(member.client_urls for member in members) or env.monotonic() > until:
                 waiting.reply(answer(members))
             else:
                 self._backend.later(POLL_SECONDS, guarded(waiting, ask))

@@ -11,7 +11,6 @@ Rules:
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from functools import partial, partialmethod
 from typing import Any, Final, Protocol, TypeVar, cast
@@ -21,6 +20,7 @@ from google.protobuf.message import Message
 from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest, new_letters
 from trouped.api.backend import Backend, View, Waiter
 from trouped.api.v3.kv import parsed
+from trouped.base.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 from trouped.kv.auth.management import AuthOp, encode_token
@@ -116,7 +116,7 @@ class AuthService:
 
     def _authorize_change(self, call: Call, proceed: Callable[[], None]) -> None:
         """Call `proceed` if the caller has the root role and all members support auth changes."""
-        backend, deadline = self._backend, time.monotonic() + AGREEMENT_SECONDS
+        backend, deadline = self._backend, env.monotonic() + AGREEMENT_SECONDS
 
         def check() -> None:
             # Read the status before the read view is opened.
@@ -127,7 +127,7 @@ class AuthService:
             self._authenticator.check_root(call, view)
             if view.release() and not has_old_member:
                 backend.soon(guarded(call, proceed))
-            elif has_old_member or time.monotonic() >= deadline:
+            elif has_old_member or env.monotonic() >= deadline:
                 call.finish(Code.FAILED_PRECONDITION, OLD_MEMBERS)
             else:
                 backend.later(AGREEMENT_POLL_SECONDS, guarded(call, check))

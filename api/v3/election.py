@@ -8,7 +8,6 @@ not become the leader if its lease expired while it waited.
 
 from __future__ import annotations
 
-import random
 from typing import Final
 
 from trouped.api.backend import Backend
@@ -29,6 +28,7 @@ from trouped.api.v3.concurrency import (
 )
 from trouped.api.v3.kv import parsed
 from trouped.api.v3.watch import Hub
+from trouped.base.environment import env
 from trouped.etcdpb.election_pb2 import (
     CampaignRequest,
     CampaignResponse,
@@ -56,7 +56,7 @@ class ElectionService:
     def __init__(self, backend: Backend, hub: Hub) -> None:
         self._backend = backend
         self._hub = hub
-        self._random = random.SystemRandom()
+        self._random = env.random()
 
     def campaign(self, call: Call, data: bytes) -> None:
         """Wait until the caller wins the election, then respond with its leader key."""

@@ -19,7 +19,6 @@ Rules (from etcd's v3rpc/lease.go and v3_server.go):
 
 from __future__ import annotations
 
-import random
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -31,6 +30,7 @@ from google.protobuf.message import DecodeError
 from trouped.api.backend import Backend, View
 from trouped.api.v3.kv import parsed
 from trouped.api.v3.validate import check_lease_grant_request
+from trouped.base.environment import env
 from trouped.etcdpb.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
@@ -71,7 +71,7 @@ class LeaseService:
         """A grant with a TTL below `min_ttl` seconds is raised to that value."""
         self._backend = backend
         self._min_ttl = min_ttl
-        self._random = random.SystemRandom()
+        self._random = env.random()
 
     def lease_grant(self, call: Call, data: bytes) -> None:
         """Grant a lease, with a random ID if the request has none."""

@@ -7,7 +7,6 @@ may have expired in the meantime. A key that was deleted and created again has l
 
 from __future__ import annotations
 
-import random
 from typing import Final
 
 from trouped.api.backend import Backend
@@ -25,6 +24,7 @@ from trouped.api.v3.concurrency import (
 )
 from trouped.api.v3.kv import parsed
 from trouped.api.v3.watch import Hub
+from trouped.base.environment import env
 from trouped.etcdpb.lock_pb2 import LockRequest, LockResponse, UnlockRequest, UnlockResponse
 from trouped.etcdpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp
 from trouped.kv.batch import Op
@@ -40,7 +40,7 @@ class LockService:
     def __init__(self, backend: Backend, hub: Hub) -> None:
         self._backend = backend
         self._hub = hub
-        self._random = random.SystemRandom()
+        self._random = env.random()
 
     def lock(self, call: Call, data: bytes) -> None:
         """Wait until the caller holds the lock, then respond with the key that represents it."""

@@ -15,7 +15,6 @@ It keeps these behaviours of etcd (server/etcdserver/api/v3rpc/watch.go):
 from __future__ import annotations
 
 import heapq
-import random
 import weakref
 from collections import deque
 from collections.abc import Callable
@@ -26,6 +25,7 @@ from typing import Final, Protocol
 from google.protobuf.message import DecodeError
 
 from trouped.api.backend import Backend, View
+from trouped.base.environment import env
 from trouped.base.records import slotted
 from trouped.base.varint import varint
 from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
@@ -146,7 +146,7 @@ class WatchService:
     def notify_later(self, stream: WatchStream) -> None:
         """Schedule a stream's next progress notification, with jitter to spread the load."""
         self._serial += 1
-        pause = self._progress_seconds * random.uniform(1.0, 1.1)
+        pause = self._progress_seconds * env.random().uniform(1.0, 1.1)
         heapq.heappush(self._due, (self._now + pause, self._serial, weakref.ref(stream)))
 
     def recheck_permissions(self) -> None:

@@ -6,17 +6,16 @@ The time of day can be wrong, and can be stepped. The archiver therefore measure
 
 from __future__ import annotations
 
-import time
-from pathlib import Path
 from typing import Final
 
-_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+from trouped.base.environment import env
+
 _NS_PER_MS: Final = 1_000_000
 
 
 def now_ms() -> int:
     """Return the Unix time in milliseconds, rounded up."""
-    return time.time_ns() // _NS_PER_MS + 1
+    return env.time_ns() // _NS_PER_MS + 1
 
 
 class Clock:
@@ -24,16 +23,16 @@ class Clock:
 
     def steady_ms(self) -> int:
         """Return the time since the machine was booted, rounded up."""
-        return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // _NS_PER_MS + 1
+        return env.boottime_ns() // _NS_PER_MS + 1
 
     def offset_ms(self) -> int:
         """Return the Unix time minus the steady time. It changes only when the clock is stepped."""
         while True:
-            before = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
-            unix = time.time_ns()
-            if time.clock_gettime_ns(time.CLOCK_BOOTTIME) - before < _NS_PER_MS:  # not preempted
+            before = env.boottime_ns()
+            unix = env.time_ns()
+            if env.boottime_ns() - before < _NS_PER_MS:  # not preempted
                 return (unix - before) // _NS_PER_MS + 1
 
     def boot_id(self) -> str:
         """Return a text that differs between machines and boots, as their steady times do."""
-        return _BOOT_ID.read_text().strip()
+        return env.boot_id()

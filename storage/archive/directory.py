@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 import os
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -16,6 +15,7 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import IO, Final, TypeVar
 
+from trouped.base.environment import env
 from trouped.storage.archive.bucket import CHUNK_BYTES
 from trouped.storage.archive.errors import ArchiveError, DamagedError, NameTakenError
 from trouped.storage.fs.files import OsFiles, sync_ancestors
@@ -132,7 +132,7 @@ class DirectoryBucket:
         for name in self._list(PARTIAL):
             path = self._root / PARTIAL / name
             with suppress(FileNotFoundError):  # its writer has finished
-                if path.stat().st_mtime < time.time() - ABANDONED_SECONDS:
+                if path.stat().st_mtime < env.time() - ABANDONED_SECONDS:
                     path.unlink()
 
     def identity(self) -> object:

@@ -14,18 +14,17 @@ import base64
 import hashlib
 import os
 import re
-import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import chain, pairwise
-from threading import Lock
 from typing import Any, Final
 
 import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
+from trouped.base.environment import env
 from trouped.storage.archive.bucket import CHUNK_BYTES
 from trouped.storage.archive.errors import ArchiveError, DamagedError, NameTakenError
 from trouped.storage.fs.timed_calls import HungError, TimedCalls
@@ -81,7 +80,7 @@ class S3Bucket:
         self._bucket = bucket
         self._prefix = prefix
         self._encryption = encryption
-        self._lock = Lock()
+        self._lock = env.lock()
         with self._errors("open", ""), TimedCalls(REQUEST_SECONDS) as calls:
             self._connection = calls.call(_Connection)
 
@@ -89,7 +88,7 @@ class S3Bucket:
         """Implement `Bucket.create`. An exception from `chunks` is passed on as it is."""
         parts = _parts(chunks)
         first = next(parts, b"")
-        token = secrets.token_hex(16)
+        token = env.random_bytes(16).hex()
         new = {**self._key(name), **self._encryption, "Metadata": {_TOKEN: token}}
         if len(first) < PART_BYTES:
             with self._errors("write", name), self._unless_stored(name, token):

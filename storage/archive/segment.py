@@ -12,13 +12,13 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from itertools import islice
-from threading import Thread
 from typing import Final, NamedTuple
 
 import msgpack
 import zstandard
 from google.protobuf.message import DecodeError
 
+from trouped.base.environment import env
 from trouped.base.records import frozen
 from trouped.kv.auth.state import AuthState
 from trouped.kv.replay import EventKind, ReplayError, Revisions, decode_revisions, encode_revisions
@@ -197,7 +197,7 @@ def prefetched(bucket: Bucket, sequences: Iterable[int]) -> Iterator[Future[Segm
 
 
 def _download(bucket: Bucket, sequence: int) -> Future[Segment]:
-    download: Future[Segment] = Future()
+    download: Future[Segment] = env.future()
 
     def run() -> None:
         try:
@@ -205,5 +205,5 @@ def _download(bucket: Bucket, sequence: int) -> Future[Segment]:
         except BaseException as error:  # noqa: BLE001  # `result` raises it
             download.set_exception(error)
 
-    Thread(target=run, name="download", daemon=True).start()
+    env.start_thread("download", run)
     return download

@@ -19,8 +19,6 @@ import os
 import signal
 import socket
 import sys
-import threading
-import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -28,6 +26,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Final, NamedTuple
 
+from trouped.base.environment import env
 from trouped.storage.archive.bucket import CHUNK_BYTES, Bucket
 from trouped.storage.archive.clock import Clock
 from trouped.storage.archive.errors import ArchiveError
@@ -143,17 +142,17 @@ class SnapshotProgram:
 @contextmanager
 def _giving_way(headroom: Headroom) -> Iterator[None]:
     """End the process if the member needs its space, even while the destination does not answer."""
-    done = threading.Event()
+    done = env.event()
 
     def watch() -> None:
         while not done.wait(POLL_SECONDS):
             if headroom.is_exhausted():
                 os.write(2, f"the data directory: {EXHAUSTED}\n".encode())
                 os.kill(os.getpid(), signal.SIGTERM)
-                time.sleep(_CLEANUP_SECONDS)
+                env.sleep(_CLEANUP_SECONDS)
                 os._exit(1)
 
-    threading.Thread(target=watch, name="headroom", daemon=True).start()
+    env.start_thread("headroom", watch)
     try:
         yield
     finally:

@@ -7,13 +7,13 @@ work. The old cluster's members, Raft indexes and versions are not imported.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from itertools import chain
 from typing import Final, TypeAlias
 from zlib import crc32
 
 import msgpack
 
+from trouped.base.environment import env
 from trouped.etcdpb.auth_pb2 import Role, User
 from trouped.kv.auth.state import ROLE_ROW, USER_ROW
 from trouped.kv.store import (
@@ -93,7 +93,7 @@ def load(
     progress.revision = max(1, progress.compact_revision)
     blanks: list[int] = []
     last, done = b"", 0
-    with ThreadPoolExecutor(1) as pool:  # decoding needs the GIL, so a thread for it gains nothing
+    with env.executor("load") as pool:  # decoding needs the GIL, so a thread for it gains nothing
         for batch in _batches(file):
             changes = _decode(batch, last, blanks)
             hashing = pool.submit(_hash, batch, progress.hash)

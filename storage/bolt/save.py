@@ -18,13 +18,13 @@ import fcntl
 import os
 import select
 import sys
-import time
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import IO, Final
 
+from trouped.base.environment import env
 from trouped.storage.bolt.dump import Export, exporting
 from trouped.storage.bolt.headroom import Headroom
 from trouped.storage.fs.write_behind import begin_writing
@@ -46,7 +46,7 @@ def stream(export: Export, pipe: int, headroom: Headroom) -> Iterable[bytes]:
     """Write a backup to a pipe until its reader proves slow; return the chunks to spill."""
     os.write(pipe, export.size.to_bytes(8))
     os.set_blocking(pipe, False)
-    left, began, waited = export.size, time.monotonic(), 0.0
+    left, began, waited = export.size, env.monotonic(), 0.0
     for chunk in export.chunks:
         rest = memoryview(chunk)
         while rest:
@@ -54,12 +54,12 @@ def stream(export: Export, pipe: int, headroom: Headroom) -> Iterable[bytes]:
                 written = os.write(pipe, rest)
                 rest, left = rest[written:], left - written
             except BlockingIOError:
-                now = time.monotonic()
+                now = env.monotonic()
                 worked = now - began - waited
                 if waited > worked + PATIENCE_SECONDS and headroom.fits(left):
                     return chain([bytes(rest)], export.chunks)
                 select.select([], [pipe], [], _WAIT_SECONDS)
-                waited += time.monotonic() - now
+                waited += env.monotonic() - now
     return ()
 
 

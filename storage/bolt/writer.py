@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from itertools import chain, islice
 from struct import pack
 from typing import Final, NamedTuple
 
+from trouped.base.environment import env
 from trouped.storage.bolt.pages import (
     BRANCH,
     BRANCH_PAGE,
@@ -83,7 +83,7 @@ class BoltStream:
     def chunks(self) -> Generator[bytes, None, None]:
         """Consume the entries, and yield the file. Each chunk is hashed while the next is built."""
         digest = hashlib.sha256()
-        with ThreadPoolExecutor(1) as pool:
+        with env.executor("hash") as pool:
             hashing = pool.submit(digest.update, b"")
             for chunk in self._page_chunks():
                 previous, hashing = hashing, pool.submit(digest.update, chunk)

@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from trouped.base.environment import env
 from trouped.policy.volume import Volume
 from trouped.storage.db.database import exists, generation
 from trouped.storage.fs.files import scaled
@@ -20,7 +21,7 @@ _libc: Final = ctypes.CDLL(None)
 
 def available_bytes(path: Path) -> int:
     """Return the free space of a volume, or no limit if it reports no size, as some FUSE do."""
-    disk = os.statvfs(path)
+    disk = env.statvfs(path)
     return disk.f_bavail * disk.f_frsize if disk.f_blocks else Volume().available_bytes
 
 
@@ -34,7 +35,7 @@ def measure(database: Path, database_bytes: int, raft_log: Path) -> Volume:
     segments, retained = (
         _raft_log_bytes(raft_log) if is_same_volume(raft_log, directory) else (0, 0)
     )
-    disk = os.statvfs(directory)
+    disk = env.statvfs(directory)
     size, allocated = _sizes(database)
     owed = max(0, database_bytes - max(size, allocated))
     sqlite_wal, _ = _sizes(database.with_name(f"{database.name}-wal"))

@@ -1,4 +1,4 @@
-"""Chooses the implementation of file operations: real, fault-injecting, or a test's own.
+"""Chooses the implementation of file operations: real, fault-injecting, or the environment's.
 
 A member normally uses the operating system directly. TROUPED_FAULT_IO names the control file of
 faults.py, which is imported only then, to keep it out of a normal start.
@@ -10,6 +10,7 @@ import os
 from pathlib import Path
 from typing import Protocol
 
+from trouped.base.environment import env
 from trouped.storage.fs.checksum_vfs import base_vfs
 from trouped.storage.fs.files import ACTOR_VARIABLE, FAULT_VARIABLE, Files, OsFiles
 
@@ -26,14 +27,11 @@ class FileSystem(Protocol):
         ...
 
 
-substitute: FileSystem | None = None
-"""Set by the tests that record disk operations in order to simulate power losses."""
-
-
 def default_files() -> Files:
     """Return the `Files` implementation that this process should use."""
-    if substitute is not None:
-        return substitute.files()
+    disk: FileSystem | None = env.disk
+    if disk is not None:
+        return disk.files()
     if control := os.environ.get(FAULT_VARIABLE):
         from trouped.storage.fs.faults import FaultyFiles
 
@@ -43,8 +41,9 @@ def default_files() -> Files:
 
 def default_vfs(*, writable: bool = True) -> str:
     """Return the name of the SQLite VFS that this process should use."""
-    if substitute is not None:
-        return substitute.vfs()
+    disk: FileSystem | None = env.disk
+    if disk is not None:
+        return disk.vfs()
     if writable and (control := os.environ.get(FAULT_VARIABLE)):
         from trouped.storage.fs.faults import faulty_vfs
 

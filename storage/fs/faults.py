@@ -25,7 +25,6 @@ import errno
 import json
 import os
 import struct
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
@@ -34,6 +33,7 @@ from typing import Any, Final
 
 import apsw
 
+from trouped.base.environment import env
 from trouped.storage.fs.checksum_vfs import base_vfs
 from trouped.storage.fs.files import ACTOR_VARIABLE, OsFiles
 
@@ -58,7 +58,7 @@ class FaultyDisk:
         faults = self._faults()
         if seconds := faults.get("sync_seconds"):
             _hit(faults)
-            time.sleep(float(seconds))
+            env.sleep(float(seconds))
 
     def fail(self, fault: str) -> None:
         """Raise OSError if the control file sets an errno for this fault."""

@@ -9,12 +9,14 @@ file, and a name is durable after `sync_directory` of its directory.
 
 from __future__ import annotations
 
+import fcntl
 import os
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
+from trouped.base.environment import env
 from trouped.storage.fs.inodes import lacks_inodes
 from trouped.storage.fs.read_ahead import begin_reading
 
@@ -96,6 +98,10 @@ class Files(Protocol):
 
     def list(self, path: Path) -> list[str]:
         """Return the names in a directory, sorted."""
+        ...
+
+    def try_lock(self, descriptor: int, start: int, length: int) -> bool:
+        """Lock a range until the file is closed; return False if another process has a lock."""
         ...
 
     def free_bytes(self, path: Path) -> int:
@@ -193,9 +199,17 @@ class OsFiles:
         """Implement `Files.list`."""
         return sorted(os.listdir(path))
 
+    def try_lock(self, descriptor: int, start: int, length: int) -> bool:
+        """Implement `Files.try_lock`."""
+        try:
+            fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, length, start)
+        except OSError:
+            return False
+        return True
+
     def free_bytes(self, path: Path) -> int:
         """Implement `Files.free_bytes`."""
-        disk = os.statvfs(path)
+        disk = env.statvfs(path)
         return 0 if lacks_inodes(path) else disk.f_bavail * disk.f_frsize
 
 

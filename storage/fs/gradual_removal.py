@@ -8,12 +8,11 @@ MiB at a time, and pauses between the steps.
 from __future__ import annotations
 
 import os
-import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from trouped.base.environment import Thread, env
 from trouped.storage.fs.files import Files
 
 FREED_AT_ONCE: Final = 4 << 20
@@ -26,19 +25,17 @@ def free_gradually(descriptor: int, until: Callable[[], bool] = lambda: False) -
     while size > FREED_AT_ONCE and not until():
         size -= FREED_AT_ONCE
         os.ftruncate(descriptor, size)
-        time.sleep(PAUSE_SECONDS)
+        env.sleep(PAUSE_SECONDS)
 
 
-def unlink_gradually(path: Path, files: Files) -> threading.Thread | None:
+def unlink_gradually(path: Path, files: Files) -> Thread | None:
     """Unlink an unused file. If it is large, return the thread that frees its space."""
     if path.stat().st_size <= FREED_AT_ONCE:
         files.unlink(path)
         return None
     descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     files.unlink(path)
-    thread = threading.Thread(target=_free, args=(descriptor,), name="free-space", daemon=True)
-    thread.start()
-    return thread
+    return env.start_thread("free-space", _free, descriptor)
 
 
 def _free(descriptor: int) -> None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import errno
-import os
 from pathlib import Path
 from typing import Final
+
+from trouped.base.environment import env
 
 RESERVE_INODES: Final = 16
 """Enough for the Raft log segments of writes in flight, and for a restart."""
@@ -15,7 +16,7 @@ START_INODES: Final = 64
 
 def lacks_inodes(directory: Path, needed: int = RESERVE_INODES) -> bool:
     """Return whether fewer than `needed` files can be created on a directory's volume."""
-    disk = os.statvfs(directory)
+    disk = env.statvfs(directory)
     if not disk.f_files or not 0 <= disk.f_favail < needed:
         return False  # file systems without a limit report a total of 0, or -1 free
     return bool(disk.f_favail) or _is_exhausted(directory, needed)
@@ -29,4 +30,4 @@ def _is_exhausted(directory: Path, needed: int) -> bool:
         TemporaryFile(dir=directory).close()
     except OSError as error:
         return error.errno in (errno.ENOSPC, errno.EDQUOT)
-    return 0 < os.statvfs(directory).f_favail < needed  # some have just been freed
+    return 0 < env.statvfs(directory).f_favail < needed  # some have just been freed

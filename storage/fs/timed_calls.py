@@ -7,11 +7,12 @@ call may still take effect later.
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack
 from queue import SimpleQueue
-from threading import Thread
 from typing import Any, Final, Self, TypeVar
+
+from trouped.base.environment import Thread, env
 
 ABANDONED_MAX: Final = 32
 _WAITS: Final = 10
@@ -29,14 +30,13 @@ class TimedCalls:
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
-        self._jobs: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
+        self._jobs: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = env.queue()
         self._opened = ExitStack()
-        self._thread = Thread(target=self._serve, name="timed-calls", daemon=True)
 
     def __enter__(self) -> Self:
         if len(_abandoned) >= ABANDONED_MAX:
             raise HungError(f"{ABANDONED_MAX} earlier calls still hang")
-        self._thread.start()
+        self._thread = env.start_thread("timed-calls", self._serve)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -46,7 +46,7 @@ class TimedCalls:
         if kind is None:
             self._result(closed, self._seconds)
         elif not issubclass(kind, GeneratorExit) and self._thread not in _abandoned:
-            wait([closed], self._seconds)
+            env.wait(closed, self._seconds)
 
     def call(self, function: Callable[[], _T], extra_seconds: float = 0) -> _T:
         """Return a function's result, or raise its exception."""
@@ -57,12 +57,12 @@ class TimedCalls:
         return self.call(lambda: self._opened.enter_context(opener()))
 
     def _submit(self, function: Callable[[], _T]) -> Future[_T]:
-        future: Future[_T] = Future()
+        future: Future[_T] = env.future()
         self._jobs.put((function, future))
         return future
 
     def _result(self, future: Future[_T], seconds: float) -> _T:
-        if any(wait([future], seconds / _WAITS).done for _ in range(_WAITS)):
+        if any(env.wait(future, seconds / _WAITS) for _ in range(_WAITS)):
             return future.result()
         _abandoned.add(self._thread)
         if future.done():  # the thread may have ended before it was added

@@ -10,9 +10,10 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
-import time
 from pathlib import Path
 from typing import Final
+
+from trouped.base.environment import env
 
 _WRITE: Final = 2
 _WRITE_AND_WAIT: Final = 1 | _WRITE | 4
@@ -70,18 +71,18 @@ def write_in_pieces(descriptor: int) -> None:
     kernel's report of its failure, so the next sync would succeed.
     """
     size = os.fstat(descriptor).st_size
-    end = time.monotonic() + _SECONDS_MAX
+    end = env.monotonic() + _SECONDS_MAX
     for start in range(0, size, _PIECE_BYTES):
-        begun = time.monotonic()
+        begun = env.monotonic()
         if begun >= end:
             begin_writing(descriptor, start, size)
             return
         is_written = _sync_file_range(descriptor, start, start + _PIECE_BYTES, _WRITE_AND_WAIT)
         if not is_written and (code := ctypes.get_errno()) not in _UNSUPPORTED:
             raise OSError(code, os.strerror(code))
-        took = time.monotonic() - begun
+        took = env.monotonic() - begun
         if took > _SHORT_SECONDS:
-            time.sleep(took)
+            env.sleep(took)
 
 
 def _sync_file_range(descriptor: int, start: int, end: int, flags: int) -> bool:

@@ -11,7 +11,6 @@ A step that fails is repeated. Only a failure that persists counts as damage.
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Generator
 from contextlib import closing, suppress
 from pathlib import Path
@@ -20,6 +19,7 @@ from zlib import crc32
 
 import msgpack
 
+from trouped.base.environment import env
 from trouped.storage.db.database import DamagedDatabaseError, open_current
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.table_sums import check_sums
@@ -101,7 +101,7 @@ class Scrub:
         if self._position is None:
             self._stage, pause = (self._stage + 1) % len(STAGES), STAGE_SECONDS
             if not self._stage:
-                self.passed_at, pause = int(time.time()), REST_SECONDS
+                self.passed_at, pause = int(env.time()), REST_SECONDS
         self._save()
         return pause
 
@@ -141,9 +141,9 @@ class Scrub:
 
     def _continue_sums(self) -> None:
         self._sums = self._sums or _check_in_one_transaction(self._database)
-        end = time.monotonic() + SUMS_SECONDS
+        end = env.monotonic() + SUMS_SECONDS
         for _ in self._sums:
-            if time.monotonic() >= end:
+            if env.monotonic() >= end:
                 return
         self._sums = None
 

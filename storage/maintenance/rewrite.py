@@ -21,13 +21,13 @@ Rules:
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import apsw
 
+from trouped.base.environment import env
 from trouped.storage.db.database import (
     DatabaseError,
     DiskFullError,
@@ -173,7 +173,7 @@ class Rewrite:
         _, source_bytes = self._store.sizes()
         goal = self._size() + 2 * (source_bytes - self._source_bytes)
         self._source_bytes = source_bytes
-        end = time.monotonic() + SLICE_SECONDS
+        end = env.monotonic() + SLICE_SECONDS
         syncs = self._size() - self._synced_bytes >= SYNC_BYTES
         self._copy.pragma("synchronous", "FULL" if syncs else "OFF", schema="main")
         self._copy.execute("BEGIN")
@@ -181,7 +181,7 @@ class Rewrite:
             report_progress()
         while more := self._copy_chunk():
             report_progress()
-            if time.monotonic() >= end and self._size() >= goal:
+            if env.monotonic() >= end and self._size() >= goal:
                 break
         self._copy.execute("COMMIT")
         if syncs:

@@ -22,14 +22,13 @@ import functools
 import hashlib
 import re
 from collections.abc import Callable, Generator
-from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, suppress
 from pathlib import Path
-from threading import Event
 from typing import Final
 
 import apsw
 
+from trouped.base.environment import env
 from trouped.base.records import frozen
 from trouped.raft.state import ConfState
 from trouped.storage.db.checksum_markers import MARKERS
@@ -156,12 +155,12 @@ def verify(
 
 def _quick_check(path: Path) -> Generator[None, None, str]:
     """Return the answer of quick_check. It runs on a thread, because it cannot be divided."""
-    abandoned = Event()
-    with closing(open_snapshot(path)) as connection, ThreadPoolExecutor(1) as pool:
+    abandoned = env.event()
+    with closing(open_snapshot(path)) as connection, env.executor("quick-check") as pool:
         connection.set_progress_handler(abandoned.is_set, PROGRESS_STEPS)
         check = pool.submit(lambda: connection.execute("PRAGMA quick_check(1)").get)
         try:
-            while not wait([check], CHECK_STEP_SECONDS).done:
+            while not env.wait(check, CHECK_STEP_SECONDS):
                 yield
         finally:
             abandoned.set()

@@ -12,7 +12,6 @@ database file for as long as it is open. An unfinished rewrite (rewrite.py) lock
 
 from __future__ import annotations
 
-import fcntl
 import os
 import re
 from collections.abc import Callable
@@ -97,9 +96,7 @@ def _remove_unused(
     except FileNotFoundError:
         return False  # a failed rewrite has removed its file
     try:
-        try:
-            fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, SHARED_BYTES, SHARED_FIRST)
-        except OSError:
+        if not files.try_lock(descriptor, SHARED_FIRST, SHARED_BYTES):
             return False  # another process has it open
         if not os.fstat(descriptor).st_nlink or name == generation(directory):
             return False  # a rewrite has just failed or finished

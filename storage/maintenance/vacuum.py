@@ -15,13 +15,13 @@ database, because only that process can hold back commits.
 
 from __future__ import annotations
 
-import time
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 import apsw
 
+from trouped.base.environment import env
 from trouped.storage.db.database import generation, open_writer
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.factory import default_files
@@ -50,10 +50,10 @@ def vacuum_slice(store: SqliteStore) -> bool:
     """
     try:
         store.begin()
-        end = time.monotonic() + SLICE_SECONDS
+        end = env.monotonic() + SLICE_SECONDS
         moving = store.execute("PRAGMA incremental_vacuum")  # a row for each page
         for moved, _ in enumerate(moving, start=1):
-            if moved * store.page_bytes >= SLICE_BYTES or time.monotonic() >= end:
+            if moved * store.page_bytes >= SLICE_BYTES or env.monotonic() >= end:
                 break
         moving.close()
         left: int = store.execute("PRAGMA freelist_count").get

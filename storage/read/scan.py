@@ -19,7 +19,6 @@ Each step takes about a millisecond. Rules:
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
@@ -28,6 +27,7 @@ from zlib import crc32
 
 import apsw
 
+from trouped.base.environment import env
 from trouped.base.varint import varint
 from trouped.etcdpb.rpc_pb2 import RangeRequest
 from trouped.kv.errors import AUTH_OLD_REVISION, COMPACTED, EtcdError
@@ -76,7 +76,7 @@ class ScanPool:
         self.rests = rests
         self._idle: list[apsw.Connection] = []
         self._lent = 0
-        self.running: set[SlicedRead] = set()
+        self.running: dict[SlicedRead, None] = {}
         self.counts = RangeCounts()
         self.pieces = PieceCache()
 
@@ -102,7 +102,7 @@ class ScanPool:
     def _preempt_oldest(self) -> bool:
         preemptible = [scan for scan in self.running if not scan.whole]
         oldest = min(preemptible, key=lambda scan: scan.began, default=None)
-        if oldest is None or time.monotonic() - oldest.began < SHARE_SECONDS:
+        if oldest is None or env.monotonic() - oldest.began < SHARE_SECONDS:
             return False
         oldest.close()
         return True
@@ -121,7 +121,7 @@ class ScanPool:
 
     def rest(self) -> None:
         """End the scans' read transactions that have been open too long, even in idle scans."""
-        now = time.monotonic()
+        now = env.monotonic()
         for scan in self.running:
             scan.rest(now)
 
@@ -196,7 +196,7 @@ class SlicedRead:
 
     def step(self) -> bool:
         """Work for about a millisecond; return True when done. Raises EtcdError."""
-        now = time.monotonic()
+        now = env.monotonic()
         if not self._ready(now):
             return False
         return self._work_until(now + STEP_SECONDS)
@@ -217,7 +217,7 @@ class SlicedRead:
         if self._steps is None:
             self._steps = self.work()
         for _ in self._steps:
-            if time.monotonic() >= deadline:
+            if env.monotonic() >= deadline:
                 return False
         self.close()
         return True
@@ -234,7 +234,7 @@ class SlicedRead:
         """Return the connection to the pool. An unfinished read takes another at its next step."""
         if self._connection is not None:
             self._end()
-            self._pool.running.discard(self)
+            self._pool.running.pop(self, None)
             self._pool.give_back(self._connection)
             self._connection = None
 
@@ -249,7 +249,7 @@ class SlicedRead:
             if self._connection is None:
                 return False
             self.queries = Queries(self._connection)
-            self._pool.running.add(self)
+            self._pool.running[self] = None
         self.rest(now)
         return self._in_transaction or (not self._pool.rests() and self._begin(now))
 

@@ -12,12 +12,11 @@ One thread uses a Wal. Only prepare_slice() may be called from another.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from time import monotonic_ns
 
+from trouped.base.environment import env
 from trouped.raft.errors import CompactedError, UnavailableError
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.deleted_files import write_back
@@ -474,12 +473,12 @@ class Wal:
         doubted = sequence - self._synced
         parts, crc = encode_record(body, self._seed, sequence, doubted, self._previous)
         self._read_ahead.advance(offset)
-        started = monotonic_ns()
+        started = env.monotonic_ns()
         try:
             written = self.files.pwrite(self._descriptor, parts, offset)
         except OSError as error:
             raise self._write_error(error, "write") from error
-        self.write_ns = monotonic_ns() - started
+        self.write_ns = env.monotonic_ns() - started
         self._offset = offset + written
         self._previous = crc
         self._sequence = sequence + 1
@@ -550,4 +549,4 @@ class Wal:
 
 
 def _new_seed() -> int:
-    return int.from_bytes(os.urandom(4))
+    return int.from_bytes(env.random_bytes(4))

@@ -26,12 +26,12 @@ that loses the marker also clears the page cache.
 from __future__ import annotations
 
 import gc
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import field
 from pathlib import Path
 
+from trouped.base.environment import env
 from trouped.base.records import slotted
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import Files
@@ -408,7 +408,7 @@ class Opening:
         # No released segment precedes segment 0, so all are dropped, which makes room for this one.
         RetainedSegments(self._directory, self._files, self._segment_bytes, making, 0).recover()
         path, descriptor = making.take()
-        seed, sequence = int.from_bytes(os.urandom(4)), first.sequence
+        seed, sequence = int.from_bytes(env.random_bytes(4)), first.sequence
         next_index = state.index.last + 1
         if first.type == RecordType.SEGMENT:
             state.hard_state, state.snapshot = last.hard_state, last.snapshot

@@ -16,11 +16,11 @@ from __future__ import annotations
 
 import errno
 import re
-import threading
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from trouped.base.environment import env
 from trouped.base.records import slotted
 from trouped.storage.fs.files import Files
 from trouped.storage.wal.errors import WalSpaceError, WalSyncError, WalWriteError
@@ -72,8 +72,8 @@ class NextSegment:
         self._files = files
         self._segment_bytes = segment_bytes
         self._number = number
-        self._lock = threading.Lock()  # held during a sync
-        self._free_lock = threading.Lock()
+        self._lock = env.lock()  # held during a sync
+        self._free_lock = env.lock()
         self._free: Path | None = None
         self._path: Path | None = None
         self._descriptor = -1

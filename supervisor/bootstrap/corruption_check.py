@@ -9,7 +9,6 @@ does not answer, or if it is itself still running this startup check.
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -27,6 +26,7 @@ from trouped.actors.compactor.hash_messages import (
 from trouped.actors.compactor.hasher import Hasher
 from trouped.actors.peering.origin_file import read_origin
 from trouped.actors.raft_node.identity import identity
+from trouped.base.environment import env
 from trouped.base.records import replaced
 from trouped.daemon.log_sink import LogSink
 from trouped.net.go_syntax import SECOND, format_duration
@@ -116,11 +116,11 @@ def _request_hashes(
     def send(to: int, payload: bytes) -> None:
         peers.send([to], [Lane.HASH], [payload])
 
-    request = PeerHashRequest(time.time_ns(), own.hash_revision)
-    exchange = Round(peers.links, request, send, timeout_seconds, time.monotonic())
-    while not exchange.poll(time.monotonic()):
+    request = PeerHashRequest(env.time_ns(), own.hash_revision)
+    exchange = Round(peers.links, request, send, timeout_seconds, env.monotonic())
+    while not exchange.poll(env.monotonic()):
         loop.run_once(POLL_SECONDS)
-        now = time.monotonic()
+        now = env.monotonic()
         peers.tick(now)
         received = peers.take()
         for sender, lane, payload in zip(
@@ -146,4 +146,4 @@ def _handle_hash_message(
     if isinstance(message, PeerHashRequest):
         send(sender, PeerHashResponse(message.number, Outcome.UNAVAILABLE).encode())
     else:
-        exchange.receive(sender, message, time.monotonic())
+        exchange.receive(sender, message, env.monotonic())

@@ -5,7 +5,6 @@ policy/join/survey.py makes the decision. This module runs its rounds before any
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
@@ -14,6 +13,7 @@ from trouped.actors.peering.cluster_token import recorded_digest
 from trouped.actors.peering.origin_file import random_part, read_origin, write_origin
 from trouped.actors.peering.plaintext_fallback import is_marked
 from trouped.actors.raft_node.force_new_cluster import StoppedMember, stopped_member
+from trouped.base.environment import env
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
 from trouped.net.listen import BoundSocket
@@ -85,7 +85,7 @@ def _survey(
     *,
     is_left_on: bool,
 ) -> Verdict:
-    election_seconds, now = config.election_timeout_ms / 1000, time.monotonic()
+    election_seconds, now = config.election_timeout_ms / 1000, env.monotonic()
     survey = Survey(survivor, is_left_on=is_left_on, election_seconds=election_seconds, now=now)
     if verdict := survey.decide(now):
         return verdict
@@ -101,5 +101,5 @@ def _survey(
             channel.ask()
             channel.listen(ROUND_SECONDS)
             is_unheard = expects_answers and channel.has_unheard_peer
-            verdict = survey.decide(time.monotonic(), has_unheard_peer=is_unheard)
+            verdict = survey.decide(env.monotonic(), has_unheard_peer=is_unheard)
     return verdict

@@ -7,14 +7,13 @@ as long as that takes, and logs why it waits.
 from __future__ import annotations
 
 import gc
-import random
-import time
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.peering.joining import has_join_info, read_join_info, write_join_info
+from trouped.base.environment import env
 from trouped.base.records import replaced
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
@@ -99,9 +98,9 @@ def _make_joiner(config: Config) -> Joiner:
     joiner = Joiner(
         flags,
         founding,
-        new_id=lambda: random.SystemRandom().randrange(IDS.start, IDS.stop),
+        new_id=lambda: env.random().randrange(IDS.start, IDS.stop),
         election_seconds=config.election_timeout_ms / 1000,
-        now=time.monotonic(),
+        now=env.monotonic(),
     )
     if has_join_info(data_dir):
         earlier = read_join_info(data_dir)
@@ -115,7 +114,7 @@ def _run_rounds(joiner: Joiner, channel: JoinChannel, sink: LogSink) -> Found | 
     channel.ask()
     while True:
         channel.listen(ROUND_SECONDS)
-        now = time.monotonic()
+        now = env.monotonic()
         decision = joiner.decide(now)
         if channel.older_member:
             decision = older_release(f"{channel.older_member:x}")

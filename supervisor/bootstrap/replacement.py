@@ -7,12 +7,11 @@ that offer, the data stays where it is. The member never founds a cluster.
 
 from __future__ import annotations
 
-import random
-import time
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Final
 
+from trouped.base.environment import env
 from trouped.base.records import replaced
 from trouped.daemon.log_sink import LogSink
 from trouped.net.listen import BoundSocket
@@ -71,11 +70,11 @@ def _check_replaceable(
 def _wait_for_quorum(config: Config, listeners: Sequence[BoundSocket], sink: LogSink) -> str:
     """Return "" once the leader would replace this member, or else why it does not."""
     urls = tuple(sorted(map(str, config.initial_advertise_peer_urls)))
-    election_seconds, began = config.election_timeout_ms / 1000, time.monotonic()
+    election_seconds, began = config.election_timeout_ms / 1000, env.monotonic()
     joiner = Joiner(
         JoinFlags(config.name, urls, config.initial_cluster, config.initial_cluster_token),
         None,
-        new_id=lambda: random.SystemRandom().randrange(IDS.start, IDS.stop),
+        new_id=lambda: env.random().randrange(IDS.start, IDS.stop),
         election_seconds=election_seconds,
         now=began,
     )
@@ -84,7 +83,7 @@ def _wait_for_quorum(config: Config, listeners: Sequence[BoundSocket], sink: Log
         peer_settings(config, listeners, log) as settings,
         closing(JoinChannel(settings, joiner, log)) as channel,
     ):
-        while isinstance(decision := joiner.decide(now := time.monotonic()), Obstacle):
+        while isinstance(decision := joiner.decide(now := env.monotonic()), Obstacle):
             elections = WAIT_ELECTIONS if joiner.contacts else ALONE_ELECTIONS
             if decision.is_final or now - began > elections * election_seconds:
                 return decision.reason

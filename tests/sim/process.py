@@ -1,7 +1,7 @@
 """The processes of a simulated member, and the fake operating system under their actors.
 
-The raft node and the applier are the real actors. Inside `installed`, only their base class's
-constructor, clocks, randomness, helper thread, sockets and database file are replaced, by name. A
+The raft node and the applier are the real actors. Inside `installed`, they have a simulated
+environment, and their base class's constructor, sockets and database file are replaced by name. A
 process runs the same loop as the real mailbox: a Tick if one is due, queued messages, watched
 descriptors, and then a Flush.
 
@@ -30,35 +30,28 @@ from tests.sim.node import SimDurableLog, SimPeerSender
 from tests.sim.world import InvariantBrokenError
 from tests.support.actors.config import actor_config
 from trouped.actors.applier import actor as applier
-from trouped.actors.applier import disk_space, maintenance
+from trouped.actors.applier import disk_space
 from trouped.actors.peering import admission, origin_file
 from trouped.actors.raft_node import actor as raft_node
 from trouped.actors.raft_node import (
-    applied,
     catch_up,
     conf_changes,
     core,
-    elections,
-    leadership,
     origin_keeper,
     peer_connections,
-    peer_receiver,
     recovery,
     retention,
 )
-from trouped.actors.raft_node import log as raft_log
-from trouped.actors.raft_node.batching import reads
-from trouped.actors.runtime import boottime
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared import markers
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.slots import Slot, cell_of
+from trouped.base.environment import Environment, using
 from trouped.kv import machine
 from trouped.kv.cluster import Member as Facts
 from trouped.kv.cluster import MemberChange, Past, check_member_change, remember
 from trouped.kv.errors import EtcdError
 from trouped.policy.egress import Marker
-from trouped.storage.wal import log as wal_log
 from trouped.storage.wal import replay
 from trouped.storage.wal.errors import WalDiskError
 from trouped.transport.local.mailbox import Flush, Tick
@@ -367,10 +360,9 @@ class Running:
             MACHINE.process = self._before
 
 
-class Machine:
-    """The clock and randomness that patched modules see: always those of the running process."""
+class Machine(Environment):
+    """The clock, randomness and threads of whichever process is running."""
 
-    CLOCK_BOOTTIME = 7
     process: Process = None  # type: ignore[assignment]
     blocked: ClassVar[list[Process]] = []
 
@@ -382,7 +374,7 @@ class Machine:
         """Return the member's CLOCK_MONOTONIC in ns."""
         return int(self.monotonic() * 1e9)
 
-    def clock_gettime_ns(self, clock: int) -> int:
+    def boottime_ns(self) -> int:
         """Return CLOCK_BOOTTIME, which is CLOCK_MONOTONIC here, in ns."""
         return self.monotonic_ns()
 
@@ -390,12 +382,13 @@ class Machine:
         """Fail: an actor must not sleep in the simulation."""
         raise AssertionError("an actor sleeps")
 
-    def random_source(self) -> random.Random:
-        """Stand in for random.SystemRandom."""
+    def random(self) -> random.Random:
         return random.Random(self.process.world.chance.getrandbits(64))
 
-    def urandom(self, count: int) -> bytes:
-        """Stand in for os.urandom."""
+    def executor(self, name: str, threads: int = 1) -> SimExecutor:
+        return SimExecutor()
+
+    def random_bytes(self, count: int) -> bytes:
         return self.process.world.chance.randbytes(count)
 
 
@@ -405,7 +398,7 @@ MACHINE: Final = Machine()
 class SimExecutor:
     """Stands in for the thread that preallocates segments, which takes as long as a sync."""
 
-    def __init__(self, workers: int, name: str) -> None:
+    def __init__(self) -> None:
         self._process = MACHINE.process
         self._incarnation = self._process.incarnation
 
@@ -558,22 +551,9 @@ class _Ballast:
         return 0
 
 
-def _clocks() -> list[tuple[Any, str, Any]]:
-    """Return the replacements for the `time` module in every actor module that uses it."""
-    raft_modules = (raft_node, raft_log, applied, elections, leadership, peer_receiver)
-    return [
-        *((module, "time", MACHINE) for module in (*raft_modules, peer_connections, boottime)),
-        (disk_space, "time", MACHINE),
-        (applier, "monotonic_ns", MACHINE.monotonic_ns),
-        (maintenance, "monotonic", MACHINE.monotonic),
-    ]
-
-
 @contextmanager
 def installed() -> Iterator[None]:
     """Patch the actors' modules so that they run on the simulated machine."""
-    chance = SimpleNamespace(SystemRandom=MACHINE.random_source)
-    elsewhere = SimpleNamespace(urandom=MACHINE.urandom)
     replaced: list[tuple[Any, str, Any]] = [
         (Actor, "__init__", _construct),
         (Actor, "on_receive", _receive),
@@ -588,19 +568,15 @@ def installed() -> Iterator[None]:
         (markers, "save_baseline", lambda _, at: setattr(MACHINE.process.member, "baseline", at)),
         (markers, "load_baseline", lambda _: MACHINE.process.member.baseline),
         (markers, "load_dispute", lambda _: MACHINE.process.member.dispute),
-        (origin_file, "random", SimpleNamespace(SystemRandom=_origin_source)),
+        (origin_file, "env", SimpleNamespace(random=_origin_source)),
         (admission, "LEAVE_SECONDS", inf),  # a removed member stays and disrupts
         (PeerStatus, "longest_active", lambda _, members: min(members, default=0)),
         (PeerStatus, "index_of", _reported_index),
         (PeerStatus, "answered_after", lambda *_: _answering_pings()),
         (conf_changes, "Reader", lambda directory: SimReader(_database())),
         (machine, "remember", _remember),
-        (raft_node, "random", chance),
-        (elections, "random", chance),
-        (reads, "random", chance),
         (raft_node, "PeerSender", SimPeerSender),
         (raft_node, "DurableLog", SimDurableLog),
-        (raft_log, "ThreadPoolExecutor", SimExecutor),
         (
             peer_connections,
             "Handshakes",
@@ -615,8 +591,6 @@ def installed() -> Iterator[None]:
         (retention, "lacks_inodes", lambda *_: False),
         (catch_up, "STEP_BYTES", 400),
         (catch_up, "BYTES_PER_SECOND", 200_000),
-        (wal_log, "os", elsewhere),
-        (replay, "os", elsewhere),
         (replay.Opening, "_read_tail", _read_tail),
         (disk_space, "Ballast", _Ballast),
         (disk_space.DiskSpace, "measure", lambda disk, store: disk.publish()),
@@ -637,14 +611,14 @@ def installed() -> Iterator[None]:
     sizes = ("MSG_BYTES_MAX", "INFLIGHT_MAX")
     replaced += [(core, name, getattr(core, name)) for name in sizes]
     replaced.append((applier, "APPLY_SECONDS_MAX", inf))  # the limit is meant for a real clock
-    replaced += _clocks()
     before = [(where, name, getattr(where, name)) for where, name, _ in replaced]
     for where, name, value in replaced:
         setattr(where, name, value)
-    try:
-        yield
-    finally:
-        while MACHINE.blocked:
-            MACHINE.blocked[0].unwind()
-        for where, name, value in before:
-            setattr(where, name, value)
+    with using(MACHINE):
+        try:
+            yield
+        finally:
+            while MACHINE.blocked:
+                MACHINE.blocked[0].unwind()
+            for where, name, value in before:
+                setattr(where, name, value)

@@ -6,14 +6,14 @@ MessagePack map with a `cmd` key. The response is a map, with an `error` key if 
 
 from __future__ import annotations
 
-import threading
-import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
 import msgpack
 import zmq
+
+from trouped.base.environment import env
 
 Handler = Callable[[dict[str, Any]], dict[str, Any]]
 REQUEST_BYTES_MAX: Final = 64 << 10
@@ -36,16 +36,15 @@ class ControlServer:
     def __init__(self, path: Path, handlers: Mapping[str, Handler]) -> None:
         self._handlers: dict[str, Handler] = {"ping": lambda _: {}, **handlers}
         self._path = path
-        self._thread = threading.Thread(target=self._serve, name="control", daemon=True)
 
     def start(self) -> None:
         """Bind the socket, replacing any old socket file, and start the thread."""
         self._path.unlink(missing_ok=True)
-        self._socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.ROUTER)
+        self._socket: zmq.Socket[bytes] = (env.bus or zmq.Context.instance()).socket(zmq.ROUTER)
         self._socket.setsockopt(zmq.LINGER, 0)
         self._socket.setsockopt(zmq.MAXMSGSIZE, REQUEST_BYTES_MAX)
         self._socket.bind(f"ipc://{self._path}")
-        self._thread.start()
+        env.start_thread("control", self._serve)
 
     def _serve(self) -> None:
         while True:
@@ -115,9 +114,9 @@ class ControlClient:
         self, cmd: str, timeout: float, may_answer: Callable[[], bool] = lambda: True
     ) -> dict[str, Any]:
         """Return the response to a request that `tell` has sent. Raises as `ask` does."""
-        until = time.monotonic() + timeout
+        until = env.monotonic() + timeout
         while not self._socket.poll(max(0, int(min(POLL_SECONDS, timeout) * 1000))):
-            timeout = until - time.monotonic()
+            timeout = until - env.monotonic()
             if timeout <= 0.0 or not may_answer():
                 raise ControlTimeoutError(cmd)
         answer: dict[str, Any] = msgpack.unpackb(self._socket.recv_multipart()[-1])

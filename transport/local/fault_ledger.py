@@ -17,12 +17,12 @@ import json
 import mmap
 import os
 import struct
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from trouped.base.environment import env
 from trouped.base.records import frozen
 
 FOLDER: Final = "faults"
@@ -100,7 +100,7 @@ class Entry:
 
     def end(self, reason: str = ON_REQUEST) -> None:
         """End the fault, unless it is over."""
-        now = time.monotonic()
+        now = env.monotonic()
         if now < self.until:
             self._reason[:] = reason.encode()[:_REASON_BYTES].ljust(_REASON_BYTES, b"\0")
             self._until[0] = now
@@ -116,7 +116,7 @@ def open_entry(path: Path) -> Entry | None:
 
 def new_id() -> str:
     """Return an ID for a fault."""
-    return os.urandom(4).hex()
+    return env.random_bytes(4).hex()
 
 
 def read(run_dir: Path) -> list[Record]:
@@ -161,7 +161,7 @@ class Ledger:
         pid: int = 0,
     ) -> Entry:
         """Record a fault that begins now. `fault_id` may be empty. Raises LedgerError."""
-        now = time.monotonic()
+        now = env.monotonic()
         description = fault_id or new_id(), verb, target, options or {}, now, pid
         return self.store(Record(self._folder, 0, now + seconds, "", *description))
 
@@ -171,7 +171,7 @@ class Ledger:
         description = [record.id, record.verb, record.target, record.options]
         partial = self._folder / f"{new_id()}{new_id()}.partial"
         try:
-            self._make_room(is_active=time.monotonic() < record.until)
+            self._make_room(is_active=env.monotonic() < record.until)
             partial.write_bytes(
                 state + json.dumps([*description, record.began, record.pid]).encode()
             )
@@ -180,12 +180,12 @@ class Ledger:
         except OSError as error:
             partial.unlink(missing_ok=True)
             raise LedgerError(f"cannot store the fault in the run directory: {error}") from None
-        self._stamp[:] = os.urandom(_STAMP_BYTES)
+        self._stamp[:] = env.random_bytes(_STAMP_BYTES)
         return entry
 
     def _make_room(self, *, is_active: bool) -> None:
         records = sorted(read(self._run_dir), key=lambda record: record.until)
-        now = time.monotonic()
+        now = env.monotonic()
         ended = [record for record in records if record.until <= now]
         if is_active and len(records) - len(ended) >= ACTIVE_MAX:
             raise LedgerError(f"{ACTIVE_MAX} faults are active; heal the member first")
@@ -194,7 +194,7 @@ class Ledger:
 
     def active(self) -> list[Record]:
         """Return the entries that have not ended, oldest first."""
-        now = time.monotonic()
+        now = env.monotonic()
         return [record for record in read(self._run_dir) if now < record.until]
 
     def end(self, matches: Callable[[Record], bool], reason: str = ON_REQUEST) -> None:

@@ -12,6 +12,8 @@ import os
 import time
 from typing import Any, Final
 
+from trouped.base.environment import env
+
 LINE_BYTES_MAX: Final = 4000
 
 
@@ -51,7 +53,7 @@ class Logger:
         self._write(level, msg, fields)
 
     def _write(self, level: str, msg: str, fields: dict[str, Any]) -> None:
-        line: dict[str, Any] = {"level": level, "ts": timestamp(time.time())}
+        line: dict[str, Any] = {"level": level, "ts": timestamp(env.time())}
         line |= {"caller": self._caller, "msg": msg} | fields
         if self.dropped:
             line["lines_dropped"] = self.dropped

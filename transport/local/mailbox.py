@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import os
 import select
-import time
 import weakref
 from collections import deque
 from collections.abc import Callable
@@ -31,6 +30,7 @@ from typing import Any, Final, cast
 import zmq
 from pykka._envelope import Envelope
 
+from trouped.base.environment import env
 from trouped.base.records import message
 from trouped.transport.local.streams import Links
 
@@ -75,8 +75,8 @@ class Mailbox:
         self._tick_seconds = tick_seconds
         self._next_tick = 0.0
         self._due = 0.0  # when step 3 must next run
-        self._unfinished: set[int] = set()  # descriptors of ZeroMQ sockets that may be ready
-        self._epoll = select.epoll()
+        self._unfinished: dict[int, None] = {}  # descriptors of ZeroMQ sockets that may be ready
+        self._epoll = env.poller()
         self._socket = _descriptor(links.socket)
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         weakref.finalize(self, os.close, self._wake).atexit = False
@@ -89,9 +89,9 @@ class Mailbox:
 
     def run(self, handle: Callable[[Envelope[Any]], bool], flush: Callable[[], None]) -> None:
         """Run the loop until `handle`, which is given local messages and Ticks, returns False."""
-        while time.monotonic() < self._due or self._run_due(handle):
+        while env.monotonic() < self._due or self._run_due(handle):
             flush()
-            pause = self._due - time.monotonic()
+            pause = self._due - env.monotonic()
             for descriptor, _ in self._epoll.poll(pause if pause > 0.0 else 0.0):
                 self.callbacks.get(descriptor, _unwatched)()
 
@@ -126,7 +126,7 @@ class Mailbox:
         descriptor = source if isinstance(source, int) else _descriptor(source)
         if self.callbacks.pop(descriptor, None) is not None:
             self._epoll.unregister(descriptor)
-            self._unfinished.discard(descriptor)
+            self._unfinished.pop(descriptor, None)
 
     def wake_at(self, when: float) -> None:
         """Deliver the actor's next Tick (timer message) no later than `when` (CLOCK_MONOTONIC)."""
@@ -173,14 +173,14 @@ class Mailbox:
 
     def _continue_later(self, descriptor: int) -> None:
         """Run the callback of a ZeroMQ socket in the next turn, even if it does not signal."""
-        self._unfinished.add(descriptor)
+        self._unfinished[descriptor] = None
         os.eventfd_write(self._wake, 1)
 
     def _woken(self) -> None:
         os.eventfd_read(self._wake)
         if self._local:
             self._due = 0.0
-        unfinished, self._unfinished = self._unfinished, set()
+        unfinished, self._unfinished = self._unfinished, {}
         for descriptor in unfinished:
             self.callbacks.get(descriptor, _unwatched)()
 
@@ -192,7 +192,7 @@ class Mailbox:
         while self._local:
             if not handle(self._local.popleft()):
                 return False
-        now = time.monotonic()
+        now = env.monotonic()
         self._links.tick(now)
         if now >= self._next_tick:
             self._next_tick = now + self._tick_seconds

@@ -30,7 +30,6 @@ recorders (transport/shm/recorder.py), the stream id, and the message's fields i
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
@@ -40,6 +39,7 @@ from typing import Any, Final
 import zmq
 from msgpack import Packer, unpackb
 
+from trouped.base.environment import env
 from trouped.base.records import message
 from trouped.transport.local.address import mailbox_address
 from trouped.transport.local.codec import Codec
@@ -202,7 +202,7 @@ class Links:
             for peer in self._incoming
         }
         self._by_position = {shm.position(peer): state for peer, state in self._incoming.items()}
-        self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
+        self._context: zmq.Context[zmq.Socket[bytes]] = env.bus or zmq.Context.instance()
         self.socket = self._context.socket(zmq.PULL)
         self.socket.setsockopt(zmq.LINGER, 0)
         self.socket.setsockopt(zmq.RCVHWM, SEND_HWM)
@@ -258,7 +258,7 @@ class Links:
         tag, fields, correlation = self._encodings[type(body)]
         data = self._packer.pack(fields(body))
         size = len(data)
-        now = time.monotonic_ns()
+        now = env.monotonic_ns()
         sequence = out.sequence
         out.sequence = sent = sequence + 1
         header = _HEADER.pack(
@@ -393,7 +393,7 @@ class Links:
             self._connect(peer, incarnation)
         hello = Hello(self._name, self._incarnation, state.stream, self._have(peer))
         tag, fields, _ = self._encodings[Hello]
-        header = _ROUTING.pack(tag, self._position, 0, time.monotonic_ns(), 0, _DATAGRAM)
+        header = _ROUTING.pack(tag, self._position, 0, env.monotonic_ns(), 0, _DATAGRAM)
         try:
             out.transmit(header + self._packer.pack(fields(hello)))
         except zmq.Again:
@@ -410,7 +410,8 @@ class Links:
         out.socket.setsockopt(zmq.RECONNECT_IVL_MAX, 10)
         out.socket.connect(mailbox_address(self._run_dir, peer, incarnation))
         # The backend's method, because pyzmq's Python wrapper adds only options that are not used.
-        out.transmit = partial(zmq.backend.Socket.send, out.socket, flags=int(zmq.NOBLOCK))
+        send: Any = (type(out.socket) if env.bus else zmq.backend.Socket).send
+        out.transmit = partial(send, out.socket, flags=int(zmq.NOBLOCK))
         if incarnation != out.incarnation:
             out.incarnation, out.stream = incarnation, 0
 

@@ -12,7 +12,6 @@ import os
 import queue
 import re
 import socket
-import threading
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Final
@@ -20,6 +19,7 @@ from urllib.parse import urlsplit
 
 import zmq
 
+from trouped.base.environment import Thread, env
 from trouped.base.records import slotted
 
 RETRY_LOOKUP_SECONDS: Final = 1.0
@@ -174,8 +174,8 @@ class Resolver:
 
     def __init__(self) -> None:
         self._hosts: dict[str, _Host] = {}
-        self._wanted: queue.SimpleQueue[_Host | None] = queue.SimpleQueue()
-        self._threads: list[threading.Thread] = []
+        self._wanted: queue.SimpleQueue[_Host | None] = env.queue()
+        self._threads: list[Thread] = []
 
     def find(self, host: str, now: float) -> tuple[str, ...]:
         """Return the cached addresses of a host; if there are none, start a lookup."""
@@ -210,8 +210,7 @@ class Resolver:
             return
         known.next_lookup = now + RETRY_LOOKUP_SECONDS
         if len(self._threads) < min(len(self._hosts), THREADS_MAX):
-            self._threads.append(threading.Thread(target=self._serve, name="resolver", daemon=True))
-            self._threads[-1].start()
+            self._threads.append(env.start_thread("resolver", self._serve))
         known.is_waiting = True
         self._wanted.put(known)
 

@@ -14,7 +14,7 @@ Each round trip also measures the offset between the two members' monotonic cloc
 from __future__ import annotations
 
 import os
-import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 import msgpack
 import zmq
 
+from trouped.base.environment import env
 from trouped.transport.local.exit_notice import decode_notice
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.manager import Peers
@@ -80,7 +81,8 @@ class DebugRelay:
         self._serve = serve
         self._answers: deque[tuple[int, _Payload]] = deque()
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.ROUTER)
+        weakref.finalize(self, os.close, self._wake).atexit = False
+        self._socket: zmq.Socket[bytes] = (env.bus or zmq.Context.instance()).socket(zmq.ROUTER)
         self._socket.setsockopt(zmq.LINGER, 0)
         self._socket.setsockopt(zmq.MAXMSGSIZE, 2 * QUERY_BYTES_MAX)
         self._socket.bind(f"ipc://{run_dir / SOCKET_FILE}")
@@ -104,7 +106,7 @@ class DebugRelay:
             return False
         if payload.client == _EXIT_NOTICE:
             if link := self._peers.links.get(sender):
-                link.history.exited(*decode_notice(payload.body), time.monotonic())
+                link.history.exited(*decode_notice(payload.body), env.monotonic())
         elif payload.is_answer:
             self._pass_to_client(sender, payload)
             self._read_clients()  # sending may have consumed the socket's readiness signal
@@ -116,7 +118,7 @@ class DebugRelay:
         while self._socket.poll(0):
             client, request = self._socket.recv_multipart()
             member, deadline_ns, body = msgpack.unpackb(request)
-            now = time.monotonic_ns()
+            now = env.monotonic_ns()
             if now < deadline_ns:  # a fault must not be injected after its client has given up
                 for one in self._reachable() if member == ALL_MEMBERS else [member]:
                     self._forward(one, _Payload(False, client, body, now))
@@ -138,7 +140,7 @@ class DebugRelay:
             )
 
     def _start_serving(self, sender: int, query: _Payload) -> None:
-        answer = query._replace(is_answer=True, received_ns=time.monotonic_ns())
+        answer = query._replace(is_answer=True, received_ns=env.monotonic_ns())
 
         def reply(body: bytes) -> None:
             self._answers.append((sender, answer._replace(body=body)))
@@ -153,7 +155,7 @@ class DebugRelay:
             if member == self._peers.settings.member_id:
                 self._reply(answer.client, member, Answer(answer.body))
             else:
-                self._send(member, answer._replace(answered_ns=time.monotonic_ns()))
+                self._send(member, answer._replace(answered_ns=env.monotonic_ns()))
         self._read_clients()
 
     def _send(self, member: int, payload: _Payload) -> None:
@@ -161,7 +163,7 @@ class DebugRelay:
 
     def _pass_to_client(self, member: int, answer: _Payload) -> None:
         there = answer.received_ns - answer.asked_ns
-        back = time.monotonic_ns() - answer.answered_ns
+        back = env.monotonic_ns() - answer.answered_ns
         offset, error = (there - back) // 2, max(0, there + back) // 2
         # Members on one machine share the clock, and 0 is then exact.
         offset = offset if abs(offset) > error else 0
@@ -204,15 +206,15 @@ class DebugClient:
 
     def tell(self, member: int, query: bytes, seconds: float) -> None:
         """Send a query without blocking. The relay drops it if it has waited for `seconds`."""
-        deadline_ns = time.monotonic_ns() + round(seconds * 1e9)
+        deadline_ns = env.monotonic_ns() + round(seconds * 1e9)
         with suppress(zmq.Again):  # the transport has not been reading; the query times out
             self._socket.send(msgpack.packb((member, deadline_ns, query)), zmq.NOBLOCK)
 
     def collect(self, members: Iterable[int], seconds: float) -> dict[int, Answer]:
         """Wait up to `seconds` for the answers of `members` to the queries that `tell` has sent."""
         answers = dict.fromkeys(members, Answer(problem=NO_ANSWER))
-        waiting, until = set(answers), time.monotonic() + seconds
-        while waiting and self._socket.poll(max(0, round((until - time.monotonic()) * 1000))):
+        waiting, until = set(answers), env.monotonic() + seconds
+        while waiting and self._socket.poll(max(0, round((until - env.monotonic()) * 1000))):
             member, fields = msgpack.unpackb(self._socket.recv())
             if member in waiting:
                 waiting.remove(member)

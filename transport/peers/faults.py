@@ -12,11 +12,11 @@ outlast a restart of either. Without faults, the only overhead is a check that t
 
 from __future__ import annotations
 
-import random
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, Final
 
+from trouped.base.environment import env
 from trouped.base.records import frozen
 from trouped.transport.local.fault_ledger import REPLACED, Entry, Ledger, Record, open_entry
 
@@ -50,7 +50,7 @@ class Fault:
         return not self.cut_in
 
     def _hits(self, field: str, chance: float) -> bool:
-        is_hit = random.random() < chance
+        is_hit = env.random().random() < chance
         if is_hit:
             self.entries[field].hit()
         return is_hit

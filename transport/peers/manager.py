@@ -32,8 +32,6 @@ Rules:
 
 from __future__ import annotations
 
-import random
-import time
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from types import MappingProxyType
@@ -41,6 +39,7 @@ from typing import Any, Final
 
 import zmq
 
+from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
 from trouped.base.records import slotted
 from trouped.kv.migration.state import MIGRATION_RELEASE
@@ -158,7 +157,7 @@ class Peers:
         """When all peers are to be pinged next. They share one time, to save wake-ups."""
         self._next_ping = self._next_dial = self._status_deadline = 0.0
         self._log_limit = LogLimit(LOG_SECONDS)
-        self._context: Context = zmq.Context()
+        self._context: Context = env.bus or zmq.Context()
         self._tunnel = open_tunnel(settings)
         self._one_shots = OneShotSender(
             self._context, poll, settings.timing, settings.keys, self._tunnel
@@ -199,7 +198,7 @@ class Peers:
         are dialled too: they are members that have announced themselves, but that the local
         database does not list yet.
         """
-        now = time.monotonic()
+        now = env.monotonic()
         wanted = {member.id: member for member in members}
         self._listed = set(wanted)
         self._removed = removed
@@ -234,7 +233,7 @@ class Peers:
         They are treated like members that have announced themselves, so this member can connect to
         them before its own database lists them.
         """
-        now = time.monotonic()
+        now = env.monotonic()
         for member in members:
             if member.id != self.settings.member_id:
                 self._unknown_peers.record(member, now)
@@ -255,10 +254,10 @@ class Peers:
             link = self.links.get(member_id)
             return link.heard if link else 0.0
 
-        return self._unknown_peers.prune(listed, heard, time.monotonic())
+        return self._unknown_peers.prune(listed, heard, env.monotonic())
 
     def _route(self, member_id: int) -> tuple[int, int, int, int]:
-        session = random.SystemRandom().getrandbits(64)
+        session = env.random().getrandbits(64)
         return self.settings.cluster_id, self.settings.member_id, member_id, session
 
     def _new_link(self, member: PeerMember) -> Link:
@@ -337,7 +336,7 @@ class Peers:
 
         A payload for an unknown or excluded member is counted as dropped.
         """
-        now = time.monotonic()
+        now = env.monotonic()
         table = self.faults.table
         touched: dict[Connection, None] = {}
         for member_id, lane, payload in zip(to, lanes, payloads, strict=True):
@@ -415,7 +414,7 @@ class Peers:
         is not taken to mean that the peer's process has exited.
         """
         link = self.links[member_id]
-        now = time.monotonic()
+        now = env.monotonic()
         if connection is link.connections[0]:
             link.closed_at = None
             self._ping(link, now)
@@ -436,7 +435,7 @@ class Peers:
         link.unreachable = True
         if connection is not link.connections[0]:
             return
-        now = time.monotonic()
+        now = env.monotonic()
         silence = self.settings.timing.silence_seconds
         if now - max(link.heard, self.heard_directly(member_id)) < 0.75 * silence:
             link.closed_at = now
@@ -455,12 +454,12 @@ class Peers:
         link.failures += 1
         if connection is link.connections[0]:
             heard = max(link.heard, self.heard_directly(member_id))
-            link.history.connect_failed(time.monotonic() - heard)
+            link.history.connect_failed(env.monotonic() - heard)
         if connection is link.connections[0] and link.closed_at is not None:
             link.closed_at = None
             self.lost.append(member_id)
         if connection.target is not None:
-            self._resolver.refresh(connection.target.host, time.monotonic())
+            self._resolver.refresh(connection.target.host, env.monotonic())
 
     # ---- receiving ----
 
@@ -476,7 +475,7 @@ class Peers:
         if header is None:
             self._reject(Reason.MALFORMED, f"{len(frame)} bytes")
             return
-        now = time.monotonic()
+        now = env.monotonic()
         reason = self._check(header, key)
         if reason is not None:
             if not self._handle_non_member(header, reason, frame, key, now):
@@ -576,7 +575,7 @@ class Peers:
     def _ping(self, link: Link, now: float) -> None:
         if link.active_since is None and self._announcement:
             self._send_control(link, INTRODUCE, self._announcement, now)
-        self._probe(link, PING, time.monotonic_ns(), now)
+        self._probe(link, PING, env.monotonic_ns(), now)
 
     def _probe(self, link: Link, lane: int, sent_ns: int, now: float) -> None:
         membership_status = (
@@ -637,7 +636,7 @@ class Peers:
             if header.lane == PING:
                 self._probe(link, PONG, probe.sent_ns, now)
             else:
-                link.answer(now, max(0.0, (time.monotonic_ns() - probe.sent_ns) / 1e9))
+                link.answer(now, max(0.0, (env.monotonic_ns() - probe.sent_ns) / 1e9))
                 link.history.answered(header.session, now)
                 link.membership_status = probe.membership_status
 
@@ -831,7 +830,7 @@ class Peers:
 
     def stats(self) -> dict[str, Any]:
         """Return the statistics of all links, for display. Any thread may call this."""
-        now = time.monotonic()
+        now = env.monotonic()
         return {
             "peers": [
                 link.table(now) | {"faults": self.faults.verbs(member_id, now)}

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import random
-import time
 from collections import deque
 from collections.abc import Collection
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from trouped.base.environment import env
 from trouped.base.records import frozen
 from trouped.policy.origin.gate import Refusal
 from trouped.transport.peers.address import Resolver, split_urls
@@ -103,10 +102,10 @@ class Link:
         self.member = member
         self.connections = connections
         self.incoming = [Incoming() for _ in CHANNELS]
-        self.created = time.monotonic()
+        self.created = env.monotonic()
         self.heard = 0.0
         self.answered = 0.0
-        self._patience_seconds = random.uniform(*UNANSWERED_SECONDS)
+        self._patience_seconds = env.random().uniform(*UNANSWERED_SECONDS)
         self.active_since: float | None = None
         self.closed_at: float | None = None
         self.unreachable = False
@@ -265,7 +264,7 @@ class Link:
             target = next_target(self.targets(resolver, keys, names, now), control)
         for connection in self.connections:
             if target is not None and connection.needs(target):
-                self._patience_seconds = random.uniform(*UNANSWERED_SECONDS)
+                self._patience_seconds = env.random().uniform(*UNANSWERED_SECONDS)
                 connection.dial(target)
         self._examine(resolver, now)
 

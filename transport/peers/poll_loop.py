@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable
 from typing import Any
 
 import zmq
+
+from trouped.base.environment import env
 
 
 class PollLoop:
     """Implements zeromq.connection.Poll with a ZeroMQ poller. Call `run_once` in a loop."""
 
     def __init__(self) -> None:
-        self._poller = zmq.Poller()
+        self._poller = env.bus.poller() if env.bus else zmq.Poller()
         self._watched: dict[Any, Callable[[], None]] = {}
         self._wake_at = math.inf
 
@@ -36,7 +37,7 @@ class PollLoop:
 
     def run_once(self, seconds: float) -> None:
         """Poll once for at most `seconds`, and run the callbacks of the ready sources."""
-        left = min(seconds, self._wake_at - time.monotonic())
+        left = min(seconds, self._wake_at - env.monotonic())
         self._wake_at = math.inf
         ready = dict(self._poller.poll(max(0, math.ceil(left * 1000))))
         for source, callback in list(self._watched.items()):

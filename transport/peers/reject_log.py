@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import socket
-import threading
-import time
 from collections import deque
 from typing import Final
 
+from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
 from trouped.transport.local.log import Logger
 
@@ -33,14 +32,14 @@ class RefusalLog:
     """Collects rejections from handshake threads, for the actor's thread to write to the log."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = env.lock()
         self._limit = LogLimit(SUPPRESS_SECONDS)
         self._lines: deque[tuple[str, str, str]] = deque(maxlen=ENTRIES_MAX)
 
     def note(self, msg: str, why: str, address: str, port: int) -> None:
         """Queue a log line, unless the same one was queued recently. Any thread may call this."""
         with self._lock:
-            if not self._limit.allows(time.monotonic(), (address, msg, why)):
+            if not self._limit.allows(env.monotonic(), (address, msg, why)):
                 return
         remote_addr = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
         self._lines.append((msg, remote_addr, why))

@@ -13,8 +13,6 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -24,6 +22,7 @@ from typing import IO, Final
 
 from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.runtime.helper_process import failure_reason, start_helper
+from trouped.base.environment import env
 from trouped.base.records import frozen
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError
@@ -72,7 +71,7 @@ class Backups:
         self._raft_log = raft_log
         self._loop = loop
         self._log = log
-        self._running: set[_Backup] = set()
+        self._running: dict[_Backup, None] = {}
         self._freeing: list[_Backup] = []  # ended, but their files still take space
         self._waiting: deque[_Order] = deque()
         self._is_polling = False
@@ -129,13 +128,13 @@ class Backups:
         except (OSError, DatabaseError) as error:
             self._ended(None, order.call, _describe(error))
             return
-        self._running.add(backup)
+        self._running[backup] = None
         self._log.info("sending database snapshot to client", client=order.call.peer)
 
     def _end_longest_stalled(self, backups: Iterable[_Backup], seconds: float) -> None:
         """End the backup whose client has read nothing for longest, if for at least `seconds`."""
         backup = min(backups, key=lambda each: each.stalled_since, default=None)
-        if backup is not None and backup.stalled_since + seconds <= time.monotonic():
+        if backup is not None and backup.stalled_since + seconds <= env.monotonic():
             self._log.warning(
                 "cancelled a snapshot whose client stopped reading", client=backup.call.peer
             )
@@ -144,7 +143,7 @@ class Backups:
 
     def _ended(self, backup: _Backup | None, call: Call, reason: str) -> None:
         if backup is not None:
-            self._running.discard(backup)
+            self._running.pop(backup, None)
             self._freeing.append(backup)
             self._loop.call_soon(self._begin_waiting)
         if not reason:
@@ -154,7 +153,7 @@ class Backups:
                 "successfully sent database snapshot to client",
                 client=call.peer,
                 total_bytes=backup.size,
-                took=f"{time.monotonic() - backup.began:.6f}s",
+                took=f"{env.monotonic() - backup.began:.6f}s",
             )
         elif not call.closed:
             call.finish(Code.INTERNAL, f"trouped: no snapshot could be made: {reason}")
@@ -181,7 +180,7 @@ class _Backup:
         """Start the child process. Raises OSError and DatabaseError."""
         from tempfile import TemporaryFile  # imported late: most gateways never make a backup
 
-        self.began = time.monotonic()
+        self.began = env.monotonic()
         self.size = 0
         self.stalled_since = inf
         self.is_freed = False
@@ -247,7 +246,7 @@ class _Backup:
             return
         if not self.call.writable:
             self._loop.remove_reader(self._pipe.fileno())
-            self.call.on_drain, self.stalled_since = self._resume, time.monotonic()
+            self.call.on_drain, self.stalled_since = self._resume, env.monotonic()
             return
         if not self._order.gate.allows(Outlet.BACKUP):
             self._loop.remove_reader(self._pipe.fileno())
@@ -310,7 +309,7 @@ class _Backup:
         self._pipe.close()
         self.call.on_close = self.call.on_drain = None
         self._ended(self, self.call, reason)
-        threading.Thread(target=self._clean_up, name="backup-close", daemon=True).start()
+        env.start_thread("backup-close", self._clean_up)
 
     def _clean_up(self) -> None:
         """Reap the child and free the file. Both can be slow, so this runs on a thread."""

@@ -19,8 +19,6 @@ Rules:
 
 from __future__ import annotations
 
-import random
-import time
 from collections.abc import Callable
 from math import inf
 from typing import Final
@@ -30,6 +28,7 @@ from trouped.actors.messages import ProposeChange
 from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Changed, Waiter
+from trouped.base.environment import env
 from trouped.base.records import replaced, slotted
 from trouped.kv.cluster import Kind, Member, MemberChange, check_member_change
 from trouped.kv.errors import LEARNER_NOT_READY, EtcdError, Status
@@ -98,8 +97,8 @@ class MemberChanges:
         Once the change has been applied, `done(members, member)` is called to answer the call.
         """
         if kind == "add":
-            member = replaced(member, id=member_id(member.peer_urls, "", int(time.time())))
-        request = random.SystemRandom().getrandbits(63) | 1
+            member = replaced(member, id=member_id(member.peer_urls, "", int(env.time())))
+        request = env.random().getrandbits(63) | 1
         change = MemberChange(kind, member, request, after=UNCHECKED)
         if self._strict:
             try:
@@ -110,7 +109,7 @@ class MemberChanges:
                 return
 
         def serve(view: View, call: Waiter) -> None:
-            now = time.monotonic()
+            now = env.monotonic()
             pending = _Waiting(call, change, done, now, ask_at=inf)
             if not self._try_finish(pending, view, now):
                 self.waiting.append(pending)
@@ -134,7 +133,7 @@ class MemberChanges:
         return replaced(change, after=past.newest)
 
     def _check_quorum(self, view: View, change: MemberChange) -> None:
-        now, own = time.monotonic(), self._status.member_id
+        now, own = env.monotonic(), self._status.member_id
         since = {peer: ns / 1e9 for peer, ns in self._status.peers.active_since().items() if ns}
         long = [peer for peer, began in since.items() if began < now - HEALTH_SECONDS]
         members = {member.id: member for member in view.members()}

@@ -18,7 +18,6 @@ the members of a mixed cluster do not diverge.
 
 from __future__ import annotations
 
-import threading
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +27,7 @@ from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest
+from trouped.base.environment import Thread, env
 from trouped.kv.auth.management import decode_used, encode_tokens_used
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.batch import Op
@@ -51,7 +51,7 @@ class AgesFile:
         self._path = data_dir / "member" / "token-ages"
         self._partial = self._path.with_name(f".token-ages.{gateway}")
         self._log = log
-        self._writer: threading.Thread | None = None
+        self._writer: Thread | None = None
         self._failing = False
 
     @property
@@ -73,8 +73,7 @@ class AgesFile:
     def save(self, first_seen: dict[int, float]) -> None:
         """Replace the file on a thread, so that a slow disk does not block clients."""
         data = msgpack.packb(list(first_seen.items()))
-        self._writer = threading.Thread(target=self._write, args=(data,), daemon=True)
-        self._writer.start()
+        self._writer = env.start_thread("token-ages", self._write, data)
 
     def _write(self, data: bytes) -> None:
         try:

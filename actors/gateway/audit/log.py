@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 
 from trouped.actors.gateway.audit.lines import Entry, PrefixFilter, line_of
+from trouped.base.environment import env
 from trouped.transport.local.log import timestamp
 
 
@@ -34,7 +34,7 @@ class AuditLog:
 
     def begin_batch(self) -> str:
         """Begin a batch that is sent in the next event-loop iteration, and return its time."""
-        self.time = timestamp(time.time())
+        self.time = timestamp(env.time())
         self._soon(self._flush)
         return self.time
 

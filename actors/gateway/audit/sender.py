@@ -9,13 +9,13 @@ a killed gateway had not sent are reported by its successor.
 from __future__ import annotations
 
 import socket
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.gateway.audit.lines import dropped_line
 from trouped.actors.metrics.layout import GatewayMetric
+from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
 from trouped.transport.local.log import Logger, timestamp
 from trouped.transport.shm.table import Cell, SharedTable
@@ -76,7 +76,7 @@ class Sender:
 
     def _mark_gap(self) -> None:
         if self._unmarked:
-            self._queue([dropped_line(timestamp(time.time()), self._unmarked)])
+            self._queue([dropped_line(timestamp(env.time()), self._unmarked)])
             self._unmarked = 0
 
     def _count(self, metric: int, amount: int) -> None:
@@ -92,7 +92,7 @@ class Sender:
             del self._backlog[:size]
             self._count(GatewayMetric.AUDIT_QUEUED, -sent)
             self._count(GatewayMetric.AUDIT_SENT, sent)
-        if self._unwarned and self._log_limit.allows(time.monotonic()):
+        if self._unwarned and self._log_limit.allows(env.monotonic()):
             self._log.warning("dropped lines of the audit log", lines=self._unwarned)
             self._unwarned = 0
         if (self._backlog or self._unmarked or self._unwarned) and not self._will_retry:

@@ -7,7 +7,6 @@ coroutine on the gateway's event loop, and raises ActionError or EtcdError if it
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import Any, Final
 
 from trouped.actors.gateway.backend import GatewayBackend
@@ -15,6 +14,7 @@ from trouped.actors.gateway.faults.matching import holds_prefix
 from trouped.actors.gateway.kv.own_requests import read, write
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import TransferLeader
+from trouped.base.environment import env
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.faults.clients.rules import Rules
 from trouped.kv.batch import Op
@@ -152,10 +152,10 @@ class Actions:
 
     async def _transfer(self, new: int) -> None:
         config = self._actor.context.config
-        deadline = time.monotonic() + config.request_timeout_seconds
+        deadline = env.monotonic() + config.request_timeout_seconds
         again = 0.0
         while self._status.raft.leader != new:
-            now = time.monotonic()
+            now = env.monotonic()
             if now > deadline:
                 raise ActionError("the leadership transfer timed out")
             if now >= again:  # Raft abandons a transfer after one election timeout

@@ -6,14 +6,13 @@ applies to a unary call, or to one request message of a stream. The oldest rule 
 
 from __future__ import annotations
 
-import random
-import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from trouped.actors.gateway.faults.matching import ClientRequest
+from trouped.base.environment import env
 from trouped.faults.clients.rules import Rule, Rules
 from trouped.faults.clients.spec import ERRORS
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, Status
@@ -97,10 +96,10 @@ class CallFaults:
             call.cut_off(ERRORS[fault.error] if is_applied else REQUEST_TOO_MANY_REQUESTS)
         else:
             self._held_bytes += size + CALL_BYTES
-            self._wait(rule, call, time.monotonic() + fault.ms / 1000, size, proceed)
+            self._wait(rule, call, env.monotonic() + fault.ms / 1000, size, proceed)
 
     def _wait(self, rule: Rule, call: Call, until: float, size: int, proceed: Step) -> None:
-        left = until - time.monotonic()
+        left = until - env.monotonic()
         if left > 0 and not call.closed and any(r.id == rule.id for r in self._rules.active()):
             again = partial(self._wait, rule, call, until, size, proceed)
             self._later(max(0.001, min(left, POLL_SECONDS)), again)
@@ -119,7 +118,7 @@ def _matches(rule: Rule, request: ClientRequest) -> bool:
     return (
         is_chosen
         and (fault.prefix is None or request.concerns(fault.prefix))
-        and random.random() < fault.ratio
+        and env.random().random() < fault.ratio
     )
 
 

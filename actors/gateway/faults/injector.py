@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any, Final
@@ -14,6 +13,7 @@ from trouped.actors.gateway.faults.calls import CallFaults
 from trouped.actors.gateway.faults.watches import WatchFaults
 from trouped.actors.gateway.resources import Resources
 from trouped.api.v3.watch import WatchService
+from trouped.base.environment import env
 from trouped.faults.clients.injection import QUOTA_GATEWAY
 from trouped.faults.clients.rules import Rules
 from trouped.kv.errors import EtcdError
@@ -53,7 +53,7 @@ class ClientFaults:
         if "job" not in request:
             if len(self._jobs) >= JOBS_KEPT:
                 del self._jobs[next(iter(self._jobs))]
-            name = os.urandom(8).hex()
+            name = env.random_bytes(8).hex()
             action = self._run(request["action"], request["arguments"])
             self._jobs[name] = asyncio.run_coroutine_threadsafe(action, self._actor.loop)
             return {"job": name}

@@ -29,10 +29,9 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
@@ -40,6 +39,7 @@ from trouped import __version__
 from trouped.actors.gateway.http import debug_cluster, debug_demo, debug_faults, manual, page_files
 from trouped.actors.gateway.http.debug_streams import EventStreams, report_failure
 from trouped.actors.gateway.http.debug_vars import expvars
+from trouped.base.environment import env
 from trouped.base.redaction import map_strings, redact_urls
 from trouped.faults.injector import audited, inject_from
 from trouped.net.durations import milliseconds
@@ -95,11 +95,11 @@ class Rates(Generic[T]):
 
     def pair(self) -> tuple[T, T, float]:
         """Return a sample from about RATE_SECONDS ago, a current one, and the seconds between."""
-        now = time.monotonic()
+        now = env.monotonic()
         if not self._past or now - self._past[0][0] < RATE_SECONDS / 4:
             self._past.append((now, self._take()))
-            time.sleep(RATE_SECONDS / 2)
-            now = time.monotonic()
+            env.sleep(RATE_SECONDS / 2)
+            now = env.monotonic()
         current = self._take()
         old = [one for one in self._past if now - one[0] >= RATE_SECONDS]
         when, before = old[-1] if old else self._past[0]
@@ -114,7 +114,7 @@ class DebugRoutes:
     def __init__(self, run_dir: Path, loop: asyncio.AbstractEventLoop) -> None:
         self._run_dir = run_dir
         self._loop = loop
-        self._threads: ThreadPoolExecutor | None = None
+        self._threads: Executor | None = None
         self._waiting = 0
         self._streams = EventStreams(loop, _HEADERS)
         self._opened: MemberView | None = None
@@ -263,7 +263,7 @@ class DebugRoutes:
         if self._waiting >= WAITING_MAX:
             return _failed("too many concurrent debug requests")
         if self._threads is None:
-            self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="debug")
+            self._threads = env.executor("debug", THREADS_MAX)
         self._waiting += 1
         self._threads.submit(self._compute, work).add_done_callback(
             lambda done: self._loop.call_soon_threadsafe(self._reply, request, done)

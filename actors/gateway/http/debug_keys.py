@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl
@@ -22,6 +22,7 @@ from urllib.parse import parse_qsl
 from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.gateway.http.debug_streams import ALIVE_SECONDS, format_event, report_failure
 from trouped.actors.runtime.usage_process import UsageProcess
+from trouped.base.environment import env
 from trouped.base.page_address import PATH
 from trouped.kv.errors import CORRUPT
 from trouped.net.http.messages import NO_SNIFFING, Request, Response
@@ -46,7 +47,7 @@ class KeyRoutes:
         self._directory = directory
         self._loop = loop
         self._view: MemberView | None = None
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="hot")
+        self._thread = env.executor("hot")
         self._awaiting_hot: list[Request] = []
         self._measurements: set[_Measurement] = set()
 

@@ -17,12 +17,11 @@ from __future__ import annotations
 
 import asyncio
 import json
-import threading
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from trouped.base.environment import env
 from trouped.base.redaction import map_strings, redact_bytes, redact_urls
 from trouped.net import containment
 from trouped.net.http.messages import Request, Response
@@ -99,7 +98,7 @@ class EventStreams:
         request.on_close = request.on_drain = stream.end
         request.begin(Response(200, b"retry: 1000\n\n", _TYPE, self._headers))
         run = partial(self._run, produce, stream)
-        threading.Thread(target=run, name="stream", daemon=True).start()
+        env.start_thread("stream", run)
         return None
 
     def _run(self, produce: Callable[[_Stream], None], stream: _Stream) -> None:
@@ -124,8 +123,8 @@ class _Stream:
         self._loop = loop
         self._all = all_streams
         self._all.add(self)
-        self._ended = threading.Event()
-        self._ready = threading.Event()
+        self._ended = env.event()
+        self._ready = env.event()
         self._ready.set()
 
     # --- on the event loop ------------------------------------------------------------------------
@@ -187,7 +186,7 @@ class _Heartbeat:
     """Inserts heartbeats into a stream that has been idle."""
 
     def __init__(self) -> None:
-        self._last_sent = time.monotonic()
+        self._last_sent = env.monotonic()
 
     def filled(self, text: str) -> str:
         """Return the text to send next on a stream: `text` itself, unless it is empty.
@@ -195,7 +194,7 @@ class _Heartbeat:
         For an empty `text`, return a heartbeat event if nothing was sent for ALIVE_SECONDS, and
         otherwise the empty string.
         """
-        now = time.monotonic()
+        now = env.monotonic()
         if not text and now - self._last_sent < ALIVE_SECONDS:
             return ""
         self._last_sent = now

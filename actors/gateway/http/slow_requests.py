@@ -18,10 +18,8 @@ a tool asks, or every second if tracing is enabled.
 
 from __future__ import annotations
 
-import random
 from collections import deque
 from collections.abc import Callable
-from time import monotonic, monotonic_ns
 from typing import Any, Final
 
 from trouped.actors import messages
@@ -29,6 +27,7 @@ from trouped.actors.gateway.http.slowest_requests import SLOWEST_MAX, SlowestReq
 from trouped.actors.gateway.http.tracing import Sampler, TraceExporter
 from trouped.actors.metrics.request import Answered
 from trouped.actors.wire import WIRE
+from trouped.base.environment import env
 from trouped.observe.activity import ACTORS
 from trouped.observe.explain import Explainer, is_complete
 from trouped.observe.member_view import MemberView
@@ -83,7 +82,7 @@ class SlowRequests:
         self._samples: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
         self._slowest = SlowestRequests(self._view, log)
         rate = context.config.distributed_tracing_sampling_rate
-        self._sampler = Sampler(rate, random.random)
+        self._sampler = Sampler(rate, env.fast_random().random)
         self._traces: TraceExporter | None = None
         if context.config.enable_distributed_tracing:
             self._traces = TraceExporter(context.config, name, log)
@@ -145,9 +144,9 @@ class SlowRequests:
         for sent in slow[:EXPLAINED_PER_TICK]:
             if self._credit <= 0.0:
                 break
-            began = monotonic()
+            began = env.monotonic()
             explained = self._explained(sent)
-            self._credit -= monotonic() - began
+            self._credit -= env.monotonic() - began
             if explained is not None:
                 explanations.append(explained)
         return explanations
@@ -188,7 +187,7 @@ class SlowRequests:
             "slow": list(self._slow),
             "samples": list(self._samples),
             "slowest": self._slowest.to_list(self._explain_noted()),
-            "open_since_ns": min(sent, default=monotonic_ns()),
+            "open_since_ns": min(sent, default=env.monotonic_ns()),
         }
 
     def _note(self, record: Record, found: list[tuple[Record, int]]) -> None:

@@ -12,13 +12,12 @@ collector does not accept are dropped.
 from __future__ import annotations
 
 import logging
-import threading
-import time
 from collections.abc import Callable, Mapping
 from queue import Full, Queue
 from typing import Any, Final
 
 from trouped.base.actor_config import ActorConfig
+from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
 from trouped.kv.version import VERSION
 from trouped.transport.local.log import Logger
@@ -69,9 +68,9 @@ class TraceExporter:
         self._log = log
         self._waiting: Queue[Explained] = Queue(WAITING_MAX)
         # Converts the records' CLOCK_MONOTONIC to the wall-clock time that collectors expect.
-        self._epoch_ns = time.time_ns() - time.monotonic_ns()
+        self._epoch_ns = env.time_ns() - env.monotonic_ns()
         self.dropped = 0
-        threading.Thread(target=self._run, name="tracing", daemon=True).start()
+        env.start_thread("tracing", self._run)
 
     def send(self, explained: Explained) -> None:
         """Queue a request's timing breakdown for export, or drop it if the queue is full."""
@@ -150,6 +149,6 @@ class _SdkWarnings(logging.Handler):
         self._limit = LogLimit(WARNING_INTERVAL_SECONDS)
 
     def emit(self, record: logging.LogRecord) -> None:
-        if self._limit.allows(time.monotonic()):
+        if self._limit.allows(env.monotonic()):
             text = record.getMessage()[:300]
             self._log.warning("traces were not sent", address=self._address, reason=text)

@@ -12,7 +12,6 @@ succeed. The sampler's timer runs only while there are requests.
 
 from __future__ import annotations
 
-import random
 from collections import Counter
 from collections.abc import Callable, Iterable
 from math import log
@@ -21,6 +20,7 @@ from typing import Any, Final, Protocol
 from google.protobuf.message import DecodeError
 
 from trouped.api.auth.authenticator import Authenticator
+from trouped.base.environment import Random, env
 from trouped.base.key_names import NAME_BYTES_MAX
 from trouped.net.grpc.connection import Call
 from trouped.net.grpc.router import Handler
@@ -64,7 +64,7 @@ class _Pace:
         "weight",
     )
 
-    def __init__(self, rpc: Rpc, chance: random.Random) -> None:
+    def __init__(self, rpc: Rpc, chance: Random) -> None:
         self.rpc = rpc
         self.calls: list[Call] = []
         self.requests: list[bytes] = []
@@ -107,7 +107,7 @@ class HotSampler:
         self._loop = loop
         self._counts = HotCounts(loop.time())
         self._is_ticking = False
-        self._random = random.Random()
+        self._random = env.fast_random()
         self._paces: list[_Pace] = []
         self._adapted_at = loop.time()
         # A client is identified one tick later, by when the call's token has been looked up.

@@ -17,7 +17,6 @@ previous process for a response to a new request.
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -25,6 +24,7 @@ from trouped.actors.gateway.kv.reads import Serve
 from trouped.actors.messages import LeaseAsk
 from trouped.actors.runtime import failpoints
 from trouped.api.backend import LeaseAnswer, T
+from trouped.base.environment import env
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, TIMEOUT, Status
 from trouped.net.containment import INTERNAL_ERROR, contain
 from trouped.policy.lease_expiry import AGAIN, UNKNOWN
@@ -94,7 +94,7 @@ class LeaseCalls:
         self._later = later
         self._has_leader = has_leader
         self._timeout = timeout
-        self._next_id = random.SystemRandom().getrandbits(62)
+        self._next_id = env.random().getrandbits(62)
         self.queued: list[_Request] = []
         """The requests that the next `flush` sends."""
         self._in_flight: dict[int, _Request] = {}  # in the order in which they were last sent

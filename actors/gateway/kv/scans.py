@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from trouped.actors.gateway.egress_gate import EgressGate
@@ -24,6 +23,7 @@ from trouped.actors.gateway.list_queue import ListRead, too_large
 from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.api.backend import Answer, Backend
 from trouped.api.header import HeaderWriter
+from trouped.base.environment import env
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.errors import (
     CORRUPT,
@@ -148,13 +148,13 @@ class Scans:
     ) -> None:
         """Start a range scan over a state that is at least as new as `view`. Raises EtcdError."""
         authorize(view)
-        now = monotonic()
+        now = env.monotonic()
         if not stream and self._may_answer(call, view, now):
             body = view.short_range(request)
             if body is not None:
                 call.reserve_capacity(len(body))
                 call.reply(self._header(view.revision) + body)
-                self.took(call.path, monotonic() - now)
+                self.took(call.path, env.monotonic() - now)
                 return
         scan = self._reader.scan(request, view.applied_index, view.auth, stream=stream)
         scan.authorize = lambda queries: authorize(View(queries))
@@ -173,10 +173,10 @@ class Scans:
     def _start_unary(self, call: Call, scan: Scan | TxnScan, view: View) -> None:
         """Answer a short read from `view` at once, and queue any other. Raises EtcdError."""
         job = _UnaryJob(scan, self._header, call, self.responded_large)
-        now = monotonic()
+        now = env.monotonic()
         if self._may_answer(call, view, now) and view.begin_scan(scan, self._view_deadline):
             job.finish(call)
-            self.took(call.path, monotonic() - now)
+            self.took(call.path, env.monotonic() - now)
         else:
             self.start(call, job)
             self._lists.stepped(scan)
@@ -215,7 +215,9 @@ class Scans:
         scan = self._reader.scan_txn(TxnRequest(success=readable), view.applied_index)
         scan.guarded = False
         job = _MeasuringJob(scan, bytes_max, write)
-        if self._may_answer(call, view, monotonic()) and view.begin_scan(scan, self._view_deadline):
+        if self._may_answer(call, view, env.monotonic()) and view.begin_scan(
+            scan, self._view_deadline
+        ):
             job.check_size()
             self._call_soon(guarded(call, write))  # deferred, because it may open a view
         else:
@@ -240,7 +242,7 @@ class Scans:
         else:
             job.close()
             raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
-        self._began[call] = monotonic()
+        self._began[call] = env.monotonic()
         self._schedule()
 
     def _make_room(self, connection: str | int) -> bool:
@@ -326,7 +328,7 @@ class Scans:
         if isinstance(job, _WriteResponseJob):
             job.ended()
         elif call.closed or not isinstance(job, _MeasuringJob):  # a write is timed as a proposal
-            self.took(call.path, monotonic() - began)
+            self.took(call.path, env.monotonic() - began)
         if call in self._slow:
             connection = self._slow.pop(call)
             self._slow_of[connection] -= 1

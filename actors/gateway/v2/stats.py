@@ -8,7 +8,6 @@ histogram of round-trip times, so they are only as precise as its buckets.
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from math import inf, sqrt
@@ -18,6 +17,7 @@ from trouped.actors.metrics.histograms import round_trips
 from trouped.actors.metrics.layout import PEER_SLOTS, GatewayMetric, PeerMetric, TransportMetric
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.v2.members import failure
+from trouped.base.environment import env
 from trouped.kv.v2.node import Action
 from trouped.kv.v2.tree import COUNTED
 from trouped.net.go_syntax import format_duration
@@ -46,12 +46,12 @@ class V2Stats:
         self._reader = reader
         self._status = status
         self._leader = 0
-        self._leader_since = time.time()
+        self._leader_since = env.time()
 
     def poll(self) -> None:
         """Record the current leader and when it changed. Call this frequently."""
         if self._status.leader != self._leader:
-            self._leader, self._leader_since = self._status.leader, time.time()
+            self._leader, self._leader_since = self._status.leader, env.time()
 
     def answer(self, endpoint: str) -> Response | None:
         """Return the response for `self`, `leader` or `store`, and None for any other name."""
@@ -66,8 +66,8 @@ class V2Stats:
     def _self(self) -> dict[str, Any]:
         status, shm = self._status, self._shm
         started = min(shm.get(name, Cell.STARTED_NS) or inf for name in shm.names)
-        now = time.time()
-        age = time.clock_gettime(time.CLOCK_BOOTTIME) - started / 1e9
+        now = env.time()
+        age = (env.boottime_ns() - started) / 1e9
         uptime = format_duration(int(1e9 * (now - self._leader_since))) if self._leader else ""
         return {
             "name": self._name,

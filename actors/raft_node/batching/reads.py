@@ -9,12 +9,12 @@ wrong round, even after a restart (etcd #20418).
 
 from __future__ import annotations
 
-import random
 from collections import deque
 from collections.abc import Callable
 from typing import Final
 
 from trouped.actors.runtime.batching import HOLD_SECONDS
+from trouped.base.environment import env
 from trouped.raft.messages import MsgReadIndex
 from trouped.raft.raw_node import RawNode
 from trouped.raft.roles import LEADER
@@ -31,7 +31,7 @@ class PendingReads:
         self._wake_at = wake_at
         self._node = node
         self._raft = node.raft
-        self._prefix = random.SystemRandom().randbytes(8)
+        self._prefix = env.random().randbytes(8)
         self._counter = 0
         self._new: dict[str, int] = {}  # the newest read id of each gateway that has no round yet
         self._asked: dict[bytes, dict[str, int]] = {}  # the same for each round, by its context

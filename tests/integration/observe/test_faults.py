@@ -24,6 +24,7 @@ from trouped.actors.messages import Apply
 from trouped.actors.runtime.faults import ActorFaults, InjectedFaultError
 from trouped.actors.runtime.instrumentation import FLUSH_TAG
 from trouped.actors.wire import WIRE
+from trouped.base.environment import env
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
@@ -324,7 +325,7 @@ def test_without_the_flag_every_fault_is_refused(tmp_path: Path) -> None:
 
 def test_a_p99_slows_one_message_of_fifty(monkeypatch: pytest.MonkeyPatch, ledger: Ledger) -> None:
     slept: list[float] = []
-    monkeypatch.setattr("trouped.actors.runtime.faults.time.sleep", slept.append)
+    monkeypatch.setattr(env, "sleep", slept.append)
     fake_actor = FakeActor()
     faults = ActorFaults(fake_actor, "raft-node", ledger)
 

@@ -201,7 +201,7 @@ def test_rates_cover_at_least_half_a_second_after_the_first_sample(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     clock = Clock()
-    monkeypatch.setattr(debug_actors, "time", clock)
+    monkeypatch.setattr(debug_actors, "env", clock)
     taken = itertools.count()
     rates = Rates(lambda: next(taken))
 

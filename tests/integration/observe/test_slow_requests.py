@@ -16,6 +16,7 @@ from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
 from trouped.actors.gateway.http.slowest_requests import SLOWEST_MAX
 from trouped.actors.messages import Applied, Propose
 from trouped.actors.metrics.request import Answered
+from trouped.base.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
 from trouped.observe import explain
@@ -121,7 +122,7 @@ def test_number_of_saved_requests_is_bounded(trace: RecordWriter) -> None:
 def test_slowest_requests_of_a_minute_are_captured_although_below_the_threshold(
     trace: RecordWriter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trouped.actors.gateway.http.slow_requests.monotonic", lambda: 0.0)
+    monkeypatch.setattr(env, "monotonic", lambda: 0.0)
     monitor = slow(trace, 0.3)
 
     def after(waits_ms: list[int], now: float) -> list[int]:
@@ -142,7 +143,7 @@ def test_slowest_requests_of_a_minute_are_captured_although_below_the_threshold(
 def test_ordinary_requests_are_explained_only_when_asked(
     trace: RecordWriter, monkeypatch: pytest.MonkeyPatch, asks_in_time: bool, kept_ms: list[int]
 ) -> None:
-    monkeypatch.setattr("trouped.actors.gateway.http.slow_requests.monotonic", lambda: 0.0)
+    monkeypatch.setattr(env, "monotonic", lambda: 0.0)
     monitor = slow(trace, 0.3)
 
     def ask() -> list[int]:
@@ -189,7 +190,7 @@ def test_explaining_is_rate_limited_when_everything_is_slow(
         clock[0] += 0.02
         return explain_one(sent)
 
-    monkeypatch.setattr("trouped.actors.gateway.http.slow_requests.monotonic", lambda: clock[0])
+    monkeypatch.setattr(env, "monotonic", lambda: clock[0])
     monkeypatch.setattr(monitor, "_explained", takes_20_ms)
     counts = []
     for turn in range(20):

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from tests.support.actors.shm import context, make_shm
-from trouped.actors.lessor import actor as lessor_module
 from trouped.actors.lessor.actor import LessorActor
 from trouped.actors.messages import (
     Grant,
@@ -22,6 +21,7 @@ from trouped.actors.messages import (
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
+from trouped.base.environment import env
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
 from trouped.kv.batch import Op, decode_batch, encode_batch
 from trouped.kv.machine import Machine
@@ -42,7 +42,7 @@ class Bench:
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = START
-        monkeypatch.setattr(lessor_module, "boottime_ns", lambda: self.now)
+        monkeypatch.setattr(env, "boottime_ns", lambda: self.now)
         self.directory = directory
         self.shm = make_shm(directory)
         self.set_slot("raft-node", RaftState.member_id, ME)

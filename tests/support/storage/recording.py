@@ -30,7 +30,7 @@ from typing import Any, Final
 import apsw
 import msgpack
 
-from trouped.storage.fs import factory
+from trouped.base.environment import env
 from trouped.storage.fs.checksum_vfs import base_vfs
 from trouped.storage.fs.files import OsFiles
 
@@ -298,11 +298,11 @@ class RecordingFileSystem:
 @contextmanager
 def recording(directory: Path) -> Iterator[None]:
     """Record the operations on the files and databases that this process opens in the block."""
-    factory.substitute = RecordingFileSystem(directory)
+    env.disk = RecordingFileSystem(directory)
     try:
         yield
     finally:
-        factory.substitute = None
+        env.disk = None
 
 
 def recording_source(directory: Path) -> str:
@@ -311,6 +311,6 @@ def recording_source(directory: Path) -> str:
 import sys
 sys.path.append({str(Path(__file__).parents[3])!r})
 from {__name__} import RecordingFileSystem
-from trouped.storage.fs import factory
-factory.substitute = RecordingFileSystem({str(directory)!r})
+from trouped.base.environment import env
+env.disk = RecordingFileSystem({str(directory)!r})
 """

@@ -10,13 +10,12 @@ on, and answers no ping: a member that had the joiner's address before stays sil
 from __future__ import annotations
 
 import os
-import random
-import time
 from functools import partial
 from typing import Final
 
 import zmq
 
+from trouped.base.environment import env
 from trouped.base.records import replaced
 from trouped.policy.join.joiner import Joiner
 from trouped.policy.join.protocol import CONTACTS_MAX
@@ -66,7 +65,7 @@ class JoinChannel:
         self._sessions: dict[tuple[str, bytes], int] = {}
         self._answered: set[int] = set()  # of those sessions
         self._loop = PollLoop()
-        self._context: Context = zmq.Context()
+        self._context: Context = env.bus or zmq.Context()
         self._tunnel = open_tunnel(self._settings)
         self._sender = OneShotSender(
             self._context, self._loop, settings.timing, settings.keys, self._tunnel, DELIVERIES_MAX
@@ -96,16 +95,16 @@ class JoinChannel:
     def ask(self) -> None:
         """Send the joiner's current request to all of its contacts."""
         names = self._joiner.contacts
-        for url, request in self._joiner.requests(time.monotonic()):
+        for url, request in self._joiner.requests(env.monotonic()):
             for key in self._keys_of(names[url]):
-                session = self._sessions.setdefault((url, key), random.getrandbits(64))
+                session = self._sessions.setdefault((url, key), env.random().getrandbits(64))
                 message = OneShotMessage((0, 0, 0, session), ASK, partial(encode_request, request))
                 self._sender.repeat(session, [url], key, message)
 
     def listen(self, seconds: float) -> None:
         """Handle the frames that arrive during the next `seconds`."""
-        deadline = time.monotonic() + seconds
-        while (now := time.monotonic()) < deadline:
+        deadline = env.monotonic() + seconds
+        while (now := env.monotonic()) < deadline:
             self._sender.tick(now)
             self._listener.tick(now)
             self._loop.run_once(min(POLL_SECONDS, deadline - now))
@@ -136,7 +135,7 @@ class JoinChannel:
     def _answer(self, header: Header, asked: MemberListRequest, key: bytes) -> None:
         body = NO_MEMBERS.encode()
         if asked.join:
-            body = encode_report(self._joiner.answer(decode_request(asked), time.monotonic()))
+            body = encode_report(self._joiner.answer(decode_request(asked), env.monotonic()))
         message = OneShotMessage((0, 0, 0, header.session), INTRODUCE, lambda: body)
         self._sender.repeat(header.session, asked.reply_urls(self._settings.urls), key, message)
 

@@ -13,10 +13,10 @@ there are several addresses, a delivery that is repeated moves on to the next on
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from trouped.base.environment import env
 from trouped.base.records import frozen
 from trouped.transport.peers.address import Resolver
 from trouped.transport.peers.lanes import CHANNELS
@@ -80,7 +80,7 @@ class OneShotSender:
         """
         if recipient in self._in_flight or len(self._in_flight) >= self._deliveries_max:
             return False
-        now = time.monotonic()
+        now = env.monotonic()
         delivery = _Delivery(urls, key, message, until=now + DELIVERY_SECONDS)
         delivery.connection = Connection(
             self._context,
@@ -113,7 +113,7 @@ class OneShotSender:
         if delivery is None:
             self.begin(recipient, urls, key, message)
             return
-        now = time.monotonic()
+        now = env.monotonic()
         delivery.replace(message, until=now + DELIVERY_SECONDS)
         delivery.advance(self._resolver, now)
 
@@ -172,7 +172,7 @@ class _Delivery:
         body = b"" if self._sent else self._message.body()
         if body:
             self._sent = True
-            now = time.monotonic()
+            now = env.monotonic()
             connection.put(now, self._message.lane, body)
             connection.flush(now)
 

@@ -19,16 +19,14 @@ process replies with an empty list.
 from __future__ import annotations
 
 import os
-import random
 import socket
-import threading
-import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
 from typing import Final
 
 import zmq
 
+from trouped.base.environment import Thread, env
 from trouped.base.records import frozen, replaced
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.address import (
@@ -108,7 +106,7 @@ def ask(
     loop = PollLoop()
     settings = replaced(settings, descriptors=tuple(map(os.dup, settings.descriptors)))
     with closing(MemberQuery(settings, others, own_urls, timeouts, loop, log)) as query:
-        while not query.advance(time.monotonic()):
+        while not query.advance(env.monotonic()):
             loop.run_once(POLL_SECONDS)
         # After a success, any rejections came only from members that tried the wrong CURVE key
         # first.
@@ -135,7 +133,7 @@ class MemberQuery:
         self._own_urls = own_urls
         self._timeouts = timeouts
         self._poll = poll
-        self._began = time.monotonic()
+        self._began = env.monotonic()
         self._requests: dict[int, _Request] = {}
         self._wanted = [
             (name, url, *location)
@@ -149,12 +147,12 @@ class MemberQuery:
         self._answers: list[MemberListReply] = []
         self._announced: dict[int, MemberListReply] = {}
         self._first_answer = self._first_announcement = 0.0
-        self._context: Context = zmq.Context()
+        self._context: Context = env.bus or zmq.Context()
         timing, keys = settings.timing, settings.keys
         self._log = log
         self._tunnel = open_tunnel(settings)
         self._one_shots = OneShotSender(self._context, poll, timing, keys, self._tunnel)
-        self._threads: list[threading.Thread] = []
+        self._threads: list[Thread] = []
         self._listener = Listener(self._context, settings, poll, log, self._on_frame, self._tunnel)
         try:
             self._listener.open()
@@ -162,12 +160,10 @@ class MemberQuery:
             self.close()
             raise
         self._threads += [
-            threading.Thread(target=self._look_up, args=(host,), name=host, daemon=True)
+            env.start_thread(host, self._look_up, host)
             for host, addresses in self._addresses.items()
             if addresses is None
         ]
-        for thread in self._threads:
-            thread.start()
 
     def close(self) -> None:
         """Stop querying and listening. Members that are connected will reconnect.
@@ -205,7 +201,7 @@ class MemberQuery:
 
     def log_rejections(self) -> None:
         """Log the replies that were rejected, if any."""
-        self._listener.tick(time.monotonic())
+        self._listener.tick(env.monotonic())
 
     def outcome(self) -> Outcome:
         """Return the best result so far."""
@@ -245,7 +241,7 @@ class MemberQuery:
         return [b""] if keys is None else keys.of(name, ()) or list(keys.members.values())
 
     def _ask(self, url: str, target: Target, now: float) -> None:
-        session = random.SystemRandom().getrandbits(64)
+        session = env.random().getrandbits(64)
         reply_urls = dict.fromkeys((*self._own_urls, *self._observed_urls(target)))
         timing = self._settings.timing
         request = _Request(
@@ -295,7 +291,7 @@ class MemberQuery:
                 self._one_shots.begin(header.session, urls, key.encode(), message)
             elif header.lane == INTRODUCE:
                 self._on_announcement(
-                    header, MemberAnnouncement.decode(payloads[0]), time.monotonic()
+                    header, MemberAnnouncement.decode(payloads[0]), env.monotonic()
                 )
         except ValueError:
             self._listener.reject(Reason.MALFORMED, f"member {header.sender:x}")
@@ -366,7 +362,7 @@ class _Request:
 
     def connection_up(self, connection: Connection) -> None:
         """Send the request."""
-        self._send(time.monotonic())
+        self._send(env.monotonic())
 
     def connection_down(self, connection: Connection) -> None:
         """Give up, because the other side has closed the connection."""
@@ -377,7 +373,7 @@ class _Request:
 
         An attempt counts as refused if it failed before its timeout.
         """
-        now = time.monotonic()
+        now = env.monotonic()
         if now < self._tried + self._timeout:
             self._give_up("connection refused")
         self._tried = now

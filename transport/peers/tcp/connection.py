@@ -87,7 +87,7 @@ class PeerAddress:
 
 def _would_block(connection: socket.socket) -> tuple[type[OSError], ...]:
     """Return the exceptions that this socket raises when an operation would block."""
-    if type(connection) is socket.socket:
+    if isinstance(connection, socket.socket) and not hasattr(connection, "do_handshake"):
         return _PLAIN
     import ssl
 

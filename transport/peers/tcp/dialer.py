@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import os
 import socket
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
+from trouped.base.environment import env
 from trouped.base.records import frozen
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.lanes import CHANNELS
@@ -145,7 +145,7 @@ class Handshakes:
                 self._failure = error
                 os.eventfd_write(self.descriptor, 1)
 
-        threading.Thread(target=run, name="handshake", daemon=True).start()
+        env.start_thread("handshake", run)
 
     def _publish(self, completed: Dialled | Inbound | None) -> None:
         self._results.put(completed)
@@ -155,7 +155,7 @@ class Handshakes:
         unit_ms = self._timing.unit_ms
         user_timeout_ms = 5 * unit_ms * CHANNELS[lane].timeout_factor
         try:
-            outgoing = socket.socket(
+            outgoing: socket.socket = (env.network or socket).socket(
                 socket.AF_INET6 if ":" in peer_address.address else socket.AF_INET
             )
         except OSError:  # out of descriptors or memory; messages keep going through the transport
@@ -169,7 +169,7 @@ class Handshakes:
             outgoing.sendall(GREETING)
             if peer_address.is_secure:
                 outgoing = self._handshake(outgoing, peer_address.host)
-            session = int.from_bytes(os.urandom(8), "little")
+            session = int.from_bytes(env.random_bytes(8), "little")
             route = (*self._identity, peer_address.member, session)
             outbound = Outbound(
                 outgoing, lane, route, max_wait_seconds=self._timing.election_seconds

@@ -12,13 +12,13 @@ from __future__ import annotations
 
 import os
 import socket
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
+from trouped.base.environment import env
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.tcp.connection import hand_over
 from trouped.transport.peers.zeromq.connection import Poll
@@ -122,7 +122,7 @@ class PortMux:
             backlog = 0 if self._relayed is None else self._relayed.relay.backlog
             if len(self._silent) + backlog >= self._unrouted_max:
                 self._pause()
-                self._poll.wake_at(time.monotonic() + SILENCE_SECONDS)
+                self._poll.wake_at(env.monotonic() + SILENCE_SECONDS)
                 return
             try:
                 connection, _ = listener.accept()
@@ -135,7 +135,7 @@ class PortMux:
                 return
             connection.setblocking(False)
             if not self._route(connection):
-                until = time.monotonic() + SILENCE_SECONDS
+                until = env.monotonic() + SILENCE_SECONDS
                 self._silent[connection] = until
                 self._poll.watch(connection.fileno(), partial(self._on_first_bytes, connection))
                 self._poll.wake_at(until)
@@ -166,7 +166,7 @@ class PortMux:
         elif self._http_handler is not None and first[:1].isupper():  # an HTTP method
             if len(self._http_requests) >= self._http_requests_max:
                 self._close_http(next(iter(self._http_requests)))
-            self._http_requests[connection] = time.monotonic() + HEAD_SECONDS, bytearray()
+            self._http_requests[connection] = env.monotonic() + HEAD_SECONDS, bytearray()
             self._poll.watch(
                 connection.fileno(), partial(self._read_http, connection, self._http_handler)
             )

@@ -21,13 +21,13 @@ LASTING_SECONDS.
 from __future__ import annotations
 
 import struct
-import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 from urllib.parse import urlsplit
 
 import zmq
 
+from trouped.base.environment import env
 from trouped.base.records import frozen
 from trouped.transport.peers.address import Resolver, endpoint, is_secure, split_urls
 from trouped.transport.peers.frame import encode_frame
@@ -300,7 +300,7 @@ class Connection:
         """
         if self._tunnel_route is None or self.target is None:
             return
-        has_lasted = time.monotonic() - self._up_since >= LASTING_SECONDS
+        has_lasted = env.monotonic() - self._up_since >= LASTING_SECONDS
         slack = 1 if has_lasted else min(2 * self._slack, SLACK_MAX)
         if slack != self._slack:
             self._slack = slack
@@ -323,7 +323,7 @@ class Connection:
             if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 self.up = True
                 self.tries = 0
-                self._up_since = time.monotonic()
+                self._up_since = env.monotonic()
                 self._owner.connection_up(self)
             elif event == zmq.EVENT_DISCONNECTED:
                 was_up, self.up = self.up, False

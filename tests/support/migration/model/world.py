@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-import time
 from contextlib import suppress
 from unittest.mock import patch
 
 from tests.support.migration.model.copy import Copy, track_tasks
 from tests.support.migration.model.etcd import Etcd
 from tests.support.migration.model.network import Address, VirtualLoop
+from trouped.base.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import EtcdError
 from trouped.kv.migration.state import Phase, has_ended
@@ -30,7 +30,7 @@ def run(folder, seed, story):
     folder.mkdir(exist_ok=True)
     world = World(folder, random.Random(seed))
     try:
-        with patch.object(time, "time", lambda: world.wall_clock + loop.now):
+        with patch.object(env, "time", lambda: world.wall_clock + loop.now):
             loop.run_until_complete(world.tell(story))
     except ExceptionGroup as group:
         raise _first(group) from None

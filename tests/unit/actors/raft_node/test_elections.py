@@ -15,12 +15,12 @@ import pytest
 from tests.sim.process import SimTable
 from tests.support.actors.shm import make_shm
 from trouped.actors.metrics.layout import RaftMetric
-from trouped.actors.raft_node import roles as raft_roles
 from trouped.actors.raft_node.elections import LOST_LEADER_SECONDS, Elections
 from trouped.actors.raft_node.leader_lease import LeaderLease, boottime_ns
 from trouped.actors.raft_node.roles import RoleStatus
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.base.environment import env
 from trouped.raft.config import Config, StoredState
 from trouped.raft.messages import MsgHeartbeat, MsgPreVote, MsgVote
 from trouped.raft.raw_node import RawNode
@@ -264,7 +264,7 @@ def test_a_leader_that_ticks_late_has_failed_to_send_heartbeats(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now = 10**9
-    monkeypatch.setattr(raft_roles, "boottime_ns", lambda: now)
+    monkeypatch.setattr(env, "boottime_ns", lambda: now)
     words = SharedBlock()
     roles = words.roles()
     node: Any = SimpleNamespace(

@@ -6,7 +6,8 @@ import pytest
 
 from tests.support.actors.raft_node_cluster import Bench
 from trouped.actors.messages import Durable, Propose
-from trouped.actors.raft_node import log, recovery
+from trouped.actors.raft_node import recovery
+from trouped.base.environment import env
 from trouped.storage.fs.files import SCALE_VARIABLE, OsFiles
 
 ENTRY = bytes(16 << 10)
@@ -68,7 +69,7 @@ def test_log_is_compacted_when_it_takes_more_than_the_disk_has_left(bench, files
 
 def test_full_disk_releases_the_segments_that_max_wals_would_keep(bench, files, monkeypatch):
     pauses = iter(range(100))
-    monkeypatch.setattr(log.time, "sleep", lambda _: next(pauses))
+    monkeypatch.setattr(env, "sleep", lambda _: next(pauses))
     leader = bench.elect()
     write(bench, leader, 30)
     files.free = 0

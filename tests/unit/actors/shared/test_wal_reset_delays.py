@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from trouped.actors.shared import sqlite_wal_reset
 from trouped.actors.shared.sqlite_wal_reset import LOG_BYTES_MAX, PAUSE_SECONDS, WalReset
+from trouped.base.environment import env
 
 
 class Store:
@@ -20,7 +20,7 @@ class Store:
 
 
 def test_pruning_waits_for_a_fresh_checkpoint_and_the_reset(monkeypatch):
-    monkeypatch.setattr(sqlite_wal_reset, "monotonic", lambda: 5.0)
+    monkeypatch.setattr(env, "monotonic", lambda: 5.0)
     store, requests = Store(), []
     reset = WalReset(SimpleNamespace(long_reads_rest_until_ns=0), lambda: requests.append(1))
 
@@ -36,7 +36,7 @@ def test_pruning_waits_for_a_fresh_checkpoint_and_the_reset(monkeypatch):
 
 def test_pruning_goes_on_if_a_reader_prevents_the_reset(monkeypatch):
     now = 5.0
-    monkeypatch.setattr(sqlite_wal_reset, "monotonic", lambda: now)
+    monkeypatch.setattr(env, "monotonic", lambda: now)
     reset = WalReset(SimpleNamespace(), lambda: None)
     assert reset.delays_pruning(Store())
 
@@ -54,8 +54,8 @@ def test_writes_wait_once_before_the_wal_fills_the_volume(
     monkeypatch, room_bytes, busy_seconds, waited_seconds
 ):
     passed = []
-    monkeypatch.setattr(sqlite_wal_reset, "monotonic", lambda: sum(passed))
-    monkeypatch.setattr(sqlite_wal_reset, "sleep", passed.append)
+    monkeypatch.setattr(env, "monotonic", lambda: sum(passed))
+    monkeypatch.setattr(env, "sleep", passed.append)
     store = SimpleNamespace(wal_bytes=lambda: 60, restart_wal=lambda: sum(passed) >= busy_seconds)
     reset = WalReset(SimpleNamespace(room_bytes=room_bytes), lambda: None)
 

@@ -34,6 +34,7 @@ from trouped.api.auth.jwt_tokens import (
 )
 from trouped.api.auth.token_factory import tokens_of
 from trouped.api.auth.tokens import SimpleTokens, TokenAheadError, digest, new_letters
+from trouped.base.environment import env
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
 
@@ -217,7 +218,7 @@ SECRET = b"s" * 64
 @pytest.fixture
 def hmac_options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     """An --auth-token that signs with SECRET, on a machine whose clock stands at 1000."""
-    monkeypatch.setattr("trouped.api.auth.jwt_tokens.time", SimpleNamespace(time=lambda: 1000.0))
+    monkeypatch.setattr(env, "time", lambda: 1000.0)
     (tmp_path / "a=b").write_bytes(SECRET)
     return f"jwt,sign-method=HS256,priv-key={tmp_path}/a=b,pub-key=,"
 
