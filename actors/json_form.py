@@ -38,6 +38,11 @@ SHOWN: Final = {op: rpc.signature.request for op, rpc in BY_OP.items()}
 """The protobuf class of each request type whose fields are written out in the JSON form."""
 PACKED: Final = frozenset({Op.OPEN_SESSION, Op.MEMBER_ATTRIBUTES})
 """The requests that are encoded as msgpack lists."""
+NAMED: Final[dict[int, tuple[str, ...]]] = {
+    Op.LEASE_EXPIRE: ("term", "ID", "granted_index"),
+    Op.LEASE_CHECKPOINT: ("term", "checkpoints"),
+}
+"""The msgpack lists whose items are shown with names."""
 PUBLIC: Final = frozenset(
     {
         *SHOWN, *PACKED, Op.CLUSTER_VERSION, Op.LEASE_EXPIRE, Op.LEASE_CHECKPOINT,
@@ -195,8 +200,8 @@ def shown_bytes(value: bytes) -> Any:
 
 def read_bytes(value: Any) -> bytes:
     """Return bytes from their JSON form: a string, {"base64"}, {"text"} or {"batch"}."""
-    if isinstance(value, str):
-        return value.encode()
+    if isinstance(value, str | bytes):
+        return value.encode() if isinstance(value, str) else value
     if isinstance(value, Mapping) and len(value) == 1:
         ((form, inner),) = value.items()
         if form == "text":
@@ -226,6 +231,11 @@ def _base64(value: bytes) -> str:
 # --- batches of requests --------------------------------------------------------------------------
 
 
+def requests_in(batch: bytes) -> list[dict[str, Any]]:
+    """Return the requests of an encoded batch, each as {kind: fields}."""
+    return list(_batch(decode_batch(batch))["batch"]["requests"])
+
+
 def _batch(batch: Batch) -> dict[str, Any]:
     requests = [_request(op, data) for op, data in zip(batch.ops, batch.requests, strict=True)]
     shown = {
@@ -241,6 +251,8 @@ def _request(op: int, data: bytes) -> dict[str, Any]:
     name = Op(op).name.lower()
     if op in SHOWN:
         return {name: _fields(SHOWN[op].FromString(data))}
+    if op in NAMED:
+        return {name: dict(zip(NAMED[op], msgpack.unpackb(data), strict=True))}
     if op in PACKED:
         return {name: msgpack.unpackb(data)}
     return {name: {"base64": _base64(data)}}
@@ -257,6 +269,8 @@ def _read_batch(source: Mapping[str, Any]) -> bytes:
         ops.append(op)
         if op in SHOWN and "base64" not in inner:
             requests.append(_fill_protobuf(SHOWN[op](), inner).SerializeToString())
+        elif op in NAMED and isinstance(inner, Mapping) and "term" in inner:
+            requests.append(msgpack.packb([inner[field] for field in NAMED[op]]))
         elif op in PACKED and isinstance(inner, list):
             requests.append(msgpack.packb(inner))
         else:

@@ -1,8 +1,8 @@
 """The messages that the actors of a member exchange.
 
 A message that asks for an action has an imperative name (`Apply`). A message that reports an event
-is named with a participle (`Applied`). Each docstring starts with the route, `sender -> receiver`,
-which `troupectl isolate` parses to find the sender.
+is named with a participle (`Applied`). Each docstring starts with the main route,
+`sender -> receiver`; contracts.py has all routes.
 
 Messages on hot paths are columnar: one message covers many requests and has one list per field,
 instead of one object per request. Raft's own messages travel as opaque bytes in PeerMessages.

@@ -32,6 +32,7 @@ from __future__ import annotations
 from typing import Final
 
 from trouped.actors import messages
+from trouped.actors.contracts import CONTRACTS, Contract
 from trouped.transport.local.codec import Codec
 from trouped.transport.local.streams import Hello, Welcome
 
@@ -80,20 +81,9 @@ codec: Final = Codec(WIRE)
 # With up to this many requests in flight, a gateway writes each response at once.
 WATCHED_REQUESTS_MAX: Final = 2
 
-NEIGHBOURS: Final[dict[str, tuple[str, ...]]] = {
-    "gateway": ("raft-node", "applier", "lessor"),
-    "raft-node": (
-        *("gateway", "applier", "lessor", "compactor"),
-        *("snapshotter", "transport", "mirror"),
-    ),
-    "applier": ("gateway", "raft-node", "lessor", "compactor", "snapshotter"),
-    "lessor": ("gateway", "raft-node", "applier", "transport"),
-    "compactor": ("raft-node", "applier", "transport"),
-    "snapshotter": ("raft-node", "applier", "transport"),
-    "archiver": (),
-    "mirror": ("raft-node",),
-    "transport": ("raft-node", "snapshotter", "lessor", "compactor"),
-}
+NEIGHBOURS: Final = {name: contract.neighbours for name, contract in CONTRACTS.items()}
+FIRST_OWN_TAG: Final = 128
+"""The tags from this one on are for the messages of users' own actors, in the test kit."""
 
 
 def kind(name: str) -> str:
@@ -101,7 +91,14 @@ def kind(name: str) -> str:
     return "gateway" if name.startswith("gateway-") else name
 
 
-def neighbours(name: str, names: tuple[str, ...]) -> list[str]:
+def neighbours(name: str, names: tuple[str, ...], contract: Contract | None = None) -> list[str]:
     """Return the actors among `names` that exchange messages with the actor `name`."""
-    kinds = NEIGHBOURS[kind(name)]
+    kinds = (contract or CONTRACTS[kind(name)]).neighbours
     return [other for other in names if other != name and other != "root" and kind(other) in kinds]
+
+
+def codec_for(contract: Contract) -> Codec:
+    """Return a codec that also knows the messages that only this contract names."""
+    routes = (*contract.sends.values(), *contract.receives.values())
+    own = dict.fromkeys(cls for route in routes for cls in route if cls not in codec.tags)
+    return Codec(WIRE | dict(enumerate(own, FIRST_OWN_TAG))) if own else codec

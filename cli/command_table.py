@@ -304,13 +304,22 @@ _TESTING: Final = (
         "isolate", "ACTOR [-- FLAG...]", "run one actor in isolation, with scripted neighbours",
         "lessor --script lease.jsonl", "tools.isolate:run", target=DATA_DIRECTORY, formats=_JSON,
         details="FLAGs are those of trouped. The output is always JSON.\n"
-                "Exit codes: 1 an expectation or the actor failed, 2 invalid script or flag.",
+                "Exit codes: 1 expectation, replay or actor failed, 2 invalid script or flag.",
         flags=(
             Option("data-dir", "string", "", "start from a copy of this directory (default: none)"),
             Option("script", "string", "", "run the commands in this file; - is standard input"),
-            Option("replay", "string", "", "replay the output of troupectl tap --values --json"),
+            Option("replay", "string", "", "replay a file of troupectl record, or of tap --json"),
+            Option("virtual-time", "bool", False, "use a virtual clock, so that no wait is real"),
+            Option("class", "string", "", "run MODULE:CLASS in the place of trouped's own actor"),
             _seconds("seconds", default=0.0, usage="exit after this time"),
             Option("keep", "string", "", "keep the data and the log output in this directory"))),
+    _inspection(
+        "record", "ACTOR FILE", "restart a local actor and record it, for isolate --replay",
+        "applier applier.rec --for 10s", "tools.record:run",
+        details="ACTOR is applier, lessor, compactor or raft-node. Protect FILE like a backup.",
+        flags=(
+            _seconds("for", default=0.0, usage="end after this time (default: at Ctrl-C)"),
+            Option("max-bytes", "uint", 256 << 20, "end at this size, before compression"))),
 )
 
 ETCDCTL_DESTRUCTIVE: Final = (

@@ -20,6 +20,7 @@ import pytest
 from trouped.pytest_trouped import FaultWarning, old_names
 
 if TYPE_CHECKING:
+    from trouped.actors.runtime.base import Actor
     from trouped.pytest_trouped.client import Client
     from trouped.pytest_trouped.cluster import Cluster
     from trouped.pytest_trouped.member import Member
@@ -47,6 +48,8 @@ class IsolatedActors(Protocol):
         flags: Sequence[str] = (),
         have: Mapping[str, int] | None = None,
         info: Mapping[str, list[int]] | None = None,
+        virtual_time: bool = False,
+        actor_class: type[Actor] | None = None,
     ) -> IsolatedActor:
         """Start an actor in isolation; see supervisor.isolate.isolated_actor.IsolatedActor."""
 

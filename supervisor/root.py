@@ -31,6 +31,7 @@ from typing import Any, Final
 import pykka
 
 from trouped.actors.peering.admission import REMOVED_EXIT_CODE
+from trouped.actors.runtime.base import RESTART_EXIT_CODE
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
@@ -365,6 +366,10 @@ class RootActor(pykka.ThreadingActor):
         if self._stopping_since is not None:
             self._shm.set(name, Cell.STATE, State.STOPPED)
             self._stop_next()
+            return
+        if os.waitstatus_to_exitcode(status) == RESTART_EXIT_CODE:  # it counts against no limit
+            self._sink.log("info", "restarting an actor to begin or end a recording", actor=name)
+            self._start(child)
             return
         now, failed_to_start = time.monotonic(), self._failed_to_start(child, status)
         decision = child_ended(

@@ -64,7 +64,9 @@ from trouped.transport.peers.lanes import Lane
 
 EXPIRIES_SHOWN: Final = 5
 LEADER_TICK_SECONDS: Final = 0.1
-"""The tick interval while the member leads and has clocks to run."""
+"""The tick interval while the member leads and a lease may soon expire."""
+SOON_NS: Final = 60 * SECOND_NS
+"""While nothing is due this soon, the lessor rests, and overlooks stalls of up to one tick."""
 STALL_NS: Final = SECOND_NS // 2
 TRANSPORT_STALL_NS: Final = 5 * SECOND_NS // 4
 """A transport that has made no progress for this long is stuck. An idle one wakes every second."""
@@ -90,7 +92,8 @@ class LessorActor(Actor):
         self._last_change = (0, 0)  # index of a lease change in shared memory, and when it was seen
         self._must_read = False
         self._last_tick = env.boottime_ns()
-        self._is_resting = False  # whether the last tick found a leader without clocks
+        self._is_resting = False  # whether the last tick found a leader with nothing due soon
+        self._had_clocks = False  # at the last tick
         self._expiry_paused_until = 0
         self._compensated_until = 0  # avoids counting a stall twice
         self._reading: Iterator[None] | None = None  # the remaining steps of reading all leases
@@ -367,8 +370,11 @@ class LessorActor(Actor):
             self.actor_inbox.wake_at(env.monotonic() + LEADER_TICK_SECONDS)
 
     def _may_rest(self, now: int) -> bool:
-        """Return whether this is the primary lessor, and nothing can expire."""
-        has_leases = self._core.clocks or self._applier.lease_index > self._synced
+        """Return whether this is the primary lessor, and nothing can expire soon."""
+        due = self._core.next_due(now) if self._core.clocks else None
+        has_leases = (
+            due is not None and due < now + SOON_NS
+        ) or self._applier.lease_index > self._synced
         has_v2 = self.context.config.enable_v2 or self._applier.v2_expiry  # no message tells of it
         return self._is_primary(now) and not (has_leases or has_v2)
 
@@ -377,7 +383,11 @@ class LessorActor(Actor):
         """Detect a stall since the previous tick, and update the metrics."""
         now = env.boottime_ns()
         worked_at = max(self._last_tick, self._compensated_until)
-        own_stall_ns = 0 if self._is_resting else now - worked_at
+        own_stall_ns = now - worked_at
+        if self._is_resting:
+            is_late = own_stall_ns > self.tick_seconds * SECOND_NS + STALL_NS
+            own_stall_ns = own_stall_ns if is_late and self._had_clocks else 0
+        self._had_clocks = bool(self._core.clocks)
         self._compensate_stall(now, max(own_stall_ns, self._transport_stall_ns(now)))
         self._last_tick, self._is_resting = now, self._may_rest(now)
         if self._term:

@@ -29,7 +29,7 @@ from trouped.actors.peering.plaintext_fallback import is_marked, mark
 from trouped.actors.raft_node.first_origin import begin_origin, recover_origin
 from trouped.actors.raft_node.retention import SPARE_BYTES, is_enabled
 from trouped.base.actor_config import ActorConfig
-from trouped.base.environment import env
+from trouped.base.environment import env, external
 from trouped.base.records import slotted
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.kv.identity import cluster_id as cluster_id_of
@@ -195,6 +195,7 @@ def _check_single_log(context: ActorContext, directory: Path, files: Files) -> N
             )
 
 
+@external
 def _check_snapshot(database: Path, replay: Replay, applied_index: int) -> None:
     """Require the file of a snapshot that was recorded, but not yet installed by the applier."""
     if not (database / snapshot_name(replay.snapshot.term, replay.snapshot.index)).exists():

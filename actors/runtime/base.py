@@ -18,6 +18,7 @@ from typing import Any, ClassVar, Final, TypeVar
 import pykka
 from pykka._envelope import Envelope
 
+from trouped.actors.contracts import CONTRACTS, Contract
 from trouped.actors.messages import Noise
 from trouped.actors.peering.admission import REMOVED_EXIT_CODE, MemberRemovedError
 from trouped.actors.runtime import failpoints
@@ -27,12 +28,13 @@ from trouped.actors.runtime.instrumentation import CORRELATIONS, LOCAL_TAG, Obse
 from trouped.actors.runtime.instrumentation import FLUSH_TAG as FLUSH_TAG
 from trouped.actors.runtime.instrumentation import TICK_TAG as TICK_TAG
 from trouped.actors.runtime.tap import described
-from trouped.actors.wire import codec, neighbours
+from trouped.actors.wire import codec_for, kind, neighbours
 from trouped.base.environment import env
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import DAMAGE_MANUAL, STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
 from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE, quarantine_for
 from trouped.storage.maintenance.failed_sync import note_failed_sync
+from trouped.transport.local.address import recording_socket
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import ControlServer, Handler
 from trouped.transport.local.fault_ledger import Ledger
@@ -45,6 +47,8 @@ from trouped.transport.shm.table import BLOCK_SLOTS, Cell, SharedTable, State
 H = TypeVar("H", bound=Callable[..., Any])
 NANOSECONDS: Final = 1_000_000_000
 QUEUED_SHOWN: Final = 50
+RESTART_EXIT_CODE: Final = 75  # EX_TEMPFAIL
+"""An actor that exits with this code is started again, and has not crashed."""
 
 
 class UnexpectedMessageError(Exception):
@@ -65,6 +69,8 @@ class Actor(pykka.ThreadingActor):
     """An actor that passes each message to the method marked with @handles for its exact type."""
 
     tick_seconds: ClassVar[float] = 1.0
+    contract: ClassVar[Contract | None] = None
+    """Set by a user's own actor. Those of trouped are in contracts.py."""
     actor_inbox: Mailbox
     _handlers: ClassVar[dict[type[Any], str]] = {}
 
@@ -88,12 +94,15 @@ class Actor(pykka.ThreadingActor):
         """This actor's counters in shared memory, indexed by the offsets of metrics/layout.py."""
         self.failure: BaseException | None = None
         self._garbage = GarbageCollector(env.monotonic())
+        self._restarts = False
+        contract = self.contract or CONTRACTS[kind(context.name)]
+        codec = codec_for(contract)
         self.links = Links(
             shm=self.shm,
             name=context.name,
             incarnation=context.incarnation,
             run_dir=context.run_dir,
-            neighbours=neighbours(context.name, self.shm.names),
+            neighbours=neighbours(context.name, self.shm.names, contract),
             codec=codec,
             have=self.have,
             welcome=self.welcome,
@@ -254,6 +263,7 @@ class Actor(pykka.ThreadingActor):
                 "tap-stop": self.observer.taps.stop,
                 "fault": self.faults.order,
                 "stop": lambda _: self._ask_stop(),
+                "record": lambda _: self._restart_for_recording(),
                 **self.control_verbs(),
             },
         )
@@ -265,6 +275,18 @@ class Actor(pykka.ThreadingActor):
         self.links.close()
         if self.failure is not None:
             raise self.failure
+        if self._restarts:
+            raise SystemExit(RESTART_EXIT_CODE)
+
+    def restart(self) -> None:
+        """Exit after this turn, to be started again at once. Thread-safe."""
+        self._restarts = True
+        Actor._ask_stop(self)  # a leader need not hand over for so short a pause
+
+    def _restart_for_recording(self) -> dict[str, Any]:
+        if recording_socket(self.context.run_dir, self.name).exists():  # or else it has begun
+            self.restart()
+        return {}
 
     def _ask_stop(self) -> dict[str, Any]:
         """Handle the control command `stop`. Subclasses override this to stop gracefully."""
@@ -272,11 +294,22 @@ class Actor(pykka.ThreadingActor):
         return {}
 
 
+def _start(actor_class: type[Actor], context: ActorContext) -> None:
+    tool = recording_socket(context.run_dir, context.name)
+    if not tool.exists():
+        actor_class.start(context)
+        return
+    from trouped.actors.recording.recorder import recorded  # imported late: rarely needed
+
+    with recorded(actor_class, context, tool) as recorded_class:
+        recorded_class.start(context)
+
+
 def run(actor_class: type[Actor], context: ActorContext) -> None:
     """Run one actor until it is stopped. Re-raises the exception that crashed it, if any."""
     gc.disable()
     try:
-        actor_class.start(context)
+        _start(actor_class, context)
     except UNUSABLE as error:
         if is_failed_sync(error):
             note_failed_sync(context.data_dir / "member" / "db", default_files())

@@ -7,16 +7,18 @@ receives the actor's messages in order.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field
 from pathlib import Path
 from typing import Any
 
 import zmq
 
+from trouped.actors.contracts import CONTRACTS, Contract
+from trouped.actors.messages import Noise
 from trouped.actors.runtime.instrumentation import CORRELATIONS
-from trouped.actors.wire import codec, kind, neighbours
-from trouped.base.environment import env
+from trouped.actors.wire import RETIRED, codec_for, kind, neighbours
+from trouped.base.environment import Environment, env, using
 from trouped.base.records import frozen, slotted
 from trouped.transport.local.streams import Links, Welcome
 from trouped.transport.shm.table import Cell, SharedTable, State
@@ -53,20 +55,25 @@ class Neighbours:
         shm: SharedTable,
         name: str,
         *,
+        contract: Contract,
+        world: Environment,
         have: Mapping[str, int] | None = None,
         info: Mapping[str, list[int]] | None = None,
     ) -> None:
         self._name = name
         self._shm = shm
-        self._poller = zmq.Poller()
+        self._world = world
+        self._codec = codec_for(contract)
+        self._poller = world.bus.poller() if world.bus else zmq.Poller()
         self._sockets: dict[Any, str] = {}
         self._stubs: dict[str, _Neighbour] = {}
         self.welcomes: dict[str, list[int]] = {}
         """The `info` of the actor's last Welcome to each neighbour."""
-        for peer in neighbours(name, shm.names):
+        for peer in neighbours(name, shm.names, contract):
             shm.set(peer, Cell.INCARNATION, 1)
             shm.set(peer, Cell.STATE, State.RUNNING)
-            self._stubs[peer] = self._create_stub(run_dir, peer)
+            with using(world):
+                self._stubs[peer] = self._create_stub(run_dir, peer)
         for peer, value in (have or {}).items():
             self.player(peer).have = value
         for peer, values in (info or {}).items():
@@ -79,7 +86,7 @@ class Neighbours:
             incarnation=1,
             run_dir=run_dir,
             neighbours=[self._name],
-            codec=codec,
+            codec=self._codec,
             have=lambda _: self._stubs[peer].have,
             welcome=lambda *_: self._stubs[peer].info,
             clock=env.monotonic,
@@ -107,13 +114,15 @@ class Neighbours:
             player.info = info
         if have is not None:
             player.have = have
-            player.links.reopen(self._name)
+            with using(self._world):
+                player.links.reopen(self._name)
 
     def begin(self) -> None:
         """Send a Hello from every stub to the actor's current incarnation."""
         self.welcomes.clear()
-        for player in self._stubs.values():
-            player.links.start()
+        with using(self._world):
+            for player in self._stubs.values():
+                player.links.start()
 
     def is_open(self, sender: str) -> bool:
         """Return whether the stream from a stub to the actor is open."""
@@ -126,16 +135,20 @@ class Neighbours:
 
     def send(self, sender: str, message: Any, items: int = 1) -> bool:
         """Send a message to the actor; return False if the stream is closed or full."""
-        return self.player(sender).links.send(self._name, message, items)
+        with using(self._world):
+            return self.player(sender).links.send(self._name, message, items)
 
     def hear(self, seconds: float, descriptors: Iterable[int] = ()) -> list[Heard]:
         """Return the messages that the actor has sent, waiting up to `seconds` for the first.
 
         Returns early if one of `descriptors` becomes readable.
         """
+        with using(self._world):
+            return self._hear(seconds, list(descriptors))
+
+    def _hear(self, seconds: float, extra: list[int]) -> list[Heard]:
         now = env.monotonic()
         until = now + seconds
-        extra = list(descriptors)
         for descriptor in extra:
             self._poller.register(descriptor, zmq.POLLIN)
         try:
@@ -188,19 +201,17 @@ class Neighbours:
 
 
 def senders(cls: type[Any]) -> tuple[str, ...]:
-    """Return the kinds of actors that send a message class, as its docstring declares.
-
-    Every docstring in actors.messages starts with `sender, sender -> receiver:`.
-    """
-    route = (cls.__doc__ or "").strip().partition("->")
-    names = tuple(name.strip() for name in route[0].split(",")) if route[1] else ()
-    return tuple(name for name in names if name)
+    """Return the kinds of actors that send a message class, the most usual one first."""
+    if cls in RETIRED.values():
+        return ("raft-node",)
+    sent = {name: contract.sends.values() for name, contract in CONTRACTS.items()}
+    return tuple(name for name in sent if any(cls in (*route, Noise) for route in sent[name]))
 
 
-def sender_of(message: Any, among: Iterable[str]) -> str:
+def sender_of(message: Any, among: Sequence[str]) -> str:
     """Return the first actor in `among` that sends this type of message. Raises LookupError."""
     kinds = senders(type(message))
-    found = [name for name in among if kind(name) in kinds]
+    found = [name for wanted in kinds for name in among if kind(name) == wanted]
     if found:
         return found[0]
     if not kinds:

@@ -27,7 +27,6 @@ class ApplierState(SharedState):
 
     applied_index = Slot(
         Cell.SHARED + 0,
-        readers="raft node, gateways, lessor, snapshotter, transport",
         ordering=Ordering.DATABASE,
         if_stale=(
             "It is a lower bound: flow control, cleanup and retries act later. A reader that needs "
@@ -39,7 +38,6 @@ class ApplierState(SharedState):
 
     revision = Slot(
         Cell.SHARED + 1,
-        readers="gateways, compactor",
         ordering=Ordering.MESSAGE,
         if_stale=(
             "A keep-alive header shows an older revision, auto-compaction keeps more history, or "
@@ -51,7 +49,6 @@ class ApplierState(SharedState):
 
     work_ns = Slot(
         Cell.SHARED + 11,
-        readers="gateways",
         ordering=Ordering.NONE,
         if_stale="A gateway's write window is briefly too large or too small.",
         why_shared="A gateway needs it when it proposes, also for the work of other gateways.",
@@ -60,7 +57,6 @@ class ApplierState(SharedState):
 
     auth = Slot(
         Cell.SHARED + 2,
-        readers="gateways",
         ordering=Ordering.MESSAGE,
         if_stale=(
             "It is current once an Applied message has acknowledged the change. Only the v2 API "
@@ -72,7 +68,6 @@ class ApplierState(SharedState):
 
     generation = Slot(
         Cell.SHARED + 3,
-        readers="gateways, lessor, snapshotter",
         ordering=Ordering.MESSAGE,
         if_stale=(
             "The reader stays on the previous file. The value is stored before any write that this "
@@ -84,7 +79,6 @@ class ApplierState(SharedState):
 
     pruned_to = Slot(
         Cell.SHARED + 4,
-        readers="gateways",
         ordering=Ordering.NONE,
         if_stale="A physical compaction is answered one tick later.",
         why_shared="Any gateway may wait for it, across restarts of the applier.",
@@ -93,7 +87,6 @@ class ApplierState(SharedState):
 
     lease_index = Slot(
         Cell.SHARED + 5,
-        readers="lessor",
         ordering=Ordering.DATABASE,
         if_stale="The lessor notices a lost LeaseFacts message one tick later.",
         why_shared="It reveals that a message was lost.",
@@ -102,7 +95,6 @@ class ApplierState(SharedState):
 
     requests = Slot(
         Cell.SHARED + 6,
-        readers="raft node",
         ordering=Ordering.NONE,
         if_stale="The Raft log is compacted one checkpoint later.",
         why_shared="Changes with every commit; a message would wake each reader every time.",
@@ -111,7 +103,6 @@ class ApplierState(SharedState):
 
     no_space = Slot(
         Cell.SHARED + 7,
-        readers="gateways, compactor, raft node",
         ordering=Ordering.NONE,
         if_stale="A write waits instead of being refused, or is refused a moment longer.",
         why_shared="The applier may be blocked while it is set.",
@@ -123,7 +114,6 @@ class ApplierState(SharedState):
 
     space_requests = Slot(
         Cell.SHARED + 13,
-        readers="raft node",
         ordering=Ordering.NONE,
         if_stale="Retained segments are dropped one tick later.",
         why_shared="The applier may be blocked on a full disk.",
@@ -132,7 +122,6 @@ class ApplierState(SharedState):
 
     room_bytes = Slot(
         Cell.SHARED + 12,
-        readers="snapshotter",
         ordering=Ordering.NONE,
         if_stale="A snapshot transfer releases the SQLite WAL a moment later.",
         why_shared="Polled between the chunks of a transfer.",
@@ -141,7 +130,6 @@ class ApplierState(SharedState):
 
     v2_index = Slot(
         Cell.SHARED + 8,
-        readers="gateways",
         ordering=Ordering.DATABASE,
         if_stale="v2 watchers are woken one tick later.",
         why_shared="Changes with every commit; a message would wake each reader every time.",
@@ -150,7 +138,6 @@ class ApplierState(SharedState):
 
     v2_expiry = Slot(
         Cell.SHARED + 9,
-        readers="lessor",
         ordering=Ordering.NONE,
         if_stale="A SYNC is proposed one tick later, or in vain.",
         why_shared="Changes with every commit; a message would wake each reader every time.",
@@ -159,7 +146,6 @@ class ApplierState(SharedState):
 
     long_reads_rest_until_ns = Slot(
         Cell.SHARED + 10,
-        readers="gateways, snapshotter",
         ordering=Ordering.NONE,
         if_stale="The reset is retried. SQLite's own locks protect the readers.",
         why_shared="Polled between the slices of a long read.",

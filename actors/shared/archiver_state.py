@@ -13,7 +13,6 @@ class ArchiverState(SharedState):
 
     archived_revision = Slot(
         Cell.SHARED + 0,
-        readers="compactor",
         ordering=Ordering.NONE,
         if_stale="Compacted history is pruned a few seconds later.",
         why_shared="Must be readable while the writer is down or frozen.",

@@ -18,7 +18,6 @@ class CompactorState(SharedState):
 
     defrag_inflight = Slot(
         Cell.SHARED + 0,
-        readers="gateways",
         ordering=Ordering.NONE,
         if_stale="The gRPC health status changes one tick later.",
         why_shared="Gateways have no stream from the compactor.",
@@ -27,7 +26,6 @@ class CompactorState(SharedState):
 
     defrag_result = Slot(
         Cell.SHARED + 1,
-        readers="gateways",
         ordering=Ordering.NONE,
         if_stale="Defragment is answered one tick later.",
         why_shared="The result must survive a restart of the compactor.",

@@ -17,7 +17,6 @@ class GatewayState(SharedState):
 
     ready = Slot(
         Cell.SHARED + 0,
-        readers="other gateways, supervisor",
         ordering=Ordering.NONE,
         if_stale="Readiness is reported one poll later.",
         why_shared="Gateways have no streams to each other or to the supervisor.",
@@ -26,7 +25,6 @@ class GatewayState(SharedState):
 
     turns = Slot(
         Cell.SHARED + 1,
-        readers="other gateways",
         ordering=Ordering.NONE,
         if_stale="Another gateway accepts connections that this one could have taken.",
         why_shared="It reveals that the writer is frozen.",
@@ -35,7 +33,6 @@ class GatewayState(SharedState):
 
     connections = Slot(
         Cell.CONNECTIONS,
-        readers="other gateways",
         ordering=Ordering.NONE,
         if_stale="Connections are spread less evenly.",
         why_shared="Polled for every new connection.",
@@ -44,7 +41,6 @@ class GatewayState(SharedState):
 
     accepted = Slot(
         Cell.ACCEPTED,
-        readers="supervisor",
         ordering=Ordering.NONE,
         if_stale="The supervisor uses it only after that gateway has exited.",
         why_shared="Must outlive the process that wrote it.",
@@ -53,7 +49,6 @@ class GatewayState(SharedState):
 
     subscribed = Slot(
         Cell.SHARED + 2,
-        readers="applier, raft node",
         ordering=Ordering.NONE,
         if_stale=(
             "The applier omits one notification. The gateway's next tick checks for new commits "
@@ -69,7 +64,6 @@ class GatewayState(SharedState):
 
     unread_revision = Slot(
         Cell.SHARED + 3,
-        readers="compactor, applier",
         ordering=Ordering.DATABASE,
         if_stale=(
             "Pruning waits longer, or a watcher is cancelled as compacted: the gateway checks what "
@@ -86,7 +80,6 @@ class GatewayState(SharedState):
 
     defrag_awaited = Slot(
         Cell.SHARED + 4,
-        readers="compactor",
         ordering=Ordering.NONE,
         if_stale="The defragmentation starts one tick later.",
         why_shared="The request must survive a restart of the compactor.",
@@ -95,7 +88,6 @@ class GatewayState(SharedState):
 
     answers_until = Slot(
         Cell.SHARED + 5,
-        readers="supervisor",
         ordering=Ordering.NONE,
         if_stale="The supervisor applies its ordinary stop timeout.",
         why_shared="Gateways have no stream to the supervisor, which never waits for a child.",
@@ -107,7 +99,6 @@ class GatewayState(SharedState):
 
     response_bytes = Slot(
         Cell.SHARED + 6,
-        readers="other gateways",
         ordering=Ordering.NONE,
         if_stale="A list waits one tick longer, or the gateways briefly use a little too much.",
         why_shared="Gateways have no streams to each other, and share one memory limit.",
@@ -116,7 +107,6 @@ class GatewayState(SharedState):
 
     list_queued_ns = Slot(
         Cell.SHARED + 7,
-        readers="other gateways",
         ordering=Ordering.NONE,
         if_stale="A list waits one tick longer, or starts over once more.",
         why_shared="Gateways have no streams to each other, and share one memory limit.",
@@ -125,7 +115,6 @@ class GatewayState(SharedState):
 
     response_revision = Slot(
         Cell.SHARED + 8,
-        readers="applier",
         ordering=Ordering.DATABASE,
         if_stale=(
             "Pruning waits longer, or a write that was applied gets an error: the gateway checks "

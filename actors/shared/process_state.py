@@ -20,7 +20,6 @@ class ProcessState(SharedState):
 
     incarnation = Slot(
         Cell.INCARNATION,
-        readers="its neighbours, the actor itself",
         ordering=Ordering.NONE,
         if_stale="A Hello goes to the previous incarnation's socket and is repeated.",
         why_shared="It is needed to open the stream that would carry the message.",
@@ -29,7 +28,6 @@ class ProcessState(SharedState):
 
     pid = Slot(
         Cell.PID,
-        readers="gateways, supervisor",
         ordering=Ordering.NONE,
         if_stale="A dead gateway counts as alive until its heartbeat stops.",
         why_shared="Must be readable while the writer is down or frozen.",
@@ -38,7 +36,6 @@ class ProcessState(SharedState):
 
     state = Slot(
         Cell.STATE,
-        readers="gateways, supervisor",
         ordering=Ordering.NONE,
         if_stale="It is polled again one tick later.",
         why_shared="Must be readable while the writer is down or frozen.",
@@ -47,7 +44,6 @@ class ProcessState(SharedState):
 
     tag = Slot(
         Cell.TAG,
-        readers="supervisor, gateways",
         ordering=Ordering.NONE,
         if_stale="See since_ns.",
         why_shared="It reveals that the writer is frozen.",
@@ -56,7 +52,6 @@ class ProcessState(SharedState):
 
     since_ns = Slot(
         Cell.SINCE_NS,
-        readers="supervisor, gateways, raft node",
         ordering=Ordering.NONE,
         if_stale=(
             "Paired with a newer tag, it is the start of the previous message. A gateway then "
@@ -68,7 +63,6 @@ class ProcessState(SharedState):
 
     loops = Slot(
         Cell.LOOPS,
-        readers="supervisor, raft node",
         ordering=Ordering.NONE,
         if_stale="Progress is seen one poll later, far within the timeout.",
         why_shared="It reveals that the writer is frozen.",
@@ -77,7 +71,6 @@ class ProcessState(SharedState):
 
     batches = Slot(
         Cell.BATCHES,
-        readers="supervisor, raft node",
         ordering=Ordering.NONE,
         if_stale="Progress is seen one poll later, far within the timeout.",
         why_shared="It reveals that the writer is frozen.",

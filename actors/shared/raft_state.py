@@ -25,7 +25,6 @@ class RaftState(SharedState):
 
     member_id = Slot(
         Cell.SHARED + 0,
-        readers="gateways, transport, lessor, compactor, snapshotter",
         ordering=Ordering.NONE,
         if_stale="Readers wait until it is not 0.",
         why_shared="Must be readable while the writer is down or frozen.",
@@ -34,7 +33,6 @@ class RaftState(SharedState):
 
     cluster_id = Slot(
         Cell.SHARED + 1,
-        readers="gateways, transport",
         ordering=Ordering.NONE,
         if_stale="Readers wait until it is not 0, and do not infer that from member_id.",
         why_shared="Must be readable while the writer is down or frozen.",
@@ -43,7 +41,6 @@ class RaftState(SharedState):
 
     term = Slot(
         Cell.SHARED + 2,
-        readers="gateways",
         ordering=Ordering.NONE,
         if_stale="A response header shows an older term, or leases are listed unsorted.",
         why_shared="Polled per request.",
@@ -55,7 +52,6 @@ class RaftState(SharedState):
 
     leader = Slot(
         Cell.SHARED + 3,
-        readers="gateways, lessor",
         ordering=Ordering.NONE,
         if_stale="A request goes to a former leader, or waits, and is retried.",
         why_shared="Polled per request.",
@@ -64,7 +60,6 @@ class RaftState(SharedState):
 
     is_leader = Slot(
         Cell.SHARED + 4,
-        readers="gateways",
         ordering=Ordering.NONE,
         if_stale="Housekeeping is proposed late or twice; Raft orders the proposals.",
         why_shared="Must be readable while the writer is down or frozen.",
@@ -77,7 +72,6 @@ class RaftState(SharedState):
 
     committed_index = Slot(
         Cell.SHARED + 5,
-        readers="gateways",
         ordering=Ordering.NONE,
         if_stale="Backpressure, status and the learner promotion check use an older index.",
         why_shared="Polled per request.",
@@ -86,7 +80,6 @@ class RaftState(SharedState):
 
     sole_voter = Slot(
         Cell.SHARED + 6,
-        readers="gateways, transport",
         ordering=Ordering.DATABASE,
         if_stale=(
             "A stale 0 costs a ReadIndex. A gateway uses any other value only after its own "
@@ -104,7 +97,6 @@ class RaftState(SharedState):
 
     no_space = Slot(
         Cell.SHARED + 7,
-        readers="gateways, applier",
         ordering=Ordering.NONE,
         if_stale="A write waits instead of being refused, or is refused a moment longer.",
         why_shared="The raft node is blocked while it is set.",
@@ -113,7 +105,6 @@ class RaftState(SharedState):
 
     retains_until_ns = Slot(
         Cell.SHARED + 13,
-        readers="applier",
         ordering=Ordering.NONE,
         if_stale="A write waits instead of being refused, or is refused for a moment.",
         why_shared="The applier reads it while it is blocked on a full disk.",
@@ -122,7 +113,6 @@ class RaftState(SharedState):
 
     sync_since_ns = Slot(
         Cell.SHARED + 8,
-        readers="gateways",
         ordering=Ordering.NONE,
         if_stale="A sole voter's read takes the other of two linearizable paths.",
         why_shared="The writer is blocked in fdatasync while it matters.",
@@ -131,7 +121,6 @@ class RaftState(SharedState):
 
     wal_bytes = Slot(
         Cell.SHARED + 9,
-        readers="snapshotter",
         ordering=Ordering.NONE,
         if_stale="A checkpoint starts later.",
         why_shared="Changes with every batch; a message would wake the snapshotter each time.",
@@ -140,7 +129,6 @@ class RaftState(SharedState):
 
     led_term = Slot(
         Cell.SHARED + 10,
-        readers="the next raft node",
         ordering=Ordering.RESTART,
         if_stale="It is compared with the term in the Raft log, and only speeds up an election.",
         why_shared="Must outlive the process that wrote it.",
@@ -149,7 +137,6 @@ class RaftState(SharedState):
 
     led_at = Slot(
         Cell.SHARED + 11,
-        readers="the next raft node",
         ordering=Ordering.RESTART,
         if_stale="The successor waits for an ordinary election timeout.",
         why_shared="Must outlive the process that wrote it.",
@@ -158,7 +145,6 @@ class RaftState(SharedState):
 
     is_first = Slot(
         Cell.SHARED + 14,
-        readers="transport",
         ordering=Ordering.NONE,
         if_stale="A stale 0 keeps a joiner from founding a cluster, which is the safe outcome.",
         why_shared="Must be readable while the writer is down or frozen.",
@@ -167,7 +153,6 @@ class RaftState(SharedState):
 
     wal_resume_at = Slot(
         Cell.SHARED + 12,
-        readers="the next raft node",
         ordering=Ordering.RESTART,
         if_stale="Replay starts earlier and takes longer.",
         why_shared="Must outlive the process that wrote it.",

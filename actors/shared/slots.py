@@ -33,19 +33,17 @@ class Ordering(Enum):
 class Slot:
     """Declares one 64-bit value in shared memory as an attribute of a `SharedState` class.
 
-    It also documents who reads the value, and what happens if a reader sees a stale one.
+    It also documents what happens if a reader sees a stale value. actors/contracts.py says which
+    actors read it.
     """
 
-    def __init__(
-        self, cell: int, *, readers: str, ordering: Ordering, if_stale: str, why_shared: str
-    ) -> None:
+    def __init__(self, cell: int, *, ordering: Ordering, if_stale: str, why_shared: str) -> None:
         """`cell` is the slot's offset in its actor's block of shared memory.
 
         The other arguments are documentation. `why_shared` says why the value is not sent in a
         message instead.
         """
         self.cell = int(cell)
-        self.readers = readers
         self.ordering = ordering
         self.if_stale = if_stale
         self.why_shared = why_shared

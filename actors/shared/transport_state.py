@@ -37,7 +37,6 @@ class TransportState(SharedState):
 
     active_peers = Slot(
         Cell.SHARED + 0,
-        readers="raft node",
         ordering=Ordering.NONE,
         if_stale="The first election starts one tick earlier or later.",
         why_shared="Polled per Raft tick; a message would need a replay after every restart.",
@@ -46,7 +45,6 @@ class TransportState(SharedState):
 
     standing = Slot(
         Cell.SHARED + 1,
-        readers="raft node, gateways",
         ordering=Ordering.NONE,
         if_stale="Admission, or the stop of a removed member, comes one poll later.",
         why_shared="Must be readable while the writer is down or frozen.",
@@ -55,7 +53,6 @@ class TransportState(SharedState):
 
     lowest_version = Slot(
         Cell.SHARED + 2,
-        readers="gateways",
         ordering=Ordering.NONE,
         if_stale="The cluster version is updated one tick later.",
         why_shared="Gateways have no stream from the transport.",
@@ -67,7 +64,6 @@ class TransportState(SharedState):
 
     lowest_release = Slot(
         Cell.SHARED + 3,
-        readers="gateways, lessor",
         ordering=Ordering.NONE,
         if_stale="It lags no more than the peers' own reports, which arrive over the network.",
         why_shared="Polled per request.",
@@ -80,7 +76,6 @@ class TransportState(SharedState):
 
     peer_outvoted_index = Slot(
         Cell.SHARED + 4,
-        readers="archiver",
         ordering=Ordering.NONE,
         if_stale="A new snapshot is archived one tick later.",
         why_shared="The archiver exchanges no messages.",
@@ -89,7 +84,6 @@ class TransportState(SharedState):
 
     archivable_index = Slot(
         Cell.SHARED + 5,
-        readers="archiver",
         ordering=Ordering.NONE,
         if_stale="Revisions are archived one tick later.",
         why_shared="The archiver exchanges no messages.",
@@ -98,7 +92,6 @@ class TransportState(SharedState):
 
     trust = Slot(
         Cell.SHARED + 6,
-        readers="raft node, gateways, snapshotter, archiver",
         ordering=Ordering.NONE,
         if_stale="It lags no more than the peers' own reports, which arrive over the network.",
         why_shared="Must be readable while the writer is down or frozen.",
@@ -107,7 +100,6 @@ class TransportState(SharedState):
 
     confirmed_index = Slot(
         Cell.SHARED + 7,
-        readers="archiver",
         ordering=Ordering.NONE,
         if_stale="It is a lower bound, so its reader acts one tick later.",
         why_shared="The archiver exchanges no messages.",

@@ -1,7 +1,8 @@
 """`troupectl isolate ACTOR`: runs one actor against scripted neighbours or a prompt.
 
-This process acts as the actor's supervisor. The exit code is 1 if an expectation is not met, the
-actor does not start or the data directory is in use, and 2 for an invalid script line or flag.
+This process acts as the actor's supervisor. The exit code is 1 if an expectation is not met, a
+replay fails, the actor does not start or the data directory is in use. It is 2 for an invalid
+script line or flag.
 """
 
 from __future__ import annotations
@@ -11,24 +12,29 @@ import os
 import select
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Any, Final
 
+from trouped.actors.recording.records import ACTORS, RecordingError, is_recording
+from trouped.actors.recording.replay import replay
+from trouped.actors.runtime.base import Actor
 from trouped.base.redaction import printable_lines
 from trouped.base.start_error import StartError
 from trouped.cli.command import Arguments
 from trouped.cli.privileges import become_data_owner
 from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.isolate.actor_classes import class_in, class_named
 from trouped.supervisor.isolate.isolated_actor import (
     ExpectationError,
     IsolatedActor,
     IsolatedActorError,
 )
 from trouped.supervisor.isolate.script import Script, ScriptError
+from trouped.supervisor.tree import CORE_ACTORS
 
 SETTLE_SECONDS: Final = 0.3
+REACTION_SECONDS: Final = 0.01
 FAILED_EXIT_CODE: Final = 1
 USAGE_EXIT_CODE: Final = 2
 READ_BYTES: Final = 64 << 10
@@ -41,8 +47,18 @@ def run(arguments: Arguments) -> int:
     with tempfile.TemporaryDirectory(prefix="trouped-isolated-") as directory:
         try:
             folder = Path(flags["keep"] or directory)
-            actor = IsolatedActor(name, folder, source=source, flags=member_flags)
-        except (StartError, ConfigError, IsolatedActorError) as error:
+            actor_class = class_named(flags["class"]) if flags["class"] else None
+            if flags["replay"] and is_recording(Path(flags["replay"])):
+                return _replay(arguments, actor_class, folder, Path(directory))
+            actor = IsolatedActor(
+                name,
+                folder,
+                source=source,
+                flags=member_flags,
+                virtual_time=flags["virtual-time"],
+                actor_class=actor_class,
+            )
+        except (StartError, ConfigError, IsolatedActorError, RecordingError, OSError) as error:
             return _fail(str(error), FAILED_EXIT_CODE)
         try:
             return _play(actor, flags)
@@ -50,9 +66,23 @@ def run(arguments: Arguments) -> int:
             actor.close()
 
 
+def _replay(arguments: Arguments, own: type[Actor] | None, folder: Path, run_dir: Path) -> int:
+    flags, (name, *member_flags) = arguments.flags, arguments.positional
+    if flags["data-dir"] or flags["script"] or member_flags:
+        text = "a recording has its own data, flags and inputs; use --keep to go on from its end"
+        return _fail(text, USAGE_EXIT_CODE)
+    if name not in ACTORS:
+        raise RecordingError(f"cannot replay {name}; choose one of {', '.join(ACTORS)}")
+    (module,) = (spec.module for spec in CORE_ACTORS if spec.name == name)
+    done = replay(Path(flags["replay"]), name, own or class_in(module), folder, run_dir)
+    _show({"replayed": done.steps, "equal_outputs": done.outputs})
+    _show({"trace": done.trace.splitlines()} if done.trace else {"state": done.state})
+    return 0
+
+
 def _play(actor: IsolatedActor, flags: dict[str, Any]) -> int:
     script = Script(actor, _show)
-    deadline = time.monotonic() + flags["seconds"] if flags["seconds"] else None
+    deadline = actor.now + flags["seconds"] if flags["seconds"] else None
     try:
         if flags["replay"]:
             with _open(flags["replay"]) as tapped:
@@ -65,13 +95,15 @@ def _play(actor: IsolatedActor, flags: dict[str, Any]) -> int:
                 for number, text in enumerate(lines, 1):
                     _line(script, text, f"{flags['script']}:{number}")
         if not (flags["script"] or flags["replay"]):
-            _prompt(script, actor.name, deadline)
+            _prompt(script, actor, deadline, is_virtual=flags["virtual-time"])
         elif deadline is not None:
             script.line('{"start": true}')
-            script.listen(max(0.0, deadline - time.monotonic()))
+            script.listen(max(0.0, deadline - actor.now))
         else:
             script.listen(SETTLE_SECONDS)
-    except ScriptError as error:
+        if flags["replay"]:
+            script.check_tapped()
+    except (ScriptError, UnicodeDecodeError) as error:
         return _fail(str(error), USAGE_EXIT_CODE)
     except (ExpectationError, IsolatedActorError, OSError) as error:
         return _fail(str(error), FAILED_EXIT_CODE)
@@ -87,20 +119,26 @@ def _line(script: Script, text: str, location: str) -> None:
         raise ExpectationError(f"{location}: {error}") from None
 
 
-def _prompt(script: Script, name: str, deadline: float | None) -> None:
+def _prompt(
+    script: Script, actor: IsolatedActor, deadline: float | None, *, is_virtual: bool
+) -> None:
     """Execute lines from standard input until end of file, printing the actor's messages."""
     is_terminal = sys.stdin.isatty()
     script.line('{"start": true}')
     lines = _input_lines(sys.stdin.fileno())
     while True:
         if is_terminal:
-            sys.stderr.write(f"{name}> ")
+            sys.stderr.write(f"{actor.name}> ")
             sys.stderr.flush()
         while True:
-            left = 60.0 if deadline is None else deadline - time.monotonic()
+            left = 60.0 if deadline is None else deadline - actor.now
             if left <= 0:
                 return
-            script.listen(left, sys.stdin.fileno())
+            if is_virtual:  # no time passes while the user types
+                script.listen(REACTION_SECONDS)
+                select.select([sys.stdin], [], [])
+            else:
+                script.listen(left, sys.stdin.fileno())
             text = next(lines)
             if text is None:
                 script.listen(SETTLE_SECONDS)

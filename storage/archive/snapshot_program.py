@@ -59,6 +59,13 @@ class Job(NamedTuple):
     """A steady time at which that snapshot existed."""
 
 
+def _end_process(reason: str) -> None:
+    os.write(2, f"{reason}\n".encode())
+    os.kill(os.getpid(), signal.SIGTERM)
+    env.sleep(_CLEANUP_SECONDS)
+    os._exit(1)
+
+
 class SnapshotProgram:
     """One run of the program. Its methods raise ArchiveError and OSError."""
 
@@ -71,7 +78,9 @@ class SnapshotProgram:
         job: Job,
         clock: Clock,
         await_confirmation: Callable[[int], None],
+        abort: Callable[[str], None] = _end_process,
     ) -> None:
+        self._abort = abort
         self._bucket = bucket
         self._directory = directory
         self._raft_log = raft_log
@@ -98,7 +107,7 @@ class SnapshotProgram:
         head = self._read_head()
         headroom = Headroom(self._directory, self._raft_log)
         with (
-            _giving_way(headroom),
+            _giving_way(headroom, self._abort),
             TemporaryFile(dir=self._directory, prefix="snapshot.") as file,
             ExitStack() as transaction,
         ):
@@ -140,17 +149,14 @@ class SnapshotProgram:
 
 
 @contextmanager
-def _giving_way(headroom: Headroom) -> Iterator[None]:
+def _giving_way(headroom: Headroom, abort: Callable[[str], None]) -> Iterator[None]:
     """End the process if the member needs its space, even while the destination does not answer."""
     done = env.event()
 
     def watch() -> None:
         while not done.wait(POLL_SECONDS):
             if headroom.is_exhausted():
-                os.write(2, f"the data directory: {EXHAUSTED}\n".encode())
-                os.kill(os.getpid(), signal.SIGTERM)
-                env.sleep(_CLEANUP_SECONDS)
-                os._exit(1)
+                abort(f"the data directory: {EXHAUSTED}")
 
     env.start_thread("headroom", watch)
     try:

@@ -26,6 +26,7 @@ from typing import Final
 
 import apsw
 
+from trouped.base.environment import external
 from trouped.storage.db.checkpoint_record import record_checkpoint
 from trouped.storage.db.checksum_markers import mark_checksums
 from trouped.storage.db.file_creation import creates_files
@@ -83,6 +84,7 @@ def check_sqlite(version: str) -> None:
         raise SqliteVersionError(f"SQLite {version} is too old, apsw needs to bring {needed}")
 
 
+@external
 def generation(directory: Path) -> str:
     """Return the name of the database file in use. Raises DatabaseError if there is none."""
     try:
@@ -119,6 +121,7 @@ def is_database_name(name: str) -> bool:
     return _NAME.fullmatch(name) is not None
 
 
+@external
 def exists(directory: Path) -> bool:
     """Return whether there is a database to open."""
     return (directory / CURRENT).exists()
@@ -203,6 +206,7 @@ def open_or_create(directory: Path) -> apsw.Connection:
     return open_writer(directory)
 
 
+@external
 def open_reader(path: Path) -> apsw.Connection:
     """Open a read-only connection to a database file."""
     check_sqlite(apsw.sqlite_lib_version())

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import apsw
 import msgpack
 
+from trouped.base.environment import env, external
 from trouped.kv.auth.state import FRESH
 from trouped.kv.cluster import Member, Past
 from trouped.kv.store import SUB_BITS, HistoryRow, Latest, Progress, Rehash, State, row_id
@@ -78,7 +79,7 @@ class SqliteStore(SessionTable):
         connection.set_wal_hook(self._committed)
 
     def _committed(self, connection: apsw.Connection, name: str, frames: int) -> int:
-        self._frames = frames
+        self._frames = env.external("WAL frames", lambda: frames)  # checkpoints let it start over
         return apsw.SQLITE_OK
 
     def report_progress_to(self, report: Callable[[], None]) -> None:
@@ -157,6 +158,13 @@ class SqliteStore(SessionTable):
         Pages that have not been checkpointed are copied first; the caller ensures that there are
         few. Returns False if a reader is using the WAL or the disk has no space for the copy.
         """
+        is_reset = self._checkpoint_for_reset()
+        if is_reset:
+            self._frames = 0
+        return is_reset
+
+    @external
+    def _checkpoint_for_reset(self) -> bool:
         self._connection.set_busy_timeout(0)
         try:
             self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_RESTART)
@@ -168,7 +176,6 @@ class SqliteStore(SessionTable):
             return False
         finally:
             self._connection.set_busy_timeout(BUSY_MILLISECONDS)
-        self._frames = 0
         return True
 
     def shorten_wal(self, size: int) -> None:
@@ -193,6 +200,7 @@ class SqliteStore(SessionTable):
         free: int = self.execute("PRAGMA freelist_count").get
         return pages * self.page_bytes, (pages - free) * self.page_bytes
 
+    @external
     def is_file_shrunk(self) -> bool:
         """Return whether the database file has no unused tail left to truncate.
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from trouped.base.environment import env
+from trouped.base.environment import env, external
 from trouped.policy.volume import Volume
 from trouped.storage.db.database import exists, generation
 from trouped.storage.fs.files import scaled
@@ -49,6 +49,7 @@ def measure(database: Path, database_bytes: int, raft_log: Path) -> Volume:
     )
 
 
+@external
 def _raft_log_bytes(directory: Path) -> tuple[int, int]:
     """Return the size of the Raft log, and the least size of its retained segments."""
     names = os.listdir(directory)
@@ -58,6 +59,7 @@ def _raft_log_bytes(directory: Path) -> tuple[int, int]:
     return own, len(retained) * scaled(SEGMENT_BYTES)
 
 
+@external
 def is_same_volume(one: Path, other: Path) -> bool:
     """Return whether both paths exist, and are on the same volume."""
     with suppress(FileNotFoundError):
@@ -82,6 +84,7 @@ def allocate_for_checkpoint(database: Path, database_bytes: int, *, above_bytes:
         _libc.fallocate(descriptor_of(database), _KEEP_SIZE, start, length)
 
 
+@external
 def _sizes(path: Path) -> tuple[int, int]:
     """Return a file's length and its allocated bytes; zeros if it has just been removed."""
     try:

@@ -1,8 +1,8 @@
-"""Runs one actor in its real process, with scripted stubs in place of the other actors.
+"""Runs one actor, in its own process or in virtual time, with stubs in place of the others.
 
 Like a member, an IsolatedActor has a data directory and a run directory (for sockets and shared
-memory), so `troupectl state|peek|tap|fault --data-dir ...` works on it. The calling process acts as
-the supervisor: when the caller exits, the actor exits too.
+memory), so `troupectl state|peek|tap|fault --data-dir ...` works on it in real time. The caller
+acts as the supervisor: when the caller exits, the actor exits too.
 
 The actor gets either a new data directory or a copy of an existing one, so it never modifies the
 original. Copying takes the lock of the original directory, and therefore fails if a member is
@@ -17,25 +17,37 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from math import inf
 from pathlib import Path
 from typing import Any, Final, Self
 
-from trouped.actors.json_form import to_json
+from trouped.actors.contracts import CONTRACTS, Contract
+from trouped.actors.json_form import requests_in, to_json
+from trouped.actors.messages import Propose
+from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.stub_actors import Heard, Neighbours
 from trouped.actors.shared.slots import Slot, cell_of
-from trouped.actors.wire import RETIRED
+from trouped.actors.simulated.environment import Simulation
+from trouped.actors.wire import RETIRED, kind
+from trouped.base.environment import Environment
 from trouped.base.start_error import StartError
 from trouped.faults.injector import DISK, inject
 from trouped.net.listen import BoundSocket, bind_urls
-from trouped.observe.member_view import SHM_FILE, MemberView, exit_words
+from trouped.observe.member_view import SHM_FILE, MemberView, ObserveError, exit_words
 from trouped.storage.fs.files import FAULT_VARIABLE
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.faults.injection import DISK_FILE, SupervisorFaults
+from trouped.supervisor.isolate import actor_classes
+from trouped.supervisor.isolate.errors import ExpectationError as ExpectationError
+from trouped.supervisor.isolate.errors import IsolatedActorError as IsolatedActorError
 from trouped.supervisor.isolate.running import Running
+from trouped.supervisor.isolate.store import Store
+from trouped.supervisor.isolate.stub_member import StubMember
+from trouped.supervisor.isolate.virtual_process import VirtualProcess
 from trouped.supervisor.logs.tracebacks import take_trace
+from trouped.supervisor.spawn.child import context_of
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.data_directory import lock_data_dir
 from trouped.supervisor.startup.member import actor_config, served_urls, write_info
@@ -50,14 +62,10 @@ SHOWN_MAX: Final = 20
 ANYWHERE: Final = "http://127.0.0.1:0"
 RUNTIME_FILES: Final = ("lock", "run")
 """Files that belong to the process using a data directory and are therefore not copied."""
-
-
-class IsolatedActorError(Exception):
-    """The actor did not start, or exited unexpectedly."""
-
-
-class ExpectationError(AssertionError):
-    """The actor did not send the expected message. The text lists what it sent instead."""
+VIRTUAL_FAULTS: Final = (
+    *("crash", "suspend", "resume", "slow", "flood", "heal"),
+    *("drop", "duplicate", "delay", "reorder"),
+)
 
 
 class IsolatedActor(Running):
@@ -72,6 +80,9 @@ class IsolatedActor(Running):
     position in the stream, and the sender answers with a Welcome. `have` maps a stub's name to the
     position in its Hello, and `info` maps it to the contents of its Welcome (see
     actors.runtime.stub_actors).
+
+    With `virtual_time`, the actor runs inside this process, and only while a method waits. All
+    durations are then virtual. `actor_class` runs in the place of trouped's own class.
     """
 
     def __init__(
@@ -83,17 +94,22 @@ class IsolatedActor(Running):
         flags: Sequence[str] = (),
         have: Mapping[str, int] | None = None,
         info: Mapping[str, list[int]] | None = None,
+        virtual_time: bool = False,
+        actor_class: type[Actor] | None = None,
     ) -> None:
         self.name = name
+        self._class = actor_class
         self.data_dir = folder / "data"
         self.log_path = folder / "log"
         self.heard: list[Heard] = []
         """Messages that the actor has sent and that have not been consumed yet, oldest first."""
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: subprocess.Popen[bytes] | VirtualProcess | None = None
         self.incarnation = 0
+        self._requests: list[dict[str, Any]] = []  # from consumed proposals, not yet expected
         self._answers: dict[type[Any], Callable[[Any], object]] = {}
         self._config = self._configured(flags)
         self._spec = self._spec_of(name)
+        self.contract: Contract = getattr(actor_class, "contract", None) or CONTRACTS[kind(name)]
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         if source is not None:
             copy_data_dir(source, self.data_dir)
@@ -108,11 +124,25 @@ class IsolatedActor(Running):
         names = ["root", *(spec.name for spec in specs)]
         self.shm = SharedTable(self.run_dir / SHM_FILE, create=names)
         self._describe(specs)
-        self.neighbours = Neighbours(self.run_dir, self.shm, name, have=have, info=info)
+        self._world = Simulation() if virtual_time else Environment()
+        self._poll_seconds = inf if virtual_time else 0.1  # to notice that a process has ended
+        self.neighbours = Neighbours(
+            self.run_dir,
+            self.shm,
+            name,
+            contract=self.contract,
+            world=self._world,
+            have=have,
+            info=info,
+        )
         self._log = self.log_path.open("ab")
         self._faults = SupervisorFaults(self.run_dir, self._pid_of, enabled=True)
-        ControlServer(self.run_dir / "root.ctl", {"fault": self._faults.order}).start()
+        if not virtual_time:
+            ControlServer(self.run_dir / "root.ctl", {"fault": self._faults.order}).start()
         self._view = MemberView(self.run_dir)
+        self._member = StubMember(self, self._config)
+        self.store = Store(self.data_dir / "member" / "db", self._member.submit)
+        """The member's keys and leases."""
 
     # --- setup ------------------------------------------------------------------------------------
 
@@ -127,19 +157,27 @@ class IsolatedActor(Running):
             "--gateways=1",
             "--enable-faults",
         ]
+        if self.name == "archiver":
+            defaults.append(f"--backup-url={self.data_dir.absolute().with_name('backup').as_uri()}")
         given = {flag.partition("=")[0] for flag in flags}
         kept = [flag for flag in defaults if flag.partition("=")[0] not in given]
         return parse([*kept, *flags], {})
 
     def _children(self) -> tuple[ChildSpec, ...]:
-        return children_of(self._config)
+        """Return the member's actors, and any others that a user's own contract names."""
+        specs = children_of(self._config)
+        if self._class is None or self._class.contract is None:
+            return specs
+        known = {name for spec in specs for name in (spec.name, kind(spec.name))}
+        own = (name for name in (self.name, *self._class.contract.neighbours) if name not in known)
+        return (*specs, *(ChildSpec(name=name, module="", exit_code=1, reason="") for name in own))
 
     def _spec_of(self, name: str) -> ChildSpec:
         specs = {spec.name: spec for spec in self._children()}
         if name not in specs:
             raise IsolatedActorError(
                 f"no actor {name!r}; there are {', '.join(specs)}. "
-                "The archiver needs --backup-url, and the mirror --follow"
+                "The archiver can run too, the mirror with --follow, and a class with a contract"
             )
         return specs[name]
 
@@ -190,14 +228,18 @@ class IsolatedActor(Running):
         Raises IsolatedActorError if the actor exits or does not complete the handshake in time.
         """
         self.spawn()
-        deadline = time.monotonic() + START_SECONDS
-        while not self.neighbours.introduced:
+        deadline = self.now + START_SECONDS
+        while not (self.neighbours.introduced and self._is_running()):
             self.hear(0.05)
             if not self.alive:
                 raise IsolatedActorError(f"{self.name} ended: {self.exit_words()}\n{self.log()}")
-            if time.monotonic() > deadline:
+            if self.now > deadline:
                 raise IsolatedActorError(f"{self.name} is not up after {START_SECONDS:g} s")
+        self._member.announce_leader()
         return self
+
+    def _is_running(self) -> bool:
+        return self.shm.get(self.name, Cell.STATE) == State.RUNNING
 
     def spawn(self) -> None:
         """Start or restart the actor's process, without waiting for it to be ready."""
@@ -207,7 +249,7 @@ class IsolatedActor(Running):
         for cell, value in (
             (Cell.INCARNATION, self.incarnation),
             (Cell.STATE, State.STARTING),
-            (Cell.STARTED_NS, time.clock_gettime_ns(time.CLOCK_BOOTTIME)),
+            (Cell.STARTED_NS, self._world.boottime_ns()),
             (Cell.TAG, 0),
         ):
             self.shm.set(self.name, cell, value)
@@ -234,8 +276,22 @@ class IsolatedActor(Running):
             "nice": 0,
             "crash": self._faults.crashes_at_start(self.name),
         }
+        if isinstance(self._world, Simulation):
+            actor_class = self._class or actor_classes.class_in(self._spec.module)
+            self.process = VirtualProcess(self._world, actor_class, context_of(order))
+            return
+        own_class = actor_classes.arguments_for(self._class) if self._class else []
+        if own_class:
+            order["module"] = actor_classes.__name__
         self.process = subprocess.Popen(
-            [sys.executable, "-P", "-m", "trouped.supervisor.isolate.child", json.dumps(order)],
+            [
+                sys.executable,
+                "-P",
+                "-m",
+                "trouped.supervisor.isolate.child",
+                json.dumps(order),
+                *own_class,
+            ],
             pass_fds=(self._log.fileno(), self._lock_fd, *descriptors),
             stdin=subprocess.DEVNULL,
             stdout=self._log,
@@ -251,7 +307,9 @@ class IsolatedActor(Running):
 
     def kill(self) -> None:
         """SIGKILL the actor and wait until it has exited."""
-        if self.process is not None:
+        if isinstance(self.process, VirtualProcess):
+            self.process.kill()
+        elif self.process is not None:
             self.process.send_signal(signal.SIGCONT)
             self.process.kill()
             self.process.wait()
@@ -262,9 +320,9 @@ class IsolatedActor(Running):
 
         Raises ExpectationError if the actor is still running after `timeout` seconds.
         """
-        deadline = time.monotonic() + timeout
+        deadline = self.now + timeout
         while self.alive:
-            if time.monotonic() > deadline:
+            if self.now > deadline:
                 raise ExpectationError(f"{self.name} still runs after {timeout:g} s")
             self.hear(0.02)
         return self.exit_words()
@@ -278,12 +336,17 @@ class IsolatedActor(Running):
 
     def trace(self) -> str:
         """Return the traceback that the actor wrote when it crashed, or "" if there is none."""
+        if isinstance(self.process, VirtualProcess):
+            return self.process.trace()
         return take_trace(self.run_dir, self.name, self.incarnation)
 
     def close(self) -> None:
         """Kill the actor and remove the run directory. The data directory and the log are kept."""
         self.kill()
+        self._member.close()
         self.neighbours.close()
+        if isinstance(self._world, Simulation):
+            self._world.close()
         for entries in self._bound.values():
             for entry in entries:
                 entry.socket.close()
@@ -295,6 +358,41 @@ class IsolatedActor(Running):
         if name != self.name:
             raise KeyError(name)
         return self.process.pid if self.process is not None and self.alive else 0
+
+    # --- time and leadership ----------------------------------------------------------------------
+
+    @property
+    def now(self) -> float:
+        """The actor's monotonic clock, in seconds."""
+        return self._world.monotonic()
+
+    def advance(self, seconds: float) -> None:
+        """Let time pass, and collect the actor's messages. Raises ExpectationError if it exits."""
+        if not 0 <= seconds < inf:
+            raise ValueError(f"cannot advance by {seconds} s")
+        until, was_alive = self.now + seconds, self.alive
+        self.hear(seconds)
+        while self.now < until:
+            self.hear(until - self.now)
+        if was_alive:
+            self._require_alive()
+
+    def lead(self) -> None:
+        """Make the actor's member the leader. A raft node must win its election itself."""
+        self._member.lead()
+        self.hear(0.01)
+
+    def _require_alive(self) -> None:
+        if not self.alive:
+            raise ExpectationError(f"{self.name} has ended: {self.exit_words()}\n{self.log()}")
+
+    def _wait_until(self, is_done: Callable[[], bool], failure: str) -> None:
+        deadline = self.now + EXPECT_SECONDS
+        while not is_done():
+            self._require_alive()
+            if self.now > deadline:
+                raise ExpectationError(f"{self.name} {failure} in {EXPECT_SECONDS:g} s")
+            self.hear(0.001)
 
     # --- messages ---------------------------------------------------------------------------------
 
@@ -308,10 +406,10 @@ class IsolatedActor(Running):
         """
         if type(message) in RETIRED.values():
             return
-        deadline = time.monotonic() + timeout
+        deadline = self.now + timeout
         while not self.neighbours.is_open(sender):
             self.hear(0.01)
-            if not self.alive or time.monotonic() > deadline:
+            if not self.alive or self.now > deadline:
                 state = self.exit_words() or "it runs"
                 raise ExpectationError(f"{self.name} does not listen to {sender} ({state})")
         if not self.neighbours.send(sender, message, items):
@@ -352,7 +450,7 @@ class IsolatedActor(Running):
         or a predicate. The matching message is removed from `heard`, the list of unconsumed
         messages; earlier messages stay there. Raises ExpectationError if no match arrives in time.
         """
-        deadline = time.monotonic() + timeout
+        deadline = self.now + timeout
         scanned = 0
         while True:
             for index in range(scanned, len(self.heard)):
@@ -361,14 +459,36 @@ class IsolatedActor(Running):
                     del self.heard[index]
                     return one.message
             scanned = len(self.heard)
-            left = deadline - time.monotonic()
+            left = deadline - self.now
             if left <= 0 or not self.alive:
                 if not self.hear(0.0):
                     raise ExpectationError(
                         self._expectation_failure(message_type, to, timeout, fields)
                     )
             else:
-                self.hear(min(left, 0.1))
+                self.hear(min(left, self._poll_seconds))
+
+    def expect_request(
+        self, kind: str, *, timeout: float = EXPECT_SECONDS, **fields: Any
+    ) -> dict[str, Any]:
+        """Wait until the actor proposes a request, such as a "compact", and return its fields."""
+        deadline = self.now + timeout
+        while True:
+            for request in self._requests:
+                if kind in request and all(
+                    _equals(request[kind].get(name), wanted) for name, wanted in fields.items()
+                ):
+                    self._requests.remove(request)
+                    return request[kind]  # type: ignore[no-any-return]
+            try:
+                proposal = self.expect(Propose, timeout=max(0.0, deadline - self.now))
+            except ExpectationError:
+                self._require_alive()
+                raise ExpectationError(
+                    f"{kind} {fields}: not proposed in {timeout:g} s\n"
+                    f"other requests: {json.dumps(self._requests[-SHOWN_MAX:])}"
+                ) from None
+            self._requests += requests_in(proposal.batch)
 
     def expect_no(
         self, message_type: type[Any], *, within: float, to: str | None = None, **fields: Any
@@ -377,8 +497,10 @@ class IsolatedActor(Running):
         try:
             found = self.expect(message_type, to=to, timeout=within, **fields)
         except ExpectationError:
+            if isinstance(self.process, VirtualProcess):  # the silence of a crash proves nothing
+                self._require_alive()
             return
-        raise ExpectationError(f"{self.name} has sent {found!r}")
+        raise ExpectationError(f"{self.name} has sent {_shown(found)}")
 
     def _expectation_failure(
         self, message_type: type[Any], to: str | None, timeout: float, fields: dict[str, Any]
@@ -389,13 +511,15 @@ class IsolatedActor(Running):
             lines.append(f"{self.name} has ended: {self.exit_words()}\n{self.log()}")
         shown = self.heard[-SHOWN_MAX:]
         lines.append("it has sent:" if shown else "it has sent nothing else")
-        lines += [f"  to {one.to}: {json.dumps(to_json(one.message))[:300]}" for one in shown]
+        lines += [f"  to {one.to}: {_shown(one.message)}" for one in shown]
         return "\n".join(lines)
 
     # --- inspection and faults --------------------------------------------------------------------
 
     def ask(self, command: str, timeout: float = 2.0, **arguments: Any) -> dict[str, Any]:
         """Send the actor a control command such as `stats`. Raises ControlTimeoutError."""
+        if isinstance(self.process, VirtualProcess):
+            return self.process.ask(command, arguments)
         client = ControlClient(self.run_dir / f"{self.name}.ctl")
         try:
             return client.ask(command, timeout, **arguments)
@@ -414,6 +538,12 @@ class IsolatedActor(Running):
 
         Raises ObserveError if the fault is rejected.
         """
+        if isinstance(self.process, VirtualProcess):
+            if verb not in VIRTUAL_FAULTS:
+                raise ObserveError(f"the faults in virtual time are {', '.join(VIRTUAL_FAULTS)}")
+            if "error" in (answer := self.ask("fault", verb=verb, **arguments)):
+                raise ObserveError(answer["error"])
+            return answer
         if verb == "heal":  # only this actor and the disk can have faults
             return {"root": self._faults.order({"verb": verb}), self.name: self._healed()}
         to = arguments.pop("to", None)
@@ -430,7 +560,8 @@ class IsolatedActor(Running):
 
         `word` identifies which of the stub's values or counters to set.
         """
-        self.neighbours.player(name)
+        if name == self.name or name not in self.shm.names:
+            self.neighbours.player(name)  # raises
         self.shm.set(name, cell_of(word), value)
 
     def metric(self, word: Slot | int) -> int:
@@ -445,10 +576,15 @@ class IsolatedActor(Running):
 def _matches(message: Any, message_type: type[Any], fields: Mapping[str, Any]) -> bool:
     if type(message) is not message_type:
         return False
-    return all(
-        wanted(getattr(message, name)) if callable(wanted) else getattr(message, name) == wanted
-        for name, wanted in fields.items()
-    )
+    return all(_equals(getattr(message, name), wanted) for name, wanted in fields.items())
+
+
+def _equals(value: Any, wanted: Any) -> bool:
+    return bool(wanted(value) if callable(wanted) else value == wanted)
+
+
+def _shown(message: Any) -> str:
+    return json.dumps(to_json(message))[:300]
 
 
 def copy_data_dir(source: Path, target: Path) -> None:

@@ -5,6 +5,9 @@
     {"expect": {"Apply": {"first_index": 2}}, "seconds": 2}    wait for a message with these fields
     {"expect": "Apply", "to": "applier"}
     {"expect": "exit"}                     wait until the actor exits by itself
+    {"expect_request": {"compact": {"revision": 3}}}    wait until the actor proposes this
+    {"request": {"put": {"key": "a"}}}     change the member's keys or leases, as a client would
+    {"lead": true}                         make the member the leader
     {"have": {"gateway-0": 9}}             set `have` in a stub actor's Hello
     {"info": {"raft-node": [1, 2]}}        set `info` in a stub actor's Welcome
     {"metrics": {"raft-node": {"TERM": 3}}}    set a stub actor's shared-memory slots
@@ -18,17 +21,18 @@ not `have`, `info` or `metrics`. Its messages are printed as {"to": ..., "Apply"
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from trouped.actors.json_form import (
     CLASSES,
+    STREAM_MESSAGES,
     MessageFormError,
     fields_from_json,
     from_json,
     to_json,
 )
+from trouped.actors.messages import Apply
 from trouped.actors.metrics import layout
 from trouped.actors.runtime.stub_actors import Heard, sender_of
 from trouped.actors.shared.applier_state import ApplierState
@@ -39,6 +43,7 @@ from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.wire import kind
 from trouped.observe.member_view import ObserveError
 from trouped.policy.egress import Trust
+from trouped.supervisor.isolate.errors import ExpectationError
 from trouped.supervisor.isolate.isolated_actor import EXPECT_SECONDS, IsolatedActor
 
 
@@ -77,6 +82,14 @@ class ScriptError(ValueError):
     """A script line is invalid."""
 
 
+def _named(given: Any) -> tuple[str, dict[str, Any]]:
+    """Split `"name"` or `{"name": {fields}}`. Raises ScriptError."""
+    match list(given.items()) if isinstance(given, dict) else [(given, {})]:
+        case [(str(name), dict(fields)), *_]:
+            return name, fields
+    raise ScriptError(f"a name or {{name: fields}} is wanted, not {json.dumps(given)}")
+
+
 class Script:
     """Executes the lines of a `troupectl isolate` script against an isolated actor.
 
@@ -87,12 +100,16 @@ class Script:
         self._actor = actor
         self._trust_flags: dict[str, Trust] = {}
         self._show = show
-        self._began = time.monotonic()
+        self._began = self._actor.now
         self._reported_incarnation = 0
         self.replayed = 0
         self.passed_over = 0
+        self._last_index = 0  # of the replayed entries
         self._verbs: dict[str, Callable[[dict[str, Any]], None]] = {
             "expect": self._expect,
+            "expect_request": self._expect_request,
+            "request": self._request,
+            "lead": lambda _: self._actor.lead(),
             "have": self._have,
             "info": self._info,
             "metrics": self._metrics,
@@ -123,7 +140,7 @@ class Script:
                 self._verbs[verb](line)
             else:
                 self._send(line)
-        except (MessageFormError, LookupError, ObserveError) as error:
+        except (TypeError, ValueError, LookupError, ObserveError) as error:
             raise ScriptError(str(error).strip("'\"")) from None
         self.listen(0.0)
 
@@ -137,7 +154,7 @@ class Script:
             line = json.loads(text) if text.strip() else {}
         except ValueError as error:
             raise ScriptError(f"not what a tap prints: {error}") from None
-        if line.get("direction") != "in":
+        if line.get("direction") != "in" or line.get("type") in STREAM_MESSAGES:
             return
         if "message" not in line:
             self.passed_over += 1
@@ -150,14 +167,35 @@ class Script:
         except (MessageFormError, LookupError) as error:
             raise ScriptError(f"not what a tap prints: {error}") from None
         self.replayed += 1
+        if isinstance(message, Apply) and message.datas:
+            self._last_index = message.first_index + len(message.datas) - 1
         self.listen(0.0)
+
+    def check_tapped(self) -> None:
+        """Raise ExpectationError unless the actor has applied all that `tapped` was given."""
+        actor, deadline = self._actor, self._actor.now + EXPECT_SECONDS
+
+        def is_behind() -> bool:
+            return actor.metric(ApplierState.applied_index) < self._last_index
+
+        while actor.alive and is_behind() and actor.now < deadline:
+            self.listen(0.1)
+        if self.passed_over:
+            problem = f"{self.passed_over} messages are in the file without their contents"
+        elif not self.replayed:
+            problem = "the file has no incoming message"
+        elif is_behind():
+            problem = f"the entries up to {self._last_index} were not applied"
+        else:
+            return
+        raise ExpectationError(f"{problem}; `troupectl record` saves the state and every input")
 
     def listen(self, seconds: float, descriptor: int = -1) -> None:
         """Print the actor's messages for up to `seconds`, or until `descriptor` is readable."""
         actor = self._actor
-        until = time.monotonic() + seconds
+        until = self._actor.now + seconds
         while True:
-            left = until - time.monotonic()
+            left = until - self._actor.now
             actor.hear(max(0.0, left), () if descriptor < 0 else (descriptor,))
             heard, actor.heard = actor.heard, []
             for one in heard:
@@ -200,13 +238,22 @@ class Script:
             self._actor.wait_exit(seconds)
             self._show_exit()
             return
-        name, fields = (wanted, {}) if isinstance(wanted, str) else next(iter(wanted.items()))
+        name, fields = _named(wanted)
         cls = CLASSES.get(name)
         if cls is None:
             raise ScriptError(f"no message {name!r}")
         matching = fields_from_json(cls, fields)
         found = self._actor.expect(cls, to=line.get("to"), timeout=seconds, **matching)
         self._show({"met": to_json(found)})
+
+    def _expect_request(self, line: dict[str, Any]) -> None:
+        name, fields = _named(line["expect_request"])
+        seconds = float(line.get("seconds", EXPECT_SECONDS))
+        self._show({"met": {name: self._actor.expect_request(name, timeout=seconds, **fields)}})
+
+    def _request(self, line: dict[str, Any]) -> None:
+        name, fields = _named(line["request"])
+        self._actor.store.request(name, **fields)
 
     def _have(self, line: dict[str, Any]) -> None:
         for name, have in line["have"].items():

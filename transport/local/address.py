@@ -21,3 +21,8 @@ def mailbox_address(run_dir: Path, name: str, incarnation: int) -> str:
     path = f"{run_dir}/{name}.{incarnation}"
     assert len(os.fsencode(path)) < PATH_BYTES_MAX, f"run directory too long: {run_dir}"
     return f"ipc://{path}"
+
+
+def recording_socket(run_dir: Path, name: str) -> Path:
+    """Return the socket on which `troupectl record` awaits an actor's next incarnation."""
+    return run_dir / f"{name}.rec"

@@ -16,6 +16,7 @@ import select
 import signal
 import struct
 import sys
+from collections.abc import Callable
 from typing import Final
 
 import bcrypt
@@ -26,12 +27,12 @@ IDLE_SECONDS: Final = 60.0
 NICENESS: Final = 19
 
 
-def run_job(job: bytes) -> bytes:
+def run_job(job: bytes, new_salt: Callable[[int, bytes], bytes] = bcrypt.gensalt) -> bytes:
     """Hash or compare one password, and return the response body."""
     cost, size = JOB.unpack_from(job)
     hashed, secret = job[JOB.size : JOB.size + size], job[JOB.size + size :]
     if cost:
-        return bcrypt.hashpw(secret, bcrypt.gensalt(cost, b"2a"))
+        return bcrypt.hashpw(secret, new_salt(cost, b"2a"))
     try:
         return bytes((bcrypt.checkpw(secret, hashed),))
     except ValueError:  # a user without a password, or a hash of another kind

@@ -121,7 +121,8 @@ def test_tap_output_can_be_replayed_into_another_actor(tmp_path: Path) -> None:
 
     code, found, complaints = isolate("applier", f"--replay={tapped}", f"--script={script}")
 
-    assert code == 0, complaints
+    assert code == 1
+    assert "1 messages are in the file without their contents" in complaints
     assert {"replayed": 1, "passed_over": 1} in found
     assert having(found, "state")[0]["revision"] == 2
 

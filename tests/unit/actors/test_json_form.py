@@ -57,11 +57,11 @@ def test_every_message_is_the_same_after_json(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_every_message_docstring_names_its_sender(name: str) -> None:
+def test_every_message_has_a_sender(name: str) -> None:
     kinds = senders(CLASSES[name])
 
     assert kinds
-    assert set(kinds) <= {*NEIGHBOURS, "any"}
+    assert set(kinds) <= set(NEIGHBOURS)
 
 
 @pytest.mark.parametrize(

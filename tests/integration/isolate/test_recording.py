@@ -1,0 +1,178 @@
+"""`troupectl record` in a cluster under load, and the replay of what it saves."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import msgpack
+import pytest
+import zstandard
+
+from tests.support.answers import LONG_REQUEST_TIMEOUT
+from tests.support.supervisor.toys import eventually
+from trouped.actors.applier.actor import Applier
+from trouped.actors.lessor.actor import LessorActor
+from trouped.actors.recording.records import ACTORS, RecordingError, read_records
+from trouped.actors.recording.replay import replay
+from trouped.actors.wire import codec
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.cluster import Cluster
+
+pytestmark = pytest.mark.e2e
+TROUPECTL = Path(sys.executable).parent / "troupectl"
+FLAGS = [LONG_REQUEST_TIMEOUT, "--manage-space", "--corrupt-check-time=1s"]
+SENT = {
+    "applier": {"Applied", "LeaseFacts", "Committed", "Pruned", "Vacuumed"},
+    "lessor": {"LeaseTold"},
+    "compactor": {"Prune", "Vacuum"},
+    "raft-node": {"Apply", "PeerMessages", "ReadStates"},
+}
+
+
+def troupectl(*arguments):
+    command = [TROUPECTL, *map(str, arguments)]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+
+
+@contextmanager
+def recording(member, actor, path):
+    command = [TROUPECTL, "record", actor, path, f"--data-dir={member.data_dir}"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as tool:
+        try:
+            assert f"Recording {actor}" in tool.stderr.readline()
+            yield tool
+        finally:
+            tool.terminate()
+
+
+def work(client):
+    def call(request):
+        answer = client.answer(request)
+        assert answer.ok, answer
+        return answer.message
+
+    lease = call(pb.LeaseGrantRequest(TTL=3600)).ID
+    for number in range(20):
+        put = call(pb.PutRequest(key=b"key", value=b"blue %d" % number, lease=lease))
+    call(pb.LeaseTimeToLiveRequest(ID=lease))
+    call(pb.RangeRequest(key=b"key"))
+    call(pb.CompactionRequest(revision=put.header.revision, physical=True))
+    call(pb.DefragmentRequest())
+
+
+@pytest.fixture(scope="module")
+def leader(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("cluster"), flags=FLAGS) as cluster:
+        yield cluster.leader()
+
+
+@pytest.fixture(scope="module")
+def recordings(leader, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("recordings")
+    with Client(leader.endpoint) as client:
+        work(client)  # so that the starting state is not empty
+        for actor in ACTORS:
+            with recording(leader, actor, folder / actor) as tool:
+                work(client)
+            assert tool.returncode == 0
+    return folder
+
+
+def replay_in(folder, path, name, actor_class):
+    return replay(path, name, actor_class, folder, folder)
+
+
+def rewritten(source, target, change):
+    records = [*map(change, read_records(source)), ["end", ""]]
+    target.write_bytes(zstandard.compress(b"".join(map(msgpack.packb, records))))
+    return target
+
+
+@pytest.mark.parametrize("actor", ACTORS)
+def test_a_replay_gives_the_recorded_outputs(recordings, actor):
+    steps = [record for record in read_records(recordings / actor) if record[0] == "step"]
+    outputs = [output for step in steps for output in step[-1]]
+    sent = {type(codec.decode(data)).__name__ for kind, _, data in outputs if kind == "sent"}
+
+    done = troupectl("isolate", actor, f"--replay={recordings / actor}")
+
+    assert done.returncode == 0, done.stderr
+    summary = json.loads(done.stdout.splitlines()[0])
+    assert summary == {"replayed": len(steps), "equal_outputs": len(outputs)}
+    assert sent >= SENT[actor]
+    assert (recordings / actor).stat().st_mode & 0o777 == 0o600
+
+
+def test_changed_code_is_shown_its_first_difference(recordings, tmp_path):
+    class Generous(LessorActor):
+        def _buffer_responses(self, gateway, ids, seconds):
+            super()._buffer_responses(gateway, ids, [9999] * len(ids))
+
+    difference = r"step \d+ \(Flush\)\nrecorded: to gateway.*LeaseTold.*\nreplayed: .*\[9999\]"
+    with pytest.raises(RecordingError, match=difference):
+        replay_in(tmp_path, recordings / "lessor", "lessor", Generous)
+
+
+def without_inputs(record):
+    return [*record[:3], {}, record[4]] if record[:2] == ["step", "on_start"] else record
+
+
+def escaping(record):
+    return [*record[:2], "../../escaped", *record[3:]] if record[0] == "file" else record
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [(without_inputs, r"cannot apply step 2 .* lacks the input"), (escaping, "outside")],
+)
+def test_a_recording_that_cannot_be_applied_fails(recordings, tmp_path, change, error):
+    path = rewritten(recordings / "applier", tmp_path / "changed", change)
+
+    with pytest.raises(RecordingError, match=error):
+        replay_in(tmp_path, path, "applier", Applier)
+    assert not (tmp_path / "escaped").exists()
+
+
+def test_a_truncated_recording_or_another_actors_fails(recordings, tmp_path):
+    (tmp_path / "cut").write_bytes((recordings / "applier").read_bytes()[:-100])
+
+    with pytest.raises(RecordingError, match="is a recording of lessor"):
+        replay_in(tmp_path, recordings / "lessor", "applier", Applier)
+    done = troupectl("isolate", "applier", f"--replay={tmp_path / 'cut'}")
+    assert (done.returncode, "is incomplete" in done.stderr) == (1, True)
+
+
+def test_a_refused_recording_leaves_no_file_and_replaces_none(leader, tmp_path):
+    (tmp_path / "old").write_text("kept")
+    local = f"--data-dir={leader.data_dir}"
+
+    assert "File exists" in troupectl("record", "lessor", tmp_path / "old", local).stderr
+    assert "choose one of" in troupectl("record", "transport", tmp_path / "new", local).stderr
+    large = troupectl("record", "applier", tmp_path / "new", "--max-bytes=30000", local)
+
+    assert (large.returncode, "within the starting state" in large.stderr) == (1, True)
+    assert (os.listdir(tmp_path), (tmp_path / "old").read_text()) == (["old"], "kept")
+
+
+def test_a_frozen_tool_neither_stops_the_member_nor_counts_as_a_crash(leader, tmp_path):
+    def restarts():
+        return leader.log.count("to begin or end a recording")
+
+    with Client(leader.endpoint) as client, recording(leader, "applier", tmp_path / "r") as tool:
+        before = restarts()
+        tool.send_signal(signal.SIGSTOP)
+        try:
+            for _ in range(3):
+                client.put(b"large", bytes(1 << 20))
+            eventually(lambda: restarts() > before, "the applier has given the recording up")
+        finally:
+            tool.kill()
+
+    assert "exit code 75" not in leader.log
