@@ -89,7 +89,7 @@ _DECLARED: Final = {
             "raft-node": "no_space retains_until_ns",
             "gateway": "subscribed unread_revision response_revision",
         },
-        writes_files="db ballast unconfirmed-*",
+        writes_files="db ballast unconfirmed-* replaced-*",
     ),
     "lessor": Contract(
         sends={
@@ -110,8 +110,8 @@ _DECLARED: Final = {
             "transport": (m.PeerMessages,),
         },
         reads_slots={
-            "raft-node": "member_id",
-            "applier": "revision no_space",
+            "raft-node": "member_id is_leader",
+            "applier": "applied_index revision generation pruned_to no_space",
             "gateway": "unread_revision defrag_awaited",
             "archiver": "archived_revision",
         },
@@ -129,7 +129,7 @@ _DECLARED: Final = {
             "transport": "trust",
         },
         reads_files="wal dispute",
-        writes_files="db scrub*",
+        writes_files="db scrub replaced-*",
     ),
     "transport": Contract(
         sends={
@@ -139,12 +139,12 @@ _DECLARED: Final = {
             "compactor": (m.PeerReceived,),
         },
         reads_slots={
-            "raft-node": "member_id cluster_id leader sole_voter is_first heard",
-            "applier": "applied_index auth samples",
+            "raft-node": "member_id cluster_id term leader sole_voter is_first heard",
+            "applier": "applied_index generation auth samples",
         },
-        reads_files="origin invitation*",
-        writes_files="db dispute* baseline* unconfirmed-* peer-tls* no-plaintext-fallback* "
-                     "cluster-token*",
+        reads_files="db origin invitation*",
+        writes_files="dispute* baseline* unconfirmed-* peer-tls* no-plaintext-fallback* "
+                     "cluster-token* replaced-*",
     ),
     "archiver": Contract(
         reads_slots={
@@ -154,7 +154,7 @@ _DECLARED: Final = {
             "transport": "trust archivable_index confirmed_index peer_outvoted_index",
         },
         reads_files="db dispute",
-        writes_files="archiver*",
+        writes_files="*backup-state",
     ),
     "mirror": Contract(
         sends={"raft-node": (m.Propose,)},

@@ -37,7 +37,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol, cast
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.net.backlog import Backlog
 from trouped.net.client_names import SeparatePeer
 from trouped.net.containment import contain

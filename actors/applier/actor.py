@@ -33,7 +33,7 @@ from trouped.actors.runtime.free_memory import KEPT_AT_REST_BYTES, FreeMemory
 from trouped.actors.shared import markers
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.gateway_state import gateway_states
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.machine import Machine, Outcome
 from trouped.kv.operations import operations_of
 from trouped.kv.state_hash import state_hash

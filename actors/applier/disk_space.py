@@ -19,7 +19,7 @@ from trouped.actors.runtime.disk_reserve import Ballast
 from trouped.actors.shared.applier_state import NO_INODES, ApplierStateWriter
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import LOG_BYTES_MAX
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.policy.volume import PARTS, Volume
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.db.volume import allocate_for_checkpoint, measure

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.actors.runtime.base import Actor
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.db import page_size
 from trouped.storage.db.migration import load_migration
 from trouped.storage.db.store import SqliteStore

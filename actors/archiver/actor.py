@@ -31,7 +31,7 @@ from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.policy.egress import Outlet
 from trouped.storage.archive.changes import Mark
 from trouped.storage.archive.clock import Clock

@@ -9,7 +9,7 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from typing import Final
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.archive.changes import Mark
 from trouped.storage.archive.segment import Position
 

@@ -41,7 +41,7 @@ from trouped.actors.shared.archiver_state import ArchiverState
 from trouped.actors.shared.defragmentation import Defragmentation
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.actors.shared.raft_state import RaftState
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.kv.batch import Op, encode_batch
 from trouped.policy.auto_compaction import AutoCompaction, policy

@@ -25,7 +25,7 @@ from trouped.actors.compactor.hash_messages import (
 )
 from trouped.actors.compactor.hasher import REST_SECONDS, Hasher
 from trouped.base.actor_config import ActorConfig
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.log import Logger

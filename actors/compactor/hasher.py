@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from trouped.actors.compactor.hash_messages import Outcome, PeerHashRequest, PeerHashResponse
-from trouped.base.environment import env
 from trouped.base.records import replaced
+from trouped.environment import env
 from trouped.kv.errors import COMPACTED, EtcdError
 from trouped.storage.db.database import exists
 from trouped.storage.read.history_hash import HistoryHash

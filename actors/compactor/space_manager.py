@@ -19,8 +19,8 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.defragmentation import Defragmentation
 from trouped.actors.shared.raft_state import RaftState
-from trouped.base.environment import env
 from trouped.base.records import replaced
+from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.kv.batch import Op
 from trouped.kv.quota import EMPTY_BYTES

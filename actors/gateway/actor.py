@@ -36,7 +36,7 @@ from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.base import handles, run
 from trouped.actors.runtime.faults import REFUSED
 from trouped.actors.runtime.loop_actor import LoopActor
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.errors import STOPPED
 from trouped.kv.store import HistoryRow
 from trouped.transport.local.context import ActorContext

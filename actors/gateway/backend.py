@@ -21,7 +21,7 @@ from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.lease_clocks import read_expiries
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Dispatcher
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from trouped.kv.auth.permissions import check_range, check_txn
 from trouped.kv.store import Deferred

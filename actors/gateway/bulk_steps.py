@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from trouped.base.environment import env
+from trouped.environment import env
 
 SLICE_SECONDS: Final = 0.0008
 

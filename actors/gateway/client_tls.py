@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any, Final
 
 from trouped.base.actor_config import ActorConfig
-from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
+from trouped.environment import env
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.net.tls.certificates import Certificates, TlsSettings
 from trouped.net.tls.protocol import Handshakes, TlsProtocol

@@ -32,7 +32,7 @@ from trouped.actors.messages import LeaseAsk, Propose, ReadIndex
 from trouped.api.backend import Changed, LeaseAnswer, T, W, Waiter
 from trouped.api.header import HeaderWriter
 from trouped.api.v3.kv import SMALL_RESPONSE_BYTES
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.batch import Caller, Op
 from trouped.kv.cluster import Kind, Member
 from trouped.kv.errors import (

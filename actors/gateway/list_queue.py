@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 from trouped.actors.gateway.other_gateway import OtherGateway
 from trouped.actors.shared.gateway_state import GatewayStateWriter
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.errors import RESPONSE_TOO_LARGE, Status
 from trouped.observe import units
 

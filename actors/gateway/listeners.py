@@ -20,7 +20,7 @@ from trouped.actors.metrics.client_versions import ClientRequests
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.api.backend import Backend
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.net import containment
 from trouped.net.backlog import Backlog
 from trouped.net.grpc.connection import Kind, Limits, Method

@@ -10,7 +10,7 @@ from typing import Final
 
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.actors.shared.process_state import ProcessState
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.transport.shm.table import SharedTable, State
 
 FROZEN_SECONDS: Final = 1.0

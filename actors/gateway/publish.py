@@ -25,7 +25,7 @@ import msgpack
 from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.runtime import failpoints
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.batch import Op
 from trouped.kv.cluster import Member
 from trouped.kv.errors import Status

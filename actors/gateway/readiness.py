@@ -16,7 +16,7 @@ from typing import Final
 from trouped.actors.gateway.kv.reads import Serve
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.api.backend import W
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.errors import TIMEOUT
 from trouped.storage.read.reader import View
 from trouped.transport.shm.table import SharedTable

@@ -21,7 +21,7 @@ from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.token_factory import tokens_of
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.policy.memory import response_capacity
 from trouped.transport.local.cgroup import usable_memory_bytes
 

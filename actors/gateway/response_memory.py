@@ -25,7 +25,7 @@ from trouped.actors.gateway.list_queue import ListQueue
 from trouped.actors.gateway.other_gateway import OtherGateway
 from trouped.actors.runtime.free_memory import return_to_kernel
 from trouped.actors.shared.gateway_state import GatewayStateWriter
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.net.backlog import Backlog
 
 STALLED_SECONDS: Final = 5.0

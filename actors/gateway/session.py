@@ -20,7 +20,7 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.process_state import ProcessState
-from trouped.base.environment import env
+from trouped.environment import env
 
 OPENING_SECONDS: Final = 0.2
 """The interval between attempts to open the session."""

@@ -13,7 +13,7 @@ from trouped.actors.gateway.backend import GatewayBackend
 from trouped.actors.gateway.publish import Publisher
 from trouped.actors.gateway.resources import Resources
 from trouped.api.v3.health import HealthService
-from trouped.base.environment import env
+from trouped.environment import env
 
 
 class Startup:

@@ -17,7 +17,7 @@ from trouped.actors.gateway.wiring import Components
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.runtime.loop_actor import TIMER_SECONDS
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.errors import MIGRATION_NO_FLAG, EtcdError
 from trouped.policy.egress import Outlet
 

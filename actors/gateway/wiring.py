@@ -39,8 +39,8 @@ from trouped.api.v3.kv import KvService
 from trouped.api.v3.lease import LeaseService, min_ttl_seconds
 from trouped.api.v3.maintenance import MaintenanceService
 from trouped.base.actor_config import ActorConfig
-from trouped.base.environment import env
 from trouped.base.records import slotted
+from trouped.environment import env
 from trouped.net.grpc.connection import Method
 from trouped.net.grpc.interceptors import HeaderCheck
 from trouped.net.grpc.router import Interceptor, build_router

@@ -50,7 +50,7 @@ from trouped.actors.shared.lease_clocks import ClockFile
 from trouped.actors.shared.process_state import ProcessState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.lease_ops import LeaseEvent, encode_checkpoints, encode_expiry
 from trouped.kv.store import Lease

@@ -18,7 +18,7 @@ from prometheus_client.core import (
 
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.instrumentation import MESSAGE_NAMES
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.observe.member_view import cpu_seconds, doing_seconds, is_stopped, undelivered
 from trouped.transport.shm.latency import Durations, Latency, busy_ns, read
 from trouped.transport.shm.table import Cell, Edge, SharedTable

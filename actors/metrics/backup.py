@@ -8,7 +8,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.actors.shared.raft_state import RaftState
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.transport.shm.table import Cell, SharedTable
 
 

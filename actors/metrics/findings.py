@@ -17,7 +17,7 @@ from typing import Any, Final
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from trouped.actors.metrics.memory import Loop
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.net import containment
 from trouped.observe.cluster.members import Members, local_members
 from trouped.observe.cluster.overview import overview

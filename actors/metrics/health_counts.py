@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from trouped.actors.metrics.layout import GatewayMetric
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.transport.shm.table import Cell, SharedTable
 
 LIVEZ: Final = ("serializable_read",)

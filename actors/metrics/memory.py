@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.observe.member_view import pss_bytes
 from trouped.transport.shm.table import Cell, SharedTable
 

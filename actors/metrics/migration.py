@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from trouped.actors.metrics.layout import MirrorMetric
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.migration.state import Phase
 from trouped.transport.shm.table import Cell, SharedTable
 

@@ -27,7 +27,7 @@ from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.source.client import Source
 from trouped.actors.source.connection import client_of, credentials_problem
 from trouped.actors.source.replica import Replica
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import MIGRATION_HAS_DATA, MIGRATION_OLD_MEMBERS
 from trouped.kv.migration.state import MIGRATION_RELEASE, Phase

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from trouped.actors.source.connection import SourceError
 from trouped.actors.source.replica import Replica
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.migration.state import ENDED, Step, Verb, encode_step, has_ended, may_propose
 from trouped.net.client.errors import CallError
 

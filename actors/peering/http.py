@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Any, Final
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.version import VERSION
 from trouped.transport.peers.peer import PeerMember
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 from zlib import crc32
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.policy.origin.identity import EMPTY_SEED, ORIGIN_BYTES, UNKNOWN, Origin, decode_origin
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import LostDataError

@@ -16,7 +16,7 @@ from trouped.actors.peering.address_check import AddressCheck
 from trouped.actors.peering.http import PeerHttpEndpoints
 from trouped.actors.peering.plaintext_fallback import is_marked, may_fall_back
 from trouped.base.actor_config import ActorConfig
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.net.go_syntax import quote
 from trouped.net.tls.certificates import (
     WRONG_NAME,

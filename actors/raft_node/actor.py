@@ -73,7 +73,7 @@ from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.policy.egress import Outlet
 from trouped.raft.election_timer import ElectionTimer
 from trouped.raft.messages import MsgProp

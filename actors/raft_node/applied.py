@@ -12,7 +12,7 @@ from trouped.actors.raft_node.log import DurableLog
 from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.raft.conf_change import decode, removes
 from trouped.raft.raw_node import RawNode
 

@@ -23,8 +23,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from trouped.actors.shared.peer_status import PeerStatus
-from trouped.base.environment import env
 from trouped.base.records import message
+from trouped.environment import env
 from trouped.raft.raw_node import RawNode
 
 LOST_LEADER_SECONDS: Final = 0.03

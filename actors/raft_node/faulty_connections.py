@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from trouped.actors.raft_node.peer_connections import Owner, PeerConnections
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.peers.faults import Fault, Faults
 from trouped.transport.peers.lanes import CHANNELS

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from trouped.actors.messages import Grant
 from trouped.actors.runtime.base import NANOSECONDS
-from trouped.base.environment import env
+from trouped.environment import env
 
 GRANT_CONTEXT = b"grant"
 

@@ -10,7 +10,7 @@ from trouped.actors.raft_node.leader_lease import LeaderLease
 from trouped.actors.raft_node.roles import RoleStatus
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.raft.raw_node import RawNode
 from trouped.raft.state import Entry
 

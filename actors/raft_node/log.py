@@ -24,7 +24,7 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.disk_reserve import LogSpace
 from trouped.actors.runtime.instrumentation import NOTED_NS, SYNC_TAG
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.raft.node import Raft
 from trouped.raft.size import payload_size
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot

@@ -24,8 +24,8 @@ import zmq
 
 from trouped.actors.metrics.layout import PEER_SLOTS, DirectMetric, RaftMetric
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.base.environment import env
 from trouped.base.records import slotted
+from trouped.environment import env
 from trouped.net import tcp_info
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.lanes import Lane

@@ -14,7 +14,7 @@ from trouped.actors.raft_node.origin_keeper import OriginKeeper
 from trouped.actors.raft_node.recovery import check_not_rolled_back
 from trouped.actors.raft_node.reject_log import RejectLog
 from trouped.actors.runtime.base import Actor
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.raft.errors import InvariantError, StepPeerNotFoundError
 from trouped.raft.messages import MsgApp, MsgAppResp, MsgHeartbeatResp, MsgProp, MsgReadIndex
 from trouped.raft.raw_node import RawNode

@@ -29,8 +29,8 @@ from trouped.actors.peering.plaintext_fallback import is_marked, mark
 from trouped.actors.raft_node.first_origin import begin_origin, recover_origin
 from trouped.actors.raft_node.retention import SPARE_BYTES, is_enabled
 from trouped.base.actor_config import ActorConfig
-from trouped.base.environment import env, external
 from trouped.base.records import slotted
+from trouped.environment import env, external
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.kv.identity import cluster_id as cluster_id_of
 from trouped.kv.identity import member_id as member_id_of

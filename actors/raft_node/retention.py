@@ -25,7 +25,7 @@ from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.base.actor_config import ActorConfig
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.raft.node import Raft
 from trouped.storage.db.volume import database_file_bytes, is_same_volume
 from trouped.storage.fs.files import scaled

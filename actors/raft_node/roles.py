@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.raft.raw_node import RawNode
 from trouped.transport.local.log import Logger
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
@@ -64,13 +63,11 @@ def record(
 @contextmanager
 def _restarted(run_dir: Path, actor: str) -> Iterator[socket.socket]:
     """Restart the actor, and yield the connection that its next incarnation makes."""
-    path, owner = recording_socket(run_dir, actor), run_dir.stat()
+    path = recording_socket(run_dir, actor)
     with socket.socket(socket.AF_UNIX) as listener:
         path.unlink(missing_ok=True)
         listener.bind(str(path))
         try:
-            if owner.st_uid != os.geteuid():
-                os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
             listener.listen()
             listener.settimeout(START_SECONDS)
             _ask_restart(run_dir, actor)

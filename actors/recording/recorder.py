@@ -24,9 +24,9 @@ from trouped.actors.recording.records import OPAQUE, pack
 from trouped.actors.recording.tape import Proxy, Tape
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.egress import Egress
-from trouped.base.environment import Environment, env, using
 from trouped.base.records import field_names
 from trouped.base.redaction import redact_urls
+from trouped.environment import Environment, env, using
 from trouped.policy.egress import Outlet
 from trouped.storage.db.database import snapshot_name
 from trouped.transport.local.context import ActorContext

@@ -25,7 +25,7 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.simulated.environment import Simulation
 from trouped.actors.wire import codec
 from trouped.base.actor_config import ActorConfig
-from trouped.base.environment import using
+from trouped.environment import using
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.run_directory import SHM_FILE
 from trouped.transport.shm.table import BLOCK_SLOTS, SharedTable

@@ -20,7 +20,7 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.faults import Fault
 from trouped.actors.shared.states import slot_names
 from trouped.actors.wire import codec
-from trouped.base.environment import Environment, Random
+from trouped.environment import Environment, Random
 from trouped.transport.local.context import ActorContext
 
 CLOCKS: Final = ("monotonic", "monotonic_ns", "boottime_ns", "time", "time_ns")

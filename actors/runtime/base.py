@@ -29,7 +29,7 @@ from trouped.actors.runtime.instrumentation import FLUSH_TAG as FLUSH_TAG
 from trouped.actors.runtime.instrumentation import TICK_TAG as TICK_TAG
 from trouped.actors.runtime.tap import described
 from trouped.actors.wire import codec_for, kind, neighbours
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import DAMAGE_MANUAL, STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
 from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE, quarantine_for

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.fs.factory import default_files
 from trouped.transport.local.log import Logger
 

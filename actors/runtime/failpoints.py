@@ -30,8 +30,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from trouped.base.environment import env
 from trouped.base.records import frozen
+from trouped.environment import env
 from trouped.transport.local.fault_ledger import Entry, open_entry
 
 FILE: Final = "failpoints"

@@ -20,8 +20,8 @@ from typing import Any, Final, Protocol
 from trouped.actors.messages import Noise
 from trouped.actors.runtime.instrumentation import FLUSH_TAG, Observer
 from trouped.actors.wire import WIRE
-from trouped.base.environment import Event, env
 from trouped.base.records import message
+from trouped.environment import Event, env
 from trouped.faults.verbs import (
     DELAY_SECONDS_MAX,
     FLOOD_MAX,

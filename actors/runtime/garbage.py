@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from trouped.base.environment import env
+from trouped.environment import env
 
 PERIOD_SECONDS: Final = 10.0
 IDLE_BATCHES: Final = 1000

@@ -8,7 +8,7 @@ from subprocess import DEVNULL, PIPE, Popen
 from typing import IO, Final, cast
 from weakref import WeakKeyDictionary
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.observe import units
 from trouped.transport.local.cgroup import Cgroup
 

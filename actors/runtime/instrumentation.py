@@ -18,7 +18,7 @@ from typing import Any, Final
 from trouped.actors import messages
 from trouped.actors.runtime.tap import Taps
 from trouped.actors.wire import WIRE, codec
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.transport.local.mailbox import Flush
 from trouped.transport.local.streams import Correlations, Links
 from trouped.transport.shm import latency

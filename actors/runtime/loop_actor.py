@@ -13,7 +13,7 @@ from typing import Any, Final
 import uvloop
 
 from trouped.actors.runtime.base import Actor
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.transport.local.context import ActorContext
 from trouped.transport.shm.table import Cell
 

@@ -18,8 +18,8 @@ from trouped.actors.contracts import CONTRACTS, Contract
 from trouped.actors.messages import Noise
 from trouped.actors.runtime.instrumentation import CORRELATIONS
 from trouped.actors.wire import RETIRED, codec_for, kind, neighbours
-from trouped.base.environment import Environment, env, using
 from trouped.base.records import frozen, slotted
+from trouped.environment import Environment, env, using
 from trouped.transport.local.streams import Links, Welcome
 from trouped.transport.shm.table import Cell, SharedTable, State
 

@@ -18,8 +18,8 @@ from typing import Any, Final, Protocol
 
 from trouped.actors import messages
 from trouped.actors.json_form import SHOWN, replayable, to_json
-from trouped.base.environment import env
 from trouped.base.records import field_names
+from trouped.environment import env
 from trouped.kv.batch import BatchDecodeError, Op, decode_batch
 
 TAP_MESSAGES: Final = 2000

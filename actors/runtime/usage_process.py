@@ -9,7 +9,7 @@ from typing import Final
 import msgpack
 
 from trouped.actors.runtime.helper_process import start_helper
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.usage.prefixes import Query
 
 PROGRAM: Final = "trouped.storage.usage.program"

@@ -17,7 +17,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import ClassVar, overload
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.transport.shm.table import Cell, SharedTable
 
 

@@ -20,7 +20,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.shared.applier_state import ApplierState, ApplierStateWriter
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.fs.files import scaled
 from trouped.transport.shm.table import SharedTable
 

@@ -13,7 +13,7 @@ from trouped.actors.simulated.helpers import Helper
 from trouped.actors.simulated.network import Network
 from trouped.actors.simulated.polling import EventLoop, Poller
 from trouped.actors.simulated.scheduler import Event, Scheduler, Thread
-from trouped.base.environment import Environment, Random, using
+from trouped.environment import Environment, Random, using
 from trouped.net import containment
 
 # ruff: noqa: D102 - the base class describes each method

@@ -15,7 +15,7 @@ from typing import IO, Any
 import msgpack
 
 from trouped.actors.simulated.scheduler import Killed, Scheduler
-from trouped.base.environment import env
+from trouped.environment import env
 
 _READ_BYTES = 1 << 16
 

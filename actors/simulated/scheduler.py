@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from greenlet import getcurrent, greenlet
 
-from trouped.base.environment import Random
+from trouped.environment import Random
 
 WAKE_SECONDS: Final = 0.00005
 """The shortest wait. Without it, a loop that polls would keep the clock from moving."""
@@ -55,7 +55,7 @@ class Process:
 
 
 class Thread:
-    """A simulated thread. Implements `base.environment.Thread`."""
+    """A simulated thread. Implements `environment.Thread`."""
 
     def __init__(self, scheduler: Scheduler, process: Process, name: str) -> None:
         self.process = process
@@ -74,7 +74,7 @@ class Thread:
 
 
 class Event:
-    """A flag for which a simulated thread can wait. Implements `base.environment.Event`."""
+    """A flag for which a simulated thread can wait. Implements `environment.Event`."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler

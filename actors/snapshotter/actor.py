@@ -53,8 +53,8 @@ from trouped.actors.snapshotter.peer_messages import (
 )
 from trouped.actors.snapshotter.receiver import SnapshotReceiver
 from trouped.actors.snapshotter.sender import SnapshotSender
-from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
+from trouped.environment import env
 from trouped.policy.copies import surplus
 from trouped.policy.egress import Outlet
 from trouped.raft.messages import MsgSnap

@@ -46,8 +46,8 @@ from trouped.actors.snapshotter.peer_messages import (
     Message,
     Offer,
 )
-from trouped.base.environment import env
 from trouped.base.records import slotted
+from trouped.environment import env
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
 from trouped.storage.fs.files import Files

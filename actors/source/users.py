@@ -10,7 +10,7 @@ from typing import Final
 from trouped.actors.source.client import Source
 from trouped.actors.source.connection import DivergedError, probe
 from trouped.actors.source.replica import Replica
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
 from trouped.kv.migration.state import NOTE_RELEASE, Step, note_step

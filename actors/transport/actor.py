@@ -56,8 +56,8 @@ from trouped.actors.transport.identity import identity
 from trouped.actors.transport.joins import Joins
 from trouped.actors.transport.refusals import Refusals
 from trouped.actors.transport.state_check import ClusterFacts, StateCheck
-from trouped.base.environment import env
 from trouped.base.records import replaced
+from trouped.environment import env
 from trouped.kv.rehash import REHASH_RELEASE
 from trouped.policy.egress import UNLIMITED, Trust
 from trouped.storage.db.database import exists

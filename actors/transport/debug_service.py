@@ -17,8 +17,8 @@ from functools import cached_property
 from typing import Any, Final
 
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.base.environment import env
 from trouped.base.redaction import redact_bytes
+from trouped.environment import env
 from trouped.faults.injector import inject_relayed
 from trouped.observe.cluster.queries import KEEP, MemberQueries, Privilege
 from trouped.observe.member_view import MemberView, ObserveError

@@ -15,8 +15,8 @@ from trouped.actors.peering.joining import promotes_itself
 from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.raft_state import RaftState
-from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
+from trouped.environment import env
 from trouped.kv.cluster import MemberChange
 from trouped.policy.join.protocol import JoinRequest, Obstacle
 from trouped.policy.join.steps import JoinSteps, LocalState, Peer

@@ -26,7 +26,7 @@ from cryptography.x509 import load_pem_x509_certificate
 from jwt.algorithms import HMACAlgorithm
 
 from trouped.api.auth.tokens import Source
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
 from trouped.net.go_syntax import parse_duration
 from trouped.net.tls import pem

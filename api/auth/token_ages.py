@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from math import inf
 
-from trouped.base.environment import env
+from trouped.environment import env
 
 
 class TokenAges:

@@ -14,7 +14,7 @@ from string import ascii_letters
 from typing import Final, Protocol
 
 from trouped.api.auth.token_ages import TokenAges
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.auth.management import decode_used
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError

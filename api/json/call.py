@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 
 from trouped.api.json.codec import dumped, pieces, to_json
 from trouped.api.json.large_responses import DIVISIBLE, response_texts
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb.pool import parse_trusted
 from trouped.kv.errors import STOPPED, USER_EMPTY, Code
 from trouped.net.backlog import Backlog

@@ -19,7 +19,7 @@ from typing import Final, Protocol
 from trouped.api.backend import Answer, Backend, View
 from trouped.api.v2.form import Parameters, read_parameters
 from trouped.api.v2.responses import ERRORS, error_text, file_text, get_texts
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.batch import Op
 from trouped.kv.errors import NO_SPACE, REQUEST_TOO_LARGE, Status
 from trouped.kv.v2.errors import V2Code, V2Error

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from trouped.api.backend import Backend, View
 from trouped.api.json.go_errors import TOO_SOON, reason
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.cluster import Kind, Member
 from trouped.kv.errors import MEMBER_NOT_FOUND, PEER_URL_EXIST, USER_EMPTY, Status
 from trouped.kv.v2.text import quoted

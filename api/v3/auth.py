@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest, new_letters
 from trouped.api.backend import Backend, View, Waiter
 from trouped.api.v3.kv import parsed
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 from trouped.kv.auth.management import AuthOp, encode_token

@@ -28,7 +28,7 @@ from trouped.api.v3.concurrency import (
 )
 from trouped.api.v3.kv import parsed
 from trouped.api.v3.watch import Hub
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb.election_pb2 import (
     CampaignRequest,
     CampaignResponse,

@@ -30,7 +30,7 @@ from google.protobuf.message import DecodeError
 from trouped.api.backend import Backend, View
 from trouped.api.v3.kv import parsed
 from trouped.api.v3.validate import check_lease_grant_request
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,

@@ -24,7 +24,7 @@ from trouped.api.v3.concurrency import (
 )
 from trouped.api.v3.kv import parsed
 from trouped.api.v3.watch import Hub
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb.lock_pb2 import LockRequest, LockResponse, UnlockRequest, UnlockResponse
 from trouped.etcdpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp
 from trouped.kv.batch import Op

@@ -25,9 +25,9 @@ from typing import Final, Protocol
 from google.protobuf.message import DecodeError
 
 from trouped.api.backend import Backend, View
-from trouped.base.environment import env
 from trouped.base.records import slotted
 from trouped.base.varint import varint
+from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from trouped.kv.auth.state import NOBODY
 from trouped.kv.errors import (

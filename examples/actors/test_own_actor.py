@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from trouped.actors.contracts import Contract
 from trouped.actors.runtime.base import Actor, handles
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.transport.local.mailbox import Tick
 
 

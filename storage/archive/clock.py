@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from trouped.base.environment import env
+from trouped.environment import env
 
 _NS_PER_MS: Final = 1_000_000
 

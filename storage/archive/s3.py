@@ -24,7 +24,7 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.archive.bucket import CHUNK_BYTES
 from trouped.storage.archive.errors import ArchiveError, DamagedError, NameTakenError
 from trouped.storage.fs.timed_calls import HungError, TimedCalls

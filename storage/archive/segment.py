@@ -18,8 +18,8 @@ import msgpack
 import zstandard
 from google.protobuf.message import DecodeError
 
-from trouped.base.environment import env
 from trouped.base.records import frozen
+from trouped.environment import env
 from trouped.kv.auth.state import AuthState
 from trouped.kv.replay import EventKind, ReplayError, Revisions, decode_revisions, encode_revisions
 from trouped.storage.archive.bucket import Bucket

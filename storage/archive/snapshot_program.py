@@ -26,7 +26,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Final, NamedTuple
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.archive.bucket import CHUNK_BYTES, Bucket
 from trouped.storage.archive.clock import Clock
 from trouped.storage.archive.errors import ArchiveError

@@ -13,7 +13,7 @@ from zlib import crc32
 
 import msgpack
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb.auth_pb2 import Role, User
 from trouped.kv.auth.state import ROLE_ROW, USER_ROW
 from trouped.kv.store import (

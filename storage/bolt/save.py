@@ -24,7 +24,7 @@ from itertools import chain
 from pathlib import Path
 from typing import IO, Final
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.bolt.dump import Export, exporting
 from trouped.storage.bolt.headroom import Headroom
 from trouped.storage.fs.write_behind import begin_writing

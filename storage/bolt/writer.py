@@ -14,7 +14,7 @@ from itertools import chain, islice
 from struct import pack
 from typing import Final, NamedTuple
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.bolt.pages import (
     BRANCH,
     BRANCH_PAGE,

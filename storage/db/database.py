@@ -26,7 +26,7 @@ from typing import Final
 
 import apsw
 
-from trouped.base.environment import external
+from trouped.environment import external
 from trouped.storage.db.checkpoint_record import record_checkpoint
 from trouped.storage.db.checksum_markers import mark_checksums
 from trouped.storage.db.file_creation import creates_files

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import apsw
 import msgpack
 
-from trouped.base.environment import env, external
+from trouped.environment import env, external
 from trouped.kv.auth.state import FRESH
 from trouped.kv.cluster import Member, Past
 from trouped.kv.store import SUB_BITS, HistoryRow, Latest, Progress, Rehash, State, row_id

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from trouped.base.environment import env, external
+from trouped.environment import env, external
 from trouped.policy.volume import Volume
 from trouped.storage.db.database import exists, generation
 from trouped.storage.fs.files import scaled

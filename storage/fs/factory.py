@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 from typing import Protocol
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.fs.checksum_vfs import base_vfs
 from trouped.storage.fs.files import ACTOR_VARIABLE, FAULT_VARIABLE, Files, OsFiles
 

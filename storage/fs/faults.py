@@ -33,7 +33,7 @@ from typing import Any, Final
 
 import apsw
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.fs.checksum_vfs import base_vfs
 from trouped.storage.fs.files import ACTOR_VARIABLE, OsFiles
 

@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.fs.inodes import lacks_inodes
 from trouped.storage.fs.read_ahead import begin_reading
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from trouped.base.environment import Thread, env
+from trouped.environment import Thread, env
 from trouped.storage.fs.files import Files
 
 FREED_AT_ONCE: Final = 4 << 20

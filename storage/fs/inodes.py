@@ -6,7 +6,7 @@ import errno
 from pathlib import Path
 from typing import Final
 
-from trouped.base.environment import env
+from trouped.environment import env
 
 RESERVE_INODES: Final = 16
 """Enough for the Raft log segments of writes in flight, and for a restart."""

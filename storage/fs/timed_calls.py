@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager, ExitStack
 from queue import SimpleQueue
 from typing import Any, Final, Self, TypeVar
 
-from trouped.base.environment import Thread, env
+from trouped.environment import Thread, env
 
 ABANDONED_MAX: Final = 32
 _WAITS: Final = 10

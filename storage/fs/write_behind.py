@@ -13,7 +13,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from trouped.base.environment import env
+from trouped.environment import env
 
 _WRITE: Final = 2
 _WRITE_AND_WAIT: Final = 1 | _WRITE | 4

@@ -19,7 +19,7 @@ from zlib import crc32
 
 import msgpack
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.db.database import DamagedDatabaseError, open_current
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.table_sums import check_sums

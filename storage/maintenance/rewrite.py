@@ -27,7 +27,7 @@ from typing import Any, Final, TypeVar
 
 import apsw
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.db.database import (
     DatabaseError,
     DiskFullError,

@@ -28,8 +28,8 @@ from typing import Final
 
 import apsw
 
-from trouped.base.environment import env
 from trouped.base.records import frozen
+from trouped.environment import env
 from trouped.raft.state import ConfState
 from trouped.storage.db.checksum_markers import MARKERS
 from trouped.storage.db.database import (

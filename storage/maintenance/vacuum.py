@@ -21,7 +21,7 @@ from typing import Final
 
 import apsw
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.db.database import generation, open_writer
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.factory import default_files

@@ -27,8 +27,8 @@ from zlib import crc32
 
 import apsw
 
-from trouped.base.environment import env
 from trouped.base.varint import varint
+from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import RangeRequest
 from trouped.kv.errors import AUTH_OLD_REVISION, COMPACTED, EtcdError
 from trouped.kv.range import check_revision

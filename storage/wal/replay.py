@@ -31,8 +31,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import field
 from pathlib import Path
 
-from trouped.base.environment import env
 from trouped.base.records import slotted
+from trouped.environment import env
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import Files
 from trouped.storage.wal.errors import WalCorruptError, WalMissingError, WalSyncError, WalWriteError

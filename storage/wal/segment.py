@@ -20,8 +20,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from trouped.base.environment import env
 from trouped.base.records import slotted
+from trouped.environment import env
 from trouped.storage.fs.files import Files
 from trouped.storage.wal.errors import WalSpaceError, WalSyncError, WalWriteError
 

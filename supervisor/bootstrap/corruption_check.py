@@ -26,9 +26,9 @@ from trouped.actors.compactor.hash_messages import (
 from trouped.actors.compactor.hasher import Hasher
 from trouped.actors.peering.origin_file import read_origin
 from trouped.actors.raft_node.identity import identity
-from trouped.base.environment import env
 from trouped.base.records import replaced
 from trouped.daemon.log_sink import LogSink
+from trouped.environment import env
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.net.listen import BoundSocket
 from trouped.storage.db.database import exists

@@ -13,9 +13,9 @@ from trouped.actors.peering.cluster_token import recorded_digest
 from trouped.actors.peering.origin_file import random_part, read_origin, write_origin
 from trouped.actors.peering.plaintext_fallback import is_marked
 from trouped.actors.raft_node.force_new_cluster import StoppedMember, stopped_member
-from trouped.base.environment import env
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
+from trouped.environment import env
 from trouped.net.listen import BoundSocket
 from trouped.policy.join.survey import Survey, Survivor, Verdict
 from trouped.policy.origin.identity import forked

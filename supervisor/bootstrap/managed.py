@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Final
 
 from trouped.actors.peering.joining import has_join_info, read_join_info, write_join_info
-from trouped.base.environment import env
 from trouped.base.records import replaced
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
+from trouped.environment import env
 from trouped.kv.identity import cluster_id
 from trouped.net.listen import BoundSocket
 from trouped.policy.join.joiner import Found, Founding, Joined, Joiner

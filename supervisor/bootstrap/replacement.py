@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Final
 
-from trouped.base.environment import env
 from trouped.base.records import replaced
 from trouped.daemon.log_sink import LogSink
+from trouped.environment import env
 from trouped.net.listen import BoundSocket
 from trouped.policy.join.joiner import Joiner
 from trouped.policy.join.protocol import Obstacle

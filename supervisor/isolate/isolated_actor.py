@@ -30,8 +30,8 @@ from trouped.actors.runtime.stub_actors import Heard, Neighbours
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.actors.simulated.environment import Simulation
 from trouped.actors.wire import RETIRED, kind
-from trouped.base.environment import Environment
 from trouped.base.start_error import StartError
+from trouped.environment import Environment
 from trouped.faults.injector import DISK, inject
 from trouped.net.listen import BoundSocket, bind_urls
 from trouped.observe.member_view import SHM_FILE, MemberView, ObserveError, exit_words

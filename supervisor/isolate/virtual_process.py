@@ -13,8 +13,8 @@ import msgpack
 from trouped.actors.runtime.base import Actor, run
 from trouped.actors.simulated.environment import Simulation
 from trouped.actors.simulated.scheduler import Killed
-from trouped.base.environment import using
 from trouped.base.records import replaced
+from trouped.environment import using
 from trouped.supervisor.spawn.child import CRASH_EXIT_CODE
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import ControlTimeoutError

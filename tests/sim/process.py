@@ -46,7 +46,7 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.shared import markers
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.slots import Slot, cell_of
-from trouped.base.environment import Environment, using
+from trouped.environment import Environment, using
 from trouped.kv import machine
 from trouped.kv.cluster import Member as Facts
 from trouped.kv.cluster import MemberChange, Past, check_member_change, remember

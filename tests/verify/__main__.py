@@ -14,7 +14,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -26,8 +26,8 @@ from tests.verify.suites import ROOT, SUITES, Suite
 
 LANES: Final = 3
 """The number of suites that run at once, unless they are `alone`. Each takes about half a core."""
-SUITE_SECONDS_MAX: Final = 1200
-"""A suite that takes longer hangs. The limit grows with the effort."""
+SILENT_SECONDS_MAX: Final = 1200
+"""A suite in which no test ends for this long hangs. The limit grows with the effort."""
 TEARDOWN_SECONDS: Final = 60
 FAILED, NOT_VERIFIED = 1, 3
 
@@ -45,7 +45,9 @@ class Run:
         self._evidence.mkdir(exist_ok=True)
         (self._evidence / evidence.PROSE).write_text("")
         self._began = time.monotonic()
-        self._deadline = self._began + SUITE_SECONDS_MAX * max(1, share / effort.SHORT)
+        self._log = folder / f"{suite.name}.log"
+        self._output = 0, self._began  # its size, and when it last grew
+        self._patience = SILENT_SECONDS_MAX * max(1, share / effort.SHORT)
         command = [sys.executable, "-m", "pytest", "-m", "slow", f"-n={suite.workers}"]
         command += ["-p", evidence.__name__, f"--evidence={self._evidence}", "--showlocals"]
         command += ["-rA", "--durations=20", f"--junitxml={self._report}", *suite.files()]
@@ -55,7 +57,7 @@ class Run:
             "PYTEST_XDIST_WORKER": f"gw{lane}",
             "PYTEST_XDIST_WORKER_COUNT": str(LANES),
         }
-        with (folder / f"{suite.name}.log").open("wb") as log:
+        with self._log.open("wb") as log:
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
             self._process = subprocess.Popen(
                 command, cwd=ROOT, env=environ, process_group=0, **streams
@@ -64,7 +66,9 @@ class Run:
     def result(self) -> Result | None:
         """Return the result, or None while the suite is running."""
         is_running = self._process.poll() is None
-        if is_running and time.monotonic() < self._deadline:
+        if (size := self._log.stat().st_size) != self._output[0]:
+            self._output = size, time.monotonic()
+        if is_running and time.monotonic() < self._output[1] + self._patience:
             return None
         result = Result(seconds=time.monotonic() - self._began)
         if is_running:
@@ -100,8 +104,9 @@ def run_all(
                 if result := run.result():
                     done(running.pop(lane).suite, result)
     finally:
-        for run in running.values():
-            run.stop()
+        with ExitStack() as stops:  # `make` forwards a signal, so a second one may interrupt this
+            for run in running.values():
+                stops.callback(run.stop)
 
 
 def _parse(argv: Sequence[str]) -> argparse.Namespace:

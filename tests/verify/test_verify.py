@@ -153,7 +153,7 @@ def test_a_failure_keeps_its_log_and_a_seed_that_repeats_it(tmp_path: Path, monk
 def test_a_suite_that_exceeds_its_time_is_stopped_and_has_failed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(verify, "SUITE_SECONDS_MAX", 0)
+    monkeypatch.setattr(verify, "SILENT_SECONDS_MAX", 0)
     monkeypatch.setattr(verify, "TEARDOWN_SECONDS", 0.1)
     suite, results = Suite("endless", "", "sim"), {}
 

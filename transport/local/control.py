@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgpack
 import zmq
 
-from trouped.base.environment import env
+from trouped.environment import env
 
 Handler = Callable[[dict[str, Any]], dict[str, Any]]
 REQUEST_BYTES_MAX: Final = 64 << 10

@@ -22,8 +22,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from trouped.base.environment import env
 from trouped.base.records import frozen
+from trouped.environment import env
 
 FOLDER: Final = "faults"
 ACTIVE_MAX: Final = 256

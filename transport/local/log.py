@@ -12,7 +12,7 @@ import os
 import time
 from typing import Any, Final
 
-from trouped.base.environment import env
+from trouped.environment import env
 
 LINE_BYTES_MAX: Final = 4000
 

@@ -30,8 +30,8 @@ from typing import Any, Final, cast
 import zmq
 from pykka._envelope import Envelope
 
-from trouped.base.environment import env
 from trouped.base.records import message
+from trouped.environment import env
 from trouped.transport.local.streams import Links
 
 BATCH_MAX: Final = 256

@@ -39,8 +39,8 @@ from typing import Any, Final
 import zmq
 from msgpack import Packer, unpackb
 
-from trouped.base.environment import env
 from trouped.base.records import message
+from trouped.environment import env
 from trouped.transport.local.address import mailbox_address
 from trouped.transport.local.codec import Codec
 from trouped.transport.local.edge_faults import EdgeFaults

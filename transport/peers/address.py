@@ -19,8 +19,8 @@ from urllib.parse import urlsplit
 
 import zmq
 
-from trouped.base.environment import Thread, env
 from trouped.base.records import slotted
+from trouped.environment import Thread, env
 
 RETRY_LOOKUP_SECONDS: Final = 1.0
 CLOSE_SECONDS: Final = 0.2

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 import msgpack
 import zmq
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.transport.local.exit_notice import decode_notice
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.manager import Peers

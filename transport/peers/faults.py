@@ -16,8 +16,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, Final
 
-from trouped.base.environment import env
 from trouped.base.records import frozen
+from trouped.environment import env
 from trouped.transport.local.fault_ledger import REPLACED, Entry, Ledger, Record, open_entry
 
 VERBS: Final = ("cut", "pause", "delay", "drop", "duplicate")

@@ -39,9 +39,9 @@ from typing import Any, Final
 
 import zmq
 
-from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
 from trouped.base.records import slotted
+from trouped.environment import env
 from trouped.kv.migration.state import MIGRATION_RELEASE
 from trouped.kv.version import RELEASE, VERSION
 from trouped.policy.origin.gate import heeds_announcement, heeds_removal

@@ -7,8 +7,8 @@ from collections.abc import Collection
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from trouped.base.environment import env
 from trouped.base.records import frozen
+from trouped.environment import env
 from trouped.policy.origin.gate import Refusal
 from trouped.transport.peers.address import Resolver, split_urls
 from trouped.transport.peers.frame import MembershipStatus, unpack_version

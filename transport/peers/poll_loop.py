@@ -8,7 +8,7 @@ from typing import Any
 
 import zmq
 
-from trouped.base.environment import env
+from trouped.environment import env
 
 
 class PollLoop:

@@ -6,8 +6,8 @@ import socket
 from collections import deque
 from typing import Final
 
-from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
+from trouped.environment import env
 from trouped.transport.local.log import Logger
 
 INBOUND_REJECTED: Final = "rejected connection on peer endpoint"

@@ -22,8 +22,8 @@ from typing import IO, Final
 
 from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.runtime.helper_process import failure_reason, start_helper
-from trouped.base.environment import env
 from trouped.base.records import frozen
+from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError
 from trouped.net.containment import guarded

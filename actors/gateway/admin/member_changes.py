@@ -28,8 +28,8 @@ from trouped.actors.messages import ProposeChange
 from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Changed, Waiter
-from trouped.base.environment import env
 from trouped.base.records import replaced, slotted
+from trouped.environment import env
 from trouped.kv.cluster import Kind, Member, MemberChange, check_member_change
 from trouped.kv.errors import LEARNER_NOT_READY, EtcdError, Status
 from trouped.kv.identity import member_id

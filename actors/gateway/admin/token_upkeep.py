@@ -27,7 +27,7 @@ from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest
-from trouped.base.environment import Thread, env
+from trouped.environment import Thread, env
 from trouped.kv.auth.management import decode_used, encode_tokens_used
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.batch import Op

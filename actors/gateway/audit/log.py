@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from trouped.actors.gateway.audit.lines import Entry, PrefixFilter, line_of
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.transport.local.log import timestamp
 
 

@@ -15,8 +15,8 @@ from typing import Final
 
 from trouped.actors.gateway.audit.lines import dropped_line
 from trouped.actors.metrics.layout import GatewayMetric
-from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
+from trouped.environment import env
 from trouped.transport.local.log import Logger, timestamp
 from trouped.transport.shm.table import Cell, SharedTable
 

@@ -14,7 +14,7 @@ from trouped.actors.gateway.faults.matching import holds_prefix
 from trouped.actors.gateway.kv.own_requests import read, write
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import TransferLeader
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.faults.clients.rules import Rules
 from trouped.kv.batch import Op

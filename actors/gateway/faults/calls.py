@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from trouped.actors.gateway.faults.matching import ClientRequest
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.faults.clients.rules import Rule, Rules
 from trouped.faults.clients.spec import ERRORS
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, Status

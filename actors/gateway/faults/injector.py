@@ -13,7 +13,7 @@ from trouped.actors.gateway.faults.calls import CallFaults
 from trouped.actors.gateway.faults.watches import WatchFaults
 from trouped.actors.gateway.resources import Resources
 from trouped.api.v3.watch import WatchService
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.faults.clients.injection import QUOTA_GATEWAY
 from trouped.faults.clients.rules import Rules
 from trouped.kv.errors import EtcdError

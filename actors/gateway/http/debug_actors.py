@@ -39,8 +39,8 @@ from trouped import __version__
 from trouped.actors.gateway.http import debug_cluster, debug_demo, debug_faults, manual, page_files
 from trouped.actors.gateway.http.debug_streams import EventStreams, report_failure
 from trouped.actors.gateway.http.debug_vars import expvars
-from trouped.base.environment import env
 from trouped.base.redaction import map_strings, redact_urls
+from trouped.environment import env
 from trouped.faults.injector import audited, inject_from
 from trouped.net.durations import milliseconds
 from trouped.net.http.messages import NOT_FOUND, Request, Response

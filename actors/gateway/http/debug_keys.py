@@ -22,8 +22,8 @@ from urllib.parse import parse_qsl
 from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.gateway.http.debug_streams import ALIVE_SECONDS, format_event, report_failure
 from trouped.actors.runtime.usage_process import UsageProcess
-from trouped.base.environment import env
 from trouped.base.page_address import PATH
+from trouped.environment import env
 from trouped.kv.errors import CORRUPT
 from trouped.net.http.messages import NO_SNIFFING, Request, Response
 from trouped.net.http.routes import HttpRoutes

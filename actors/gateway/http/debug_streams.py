@@ -21,8 +21,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from trouped.base.environment import env
 from trouped.base.redaction import map_strings, redact_bytes, redact_urls
+from trouped.environment import env
 from trouped.net import containment
 from trouped.net.http.messages import Request, Response
 from trouped.observe import events, tap

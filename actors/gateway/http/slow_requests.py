@@ -27,7 +27,7 @@ from trouped.actors.gateway.http.slowest_requests import SLOWEST_MAX, SlowestReq
 from trouped.actors.gateway.http.tracing import Sampler, TraceExporter
 from trouped.actors.metrics.request import Answered
 from trouped.actors.wire import WIRE
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.observe.activity import ACTORS
 from trouped.observe.explain import Explainer, is_complete
 from trouped.observe.member_view import MemberView

@@ -17,8 +17,8 @@ from queue import Full, Queue
 from typing import Any, Final
 
 from trouped.base.actor_config import ActorConfig
-from trouped.base.environment import env
 from trouped.base.log_limit import LogLimit
+from trouped.environment import env
 from trouped.kv.version import VERSION
 from trouped.transport.local.log import Logger
 

@@ -20,8 +20,8 @@ from typing import Any, Final, Protocol
 from google.protobuf.message import DecodeError
 
 from trouped.api.auth.authenticator import Authenticator
-from trouped.base.environment import Random, env
 from trouped.base.key_names import NAME_BYTES_MAX
+from trouped.environment import Random, env
 from trouped.net.grpc.connection import Call
 from trouped.net.grpc.router import Handler
 from trouped.net.grpc.rpcs import Keys, Rpc

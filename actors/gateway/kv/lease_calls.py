@@ -24,7 +24,7 @@ from trouped.actors.gateway.kv.reads import Serve
 from trouped.actors.messages import LeaseAsk
 from trouped.actors.runtime import failpoints
 from trouped.api.backend import LeaseAnswer, T
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, TIMEOUT, Status
 from trouped.net.containment import INTERNAL_ERROR, contain
 from trouped.policy.lease_expiry import AGAIN, UNKNOWN

@@ -23,7 +23,7 @@ from trouped.actors.gateway.list_queue import ListRead, too_large
 from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.api.backend import Answer, Backend
 from trouped.api.header import HeaderWriter
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.errors import (
     CORRUPT,

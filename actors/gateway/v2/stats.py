@@ -17,7 +17,7 @@ from trouped.actors.metrics.histograms import round_trips
 from trouped.actors.metrics.layout import PEER_SLOTS, GatewayMetric, PeerMetric, TransportMetric
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.v2.members import failure
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.v2.node import Action
 from trouped.kv.v2.tree import COUNTED
 from trouped.net.go_syntax import format_duration

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from trouped.actors.runtime.batching import HOLD_SECONDS
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.raft.messages import MsgReadIndex
 from trouped.raft.raw_node import RawNode
 from trouped.raft.roles import LEADER

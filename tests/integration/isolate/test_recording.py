@@ -14,7 +14,6 @@ import msgpack
 import pytest
 import zstandard
 
-from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.supervisor.toys import eventually
 from trouped.actors.applier.actor import Applier
 from trouped.actors.lessor.actor import LessorActor
@@ -27,7 +26,7 @@ from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = pytest.mark.e2e
 TROUPECTL = Path(sys.executable).parent / "troupectl"
-FLAGS = [LONG_REQUEST_TIMEOUT, "--manage-space", "--corrupt-check-time=1s"]
+FLAGS = ["--election-timeout=5000", "--manage-space", "--corrupt-check-time=1s"]
 SENT = {
     "applier": {"Applied", "LeaseFacts", "Committed", "Pruned", "Vacuumed"},
     "lessor": {"LeaseTold"},

@@ -155,3 +155,25 @@ def test_a_data_directory_in_use_is_refused(tmp_path: Path) -> None:
     assert code == 1
     assert "in use by another process" in complaints
     assert sorted(os.listdir(tmp_path / "member")) == ["lock"]
+
+
+def test_a_script_waits_for_an_hour_in_virtual_time(tmp_path: Path) -> None:
+    grant = {"request": {"lease_grant": {"ID": 7, "TTL": 3600}}}
+    expiry = {"expect_request": {"lease_expire": {"ID": 7}}, "seconds": 2}
+    (tmp_path / "script").write_text(lines({"lead": True}, grant, {"wait": 3599}, expiry))
+
+    code, found, complaints = isolate("lessor", "--virtual-time", f"--script={tmp_path / 'script'}")
+
+    assert code == 0, complaints
+    assert having(found, "met") == [{"lease_expire": {"term": 2, "ID": 7, "granted_index": 1}}]
+    assert not having(found, "Propose")
+
+
+def test_a_tap_whose_entries_cannot_be_applied_fails(tmp_path: Path) -> None:
+    later = {"Apply": APPLY["Apply"] | {"first_index": 50}}
+    (tmp_path / "tap").write_text(lines({"direction": "in", "peer": "raft-node", "message": later}))
+
+    code, _, complaints = isolate("applier", "--virtual-time", f"--replay={tmp_path / 'tap'}")
+
+    assert code == 1
+    assert "the entries up to 51 were not applied" in complaints

@@ -11,11 +11,9 @@ import pytest
 
 from trouped.actors.contracts import CONTRACTS
 from trouped.actors.lessor.actor import LessorActor
-from trouped.actors.messages import Apply, LeaseAsk, LeaseKind, LeaseTold, Propose
-from trouped.actors.messages import Noise
-from trouped.transport.local.streams import Welcome
+from trouped.actors.messages import Apply, LeaseAsk, LeaseKind, LeaseTold, Noise, Propose
 from trouped.actors.wire import WIRE, kind
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.observe.member_view import ObserveError
 from trouped.supervisor.isolate.actor_classes import class_in
 from trouped.supervisor.isolate.isolated_actor import (
@@ -25,6 +23,7 @@ from trouped.supervisor.isolate.isolated_actor import (
 )
 from trouped.supervisor.isolate.script import Script, ScriptError
 from trouped.supervisor.tree import children
+from trouped.transport.local.streams import Welcome
 
 SPECS = {spec.name: spec for spec in children(1, archives=True, mirrors=True)}
 BOTH_CLOCKS = pytest.mark.parametrize(

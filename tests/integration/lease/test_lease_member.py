@@ -96,7 +96,8 @@ def expiries(client: Client, ttl: int, number: int, pause: float, prefix: bytes)
         for key in granted.keys() - there - gone.keys():
             gone[key] = time.monotonic()
             assert gone[key] - granted[key][0] >= ttl, f"{key!r} expired early"
-        assert asked < begun + 30 + 4 * ttl + number * (pause + 0.1), "leases do not expire"
+        oldest = min((granted[key][1] for key in granted.keys() & there), default=asked)
+        assert asked < oldest + 30 + 4 * ttl, "leases do not expire"
     return [gone[key] - granted[key][1] - ttl for key in granted]
 
 

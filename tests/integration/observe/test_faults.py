@@ -24,8 +24,8 @@ from trouped.actors.messages import Apply
 from trouped.actors.runtime.faults import ActorFaults, InjectedFaultError
 from trouped.actors.runtime.instrumentation import FLUSH_TAG
 from trouped.actors.wire import WIRE
-from trouped.base.environment import env
 from trouped.cli.troupectl import run
+from trouped.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
 from trouped.observe import explain, top

@@ -16,7 +16,7 @@ from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
 from trouped.actors.gateway.http.slowest_requests import SLOWEST_MAX
 from trouped.actors.messages import Applied, Propose
 from trouped.actors.metrics.request import Answered
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
 from trouped.observe import explain

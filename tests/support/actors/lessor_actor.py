@@ -21,7 +21,7 @@ from trouped.actors.messages import (
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
 from trouped.kv.batch import Op, decode_batch, encode_batch
 from trouped.kv.machine import Machine

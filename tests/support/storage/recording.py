@@ -30,7 +30,7 @@ from typing import Any, Final
 import apsw
 import msgpack
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.fs.checksum_vfs import base_vfs
 from trouped.storage.fs.files import OsFiles
 
@@ -311,6 +311,6 @@ def recording_source(directory: Path) -> str:
 import sys
 sys.path.append({str(Path(__file__).parents[3])!r})
 from {__name__} import RecordingFileSystem
-from trouped.base.environment import env
+from trouped.environment import env
 env.disk = RecordingFileSystem({str(directory)!r})
 """

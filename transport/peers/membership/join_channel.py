@@ -15,8 +15,8 @@ from typing import Final
 
 import zmq
 
-from trouped.base.environment import env
 from trouped.base.records import replaced
+from trouped.environment import env
 from trouped.policy.join.joiner import Joiner
 from trouped.policy.join.protocol import CONTACTS_MAX
 from trouped.policy.join.steps import JOIN_RELEASE

@@ -16,8 +16,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from trouped.base.environment import env
 from trouped.base.records import frozen
+from trouped.environment import env
 from trouped.transport.peers.address import Resolver
 from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.timing import Timing

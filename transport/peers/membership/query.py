@@ -26,8 +26,8 @@ from typing import Final
 
 import zmq
 
-from trouped.base.environment import Thread, env
 from trouped.base.records import frozen, replaced
+from trouped.environment import Thread, env
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.address import (
     endpoint,

@@ -15,8 +15,8 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
-from trouped.base.environment import env
 from trouped.base.records import frozen
+from trouped.environment import env
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.reject_log import INBOUND_REJECTED, PEER_REFUSED, RefusalLog, remote_of

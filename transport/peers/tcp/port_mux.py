@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.tcp.connection import hand_over
 from trouped.transport.peers.zeromq.connection import Poll

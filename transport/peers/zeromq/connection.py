@@ -27,8 +27,8 @@ from urllib.parse import urlsplit
 
 import zmq
 
-from trouped.base.environment import env
 from trouped.base.records import frozen
+from trouped.environment import env
 from trouped.transport.peers.address import Resolver, endpoint, is_secure, split_urls
 from trouped.transport.peers.frame import encode_frame
 from trouped.transport.peers.lanes import Channel

@@ -11,7 +11,7 @@ from unittest.mock import patch
 from tests.support.migration.model.copy import Copy, track_tasks
 from tests.support.migration.model.etcd import Etcd
 from tests.support.migration.model.network import Address, VirtualLoop
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import EtcdError
 from trouped.kv.migration.state import Phase, has_ended

@@ -16,11 +16,11 @@ from tests.sim.process import SimTable
 from tests.support.actors.shm import make_shm
 from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.raft_node.elections import LOST_LEADER_SECONDS, Elections
-from trouped.actors.raft_node.leader_lease import LeaderLease, boottime_ns
+from trouped.actors.raft_node.leader_lease import LeaderLease
 from trouped.actors.raft_node.roles import RoleStatus
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.raft.config import Config, StoredState
 from trouped.raft.messages import MsgHeartbeat, MsgPreVote, MsgVote
 from trouped.raft.raw_node import RawNode
@@ -228,7 +228,7 @@ class SharedBlock:
 def led(words: SharedBlock, term: int, ago: float) -> None:
     """Record that the previous incarnation led a term, and died some seconds ago."""
     words.shared.led_term = term
-    words.shared.led_at = boottime_ns() - int(ago * 1e9)
+    words.shared.led_at = env.boottime_ns() - int(ago * 1e9)
 
 
 def test_the_force_window_is_granted_once_for_a_recently_led_term() -> None:
@@ -283,9 +283,9 @@ def test_a_leader_that_ticks_late_has_failed_to_send_heartbeats(
 
 def test_a_grant_runs_from_the_moment_its_round_was_sent() -> None:
     granting = LeaderLease(TIMEOUT, HEARTBEAT)
-    before = boottime_ns()
+    before = env.boottime_ns()
     context = granting.ask(0.0)
-    after = boottime_ns()
+    after = env.boottime_ns()
 
     grant = granting.answered(context, 7, 42)
 

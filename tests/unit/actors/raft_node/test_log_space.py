@@ -7,7 +7,7 @@ import pytest
 from tests.support.actors.raft_node_cluster import Bench
 from trouped.actors.messages import Durable, Propose
 from trouped.actors.raft_node import recovery
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.storage.fs.files import SCALE_VARIABLE, OsFiles
 
 ENTRY = bytes(16 << 10)

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from trouped.actors.shared.sqlite_wal_reset import LOG_BYTES_MAX, PAUSE_SECONDS, WalReset
-from trouped.base.environment import env
+from trouped.environment import env
 
 
 class Store:

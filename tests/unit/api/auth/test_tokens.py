@@ -34,7 +34,7 @@ from trouped.api.auth.jwt_tokens import (
 )
 from trouped.api.auth.token_factory import tokens_of
 from trouped.api.auth.tokens import SimpleTokens, TokenAheadError, digest, new_letters
-from trouped.base.environment import env
+from trouped.environment import env
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
 
