@@ -27,6 +27,8 @@ LOCAL_MEMBER: Final = Target(
     (*shared.SELECTION, shared.COMMAND_TIMEOUT),
     "it works through the run directory of a member on this machine",
 )
+ONLY_LOCAL: Final = Target(MEMBER.flags, LOCAL_MEMBER.reason)
+"""A LOCAL_MEMBER. Endpoints are read only in order to refuse those of another member."""
 DATA_DIRECTORY: Final = Target((), "it does not talk to a running member")
 FILES: Final = Target((), "it works on files", tolerates_others=True)
 

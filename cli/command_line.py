@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from trouped.cli import shared_flags as shared
-from trouped.cli.command import FILES, LOCAL_MEMBER, MEMBER, Arguments, Command, Target
+from trouped.cli.command import FILES, LOCAL_MEMBER, MEMBER, ONLY_LOCAL, Arguments, Command, Target
 from trouped.cli.command_table import COMMANDS, ETCDCTL_COMMANDS, ETCDCTL_DESTRUCTIVE
 from trouped.cli.etcdctl.errors import BAD_FEATURE, CommandError, UsageError
 from trouped.cli.output import warn
@@ -126,7 +126,7 @@ def _resolve(
     typed_shared = typed - {flag.name for flag in command.flags}
     target = FILES if command.reads_argument and positional else command.target
     is_remote, is_fallback = bool(target.flags), False
-    if target is MEMBER:
+    if target in (MEMBER, ONLY_LOCAL):
         selects_local = any(values.get(name) for name in shared.SELECTING)
         if selects_local and (addresses := typed_shared & shared.ADDRESSES):
             raise CommandError(
@@ -138,7 +138,8 @@ def _resolve(
             or "fault-key" in typed
             or _connects_by_variables(command, environ)
         )
-        if not (is_remote or typed & {*shared.SELECTING, *command.local_flags}):
+        is_local = target is ONLY_LOCAL or typed & {*shared.SELECTING, *command.local_flags}
+        if not (is_remote or is_local):
             is_remote = is_fallback = not expects_local_member()
         target = target if is_remote else LOCAL_MEMBER
     _report_unused(command, target, typed_shared)

@@ -13,6 +13,7 @@ from trouped.cli.command import (
     DATA_DIRECTORY,
     FILES,
     MEMBER,
+    ONLY_LOCAL,
     UNIX_CODES,
     Command,
     ExitCodes,
@@ -315,7 +316,7 @@ _TESTING: Final = (
             Option("keep", "string", "", "keep the data and the log output in this directory"))),
     _inspection(
         "record", "ACTOR FILE", "restart a local actor and record it, for isolate --replay",
-        "applier applier.rec --for 10s", "tools.record:run",
+        "applier applier.rec --for 10s", "tools.record:run", target=ONLY_LOCAL,
         details="ACTOR is applier, lessor, compactor or raft-node. Protect FILE like a backup.",
         flags=(
             _seconds("for", default=0.0, usage="end after this time (default: at Ctrl-C)"),

@@ -364,7 +364,8 @@ class LessorActor(Actor):
                 self.send(gateway, LeaseTold(ids, seconds), len(ids))
         self._propose_due(env.boottime_ns())
         if self._is_resting:
-            if not self._may_rest(env.boottime_ns()):
+            has_first_clock = self._core.clocks and not self._had_clocks
+            if has_first_clock or not self._may_rest(env.boottime_ns()):
                 self.actor_inbox.wake_at(env.monotonic())
         elif self._grant.deadline_ns:
             self.actor_inbox.wake_at(env.monotonic() + LEADER_TICK_SECONDS)

@@ -82,8 +82,15 @@ def read_records(path: Path) -> Iterator[list[Any]]:
         with zstandard.open(path, "rb") as file:
             for record in msgpack.Unpacker(file, max_buffer_size=RECORD_BYTES_MAX):
                 if record[0] == "end":
+                    file.read(1)  # the end of the frame, where its checksum is verified
                     return
                 yield record
-    except (zstandard.ZstdError, msgpack.UnpackException, ValueError, TypeError) as error:
+    except (
+        zstandard.ZstdError,
+        msgpack.UnpackException,
+        ValueError,
+        TypeError,
+        LookupError,
+    ) as error:
         raise RecordingError(f"{path} is damaged: {error}") from None
     raise RecordingError(f"{path} is incomplete")

@@ -48,6 +48,7 @@ def replay(path: Path, name: str, actor_class: type[Actor], folder: Path, run: P
 
     The data directory and the log are created in `folder`. `run` is an empty directory.
     """
+    deque(read_records(path), maxlen=0)  # so that damage is never reported as a difference
     records = read_records(path)
     header = _header(records, path, name)
     (folder / "data").mkdir(mode=0o700, parents=True)  # never into existing data

@@ -65,6 +65,7 @@ class EventLoop(asyncio.SelectorEventLoop):
     def __init__(self, scheduler: Scheduler, clock: Callable[[], float]) -> None:
         super().__init__(_Selector(scheduler))
         self._virtual_clock = clock
+        scheduler.thread.process.at_exit[self] = self.close
 
     def time(self) -> float:
         """Return the machine's monotonic time."""

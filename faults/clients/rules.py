@@ -13,11 +13,11 @@ from __future__ import annotations
 import json
 import mmap
 import os
-import time
 from pathlib import Path
 from typing import Final
 
 from trouped.base.records import frozen, replaced
+from trouped.environment import env
 from trouped.faults.clients.spec import ClientFault, parse
 from trouped.observe.member_view import ObserveError
 from trouped.transport.local.fault_ledger import ON_REQUEST, Ledger, Record
@@ -87,7 +87,7 @@ class Rules:
         if stamp != self._seen:
             self._seen, self._rules = stamp, self._read()
         if self._rules:
-            now = time.monotonic()
+            now = env.monotonic()
             self._rules = [rule for rule in self._rules if rule.until > now]
         return self._rules
 
@@ -102,10 +102,10 @@ class Rules:
         The rule shares its ID and count with `twin`, a rule of another member on this file system.
         """
         self.end_expired()
-        now = time.monotonic()
+        now = env.monotonic()
         if len(self.active()) >= RULES_MAX:
             raise ObserveError(f"{RULES_MAX} client faults are active; clear some first")
-        name = twin.id if twin else os.urandom(4).hex()
+        name = twin.id if twin else env.random_bytes(4).hex()
         rule = Rule(name, fault, now, now + fault.seconds, self._folder / f"{name}.hits")
         if twin:
             rule.hits_file.hardlink_to(twin.hits_file)
@@ -114,7 +114,7 @@ class Rules:
         partial = rule.hits_file.with_suffix(".partial")
         partial.write_text(json.dumps([fault.verb, fault.options(), now]))
         partial.rename(partial.with_suffix(".json"))
-        self._stamp[:] = os.urandom(_STAMP_BYTES)
+        self._stamp[:] = env.random_bytes(_STAMP_BYTES)
         return rule
 
     def records(self) -> list[Record]:
@@ -124,12 +124,12 @@ class Rules:
     def end_expired(self) -> None:
         """Move the expired rules to the ledger. Raises LedgerError."""
         for rule in self._read():
-            if rule.until <= time.monotonic():
+            if rule.until <= env.monotonic():
                 self.end(rule)
 
     def end(self, rule: Rule) -> None:
         """End a rule, and keep its hits in the ledger. Raises LedgerError."""
-        record, now = rule.record(), time.monotonic()
+        record, now = rule.record(), env.monotonic()
         if now < rule.until:
             record = replaced(record, until=now, reason=ON_REQUEST)
         try:
@@ -141,7 +141,7 @@ class Rules:
         """Delete a rule without a trace."""
         rule.hits_file.with_suffix(".json").unlink(missing_ok=True)
         rule.hits_file.unlink(missing_ok=True)
-        self._stamp[:] = os.urandom(_STAMP_BYTES)
+        self._stamp[:] = env.random_bytes(_STAMP_BYTES)
 
     def _read(self) -> list[Rule]:
         found = []

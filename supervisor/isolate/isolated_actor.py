@@ -177,7 +177,7 @@ class IsolatedActor(Running):
         if name not in specs:
             raise IsolatedActorError(
                 f"no actor {name!r}; there are {', '.join(specs)}. "
-                "The archiver can run too, the mirror with --follow, and a class with a contract"
+                "The archiver runs too. The mirror needs --follow, and your own actor a contract"
             )
         return specs[name]
 
@@ -500,7 +500,7 @@ class IsolatedActor(Running):
             if isinstance(self.process, VirtualProcess):  # the silence of a crash proves nothing
                 self._require_alive()
             return
-        raise ExpectationError(f"{self.name} has sent {_shown(found)}")
+        raise ExpectationError(f"{self.name} has sent {type(found).__name__}: {_shown(found)}")
 
     def _expectation_failure(
         self, message_type: type[Any], to: str | None, timeout: float, fields: dict[str, Any]

@@ -206,8 +206,8 @@ def test_unknown_actor_and_invalid_data_directory_are_rejected(tmp_path: Path) -
 
 
 def test_optional_actors_run_with_their_flags(tmp_path: Path) -> None:
-    with pytest.raises(IsolatedActorError, match="needs --backup-url"):
-        IsolatedActor("archiver", tmp_path)
+    with pytest.raises(IsolatedActorError, match="needs --follow"):
+        IsolatedActor("mirror", tmp_path)
     with IsolatedActor(
         "archiver", tmp_path / "a", flags=[f"--backup-url=file://{tmp_path}/b"]
     ) as one:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -177,6 +178,8 @@ def test_the_guides_examples_pass_with_the_wheel_alone(
     environment.install(wheel)
     for number, example in enumerate(EXAMPLES[guide]):
         (tmp_path / f"test_example_{number}.py").write_text(example)
+    if guide == "today":
+        shutil.copytree(Path(__file__).parents[3] / "examples/actors", tmp_path / "one_actor")
 
     printed = run(tmp_path, environment.bin("python"), "-m", "pytest", "--strict-markers")
 
