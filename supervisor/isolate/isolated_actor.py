@@ -386,7 +386,8 @@ class IsolatedActor(Running):
         if not self.alive:
             raise ExpectationError(f"{self.name} has ended: {self.exit_words()}\n{self.log()}")
 
-    def _wait_until(self, is_done: Callable[[], bool], failure: str) -> None:
+    def wait_until(self, is_done: Callable[[], object], failure: str) -> None:
+        """Let time pass until `is_done()`. Raises ExpectationError with the text `failure`."""
         deadline = self.now + EXPECT_SECONDS
         while not is_done():
             self._require_alive()

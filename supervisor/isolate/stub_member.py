@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Any, Final, Protocol
 
+from trouped.actors.contracts import Contract
 from trouped.actors.json_form import read_bytes
 from trouped.actors.messages import AppliedTo, Apply, Grant, LeaderIs, Propose
+from trouped.actors.runtime.stub_actors import Neighbours
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.actors.shared.raft_state import RaftStateWriter
@@ -24,19 +28,40 @@ from trouped.storage.read.reader import Reader
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.isolate.errors import ExpectationError
 from trouped.supervisor.isolate.stub_applier import StubApplier
-
-if TYPE_CHECKING:
-    from trouped.supervisor.isolate.isolated_actor import IsolatedActor
+from trouped.transport.shm.table import SharedTable
 
 FOREVER_NS: Final = 1 << 62
 NEED_MEMBERS: Final = ("gateway", "transport", "archiver", "mirror")
 """Other actors get an empty database, so that a script can number its entries from 1."""
 
 
+class Isolated(Protocol):
+    """The parts of an IsolatedActor that its stubs need."""
+
+    name: str
+    data_dir: Path
+    contract: Contract
+    neighbours: Neighbours
+    shm: SharedTable
+
+    @property
+    def alive(self) -> bool:
+        """Whether the actor runs."""
+
+    def send(self, sender: str, message: object) -> None:
+        """Send it a message."""
+
+    def answers(self, message_type: type[Any], answer: Callable[[Any], object]) -> None:
+        """Reply to its messages of one type."""
+
+    def wait_until(self, is_done: Callable[[], object], failure: str) -> None:
+        """Let it run until a condition holds."""
+
+
 class StubMember:
     """Does for the isolated actor what its raft node and its applier would do."""
 
-    def __init__(self, actor: IsolatedActor, config: Config) -> None:
+    def __init__(self, actor: Isolated, config: Config) -> None:
         self._actor = actor
         self._config = config
         self._raft = RaftStateWriter(actor.shm)
@@ -66,7 +91,7 @@ class StubMember:
         if actor.name == "raft-node":
             actor.answers(Apply, self._apply_entries)  # it campaigns once its entries are applied
             actor.neighbours.says("applier", have=self._stub_applier().machine.applied_index)
-            actor._wait_until(lambda: bool(raft.is_leader), "has not become the leader")
+            actor.wait_until(lambda: bool(raft.is_leader), "has not become the leader")
             return
         self._identify()
         raft.term = self._term() + 1
@@ -100,7 +125,7 @@ class StubMember:
             actor.send(
                 "raft-node", Apply(index, index, [self._term()], [EntryType.NORMAL], [batch])
             )
-            actor._wait_until(lambda: state.applied_index >= index, f"has not applied {index}")
+            actor.wait_until(lambda: state.applied_index >= index, f"has not applied {index}")
         else:
             results, messages = self._stub_applier().apply(self._term(), batch)
             self._tell("applier", *messages)

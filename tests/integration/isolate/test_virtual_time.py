@@ -117,7 +117,7 @@ def test_a_subclass_runs_in_the_place_of_ours(isolated_actor, virtual_time):
     lessor = isolated_actor("lessor", actor_class=Generous, virtual_time=virtual_time)
     lessor.store.grant(7, ttl=600)
     lessor.lead()
-    lessor._wait_until(lambda: lessor.state().get("primary"), "is not primary")
+    lessor.wait_until(lambda: lessor.state().get("primary"), "is not primary")
 
     renew(lessor, 7)
 

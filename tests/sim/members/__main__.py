@@ -33,7 +33,7 @@ def main() -> int:
         for report in run_seeds(seeds[job :: options.jobs], mode):
             sys.stdout.writelines(report["trace"])
             counts.update(report.get("counts", {}))
-            entered.update(map(tuple, report.get("entered", ())))
+            entered.update(report.get("entered", ()))
             if report["error"]:
                 failed.append(report["seed"])
                 print(failure(report), flush=True)

@@ -26,7 +26,7 @@ def test_the_seeds_pass(reports):
 
 
 def test_the_seeds_enter_most_functions_of_each_actor(reports):
-    entered = {tuple(place) for report in reports.values() for place in report["entered"]}
+    entered = {name for report in reports.values() for name in report["entered"]}
     shares = {actor: sum(hit.values()) / len(hit) for actor, hit in coverage(entered).items()}
 
     assert min(shares.values()) >= 0.7, shares

@@ -6,6 +6,8 @@ odd ones, a few short keys take the paths for large data.
 
 from __future__ import annotations
 
+import ast
+import builtins
 import gc
 import json
 import os
@@ -18,11 +20,13 @@ from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.support.ways.tiny_thresholds import shrunk_code
+from tests.sim.members.coverage import ACTOR_MODULES, ACTORS, PROBE, add_probes
+from tests.support.ways.tiny_thresholds import shrink, shrunk_code
 
 SEED_SECONDS_MAX = 900
 """Real time after which a seed counts as hanging."""
 MEMORY = "/dev/shm"
+ENTERED: set[str] = set()
 
 
 def main(mode: str, seeds: list[int]) -> None:
@@ -30,8 +34,9 @@ def main(mode: str, seeds: list[int]) -> None:
     os.environ["TROUPED_DISK_SCALE"] = "1024" if is_tiny else "64"
     if is_tiny:
         SourceFileLoader.get_code = shrunk_code
+    if mode == "coverage":
+        _probe_actors(is_tiny)
     from tests.sim.members.cluster import Cluster
-    from tests.sim.members.coverage import ACTOR_MODULES
 
     for module in ACTOR_MODULES:
         import_module(module)
@@ -44,9 +49,7 @@ def main(mode: str, seeds: list[int]) -> None:
             if not (pid := os.fork()):
                 try:
                     signal.alarm(SEED_SECONDS_MAX)
-                    _report(
-                        seed, **_run(Cluster(seed, Path(folder), shows_trace=mode == "trace"), mode)
-                    )
+                    _report(seed, **_run(Cluster(seed, Path(folder), shows_trace=mode == "trace")))
                     os._exit(0)
                 finally:
                     traceback.print_exc()
@@ -61,26 +64,34 @@ def _scratch() -> str | None:
     return MEMORY if space and space.f_bavail * space.f_frsize > 1 << 30 else None
 
 
-def _run(cluster, mode: str) -> dict:
-    entered, error = {}, ""
+def _probe_actors(is_tiny: bool) -> None:
+    plain_code = SourceFileLoader.get_code
 
-    def note_call(frame, event, argument) -> None:
-        code = frame.f_code
-        entered[id(code)] = code  # hashing a code object is slow
+    def probed_code(loader: SourceFileLoader, module: str):
+        if not module.startswith(tuple(f"trouped.actors.{actor}." for actor in ACTORS)):
+            return plain_code(loader, module)
+        tree = ast.parse(loader.get_data(loader.path))
+        if is_tiny:
+            shrink(module, tree)
+        add_probes(Path(loader.path), tree)
+        return compile(tree, loader.path, "exec", dont_inherit=True)
 
-    if mode == "coverage":
-        sys.settrace(note_call)
+    SourceFileLoader.get_code = probed_code
+    setattr(builtins, PROBE, ENTERED.add)
+
+
+def _run(cluster) -> dict:
+    error = ""
     try:
         cluster.run()
     except Exception:  # noqa: BLE001
         error = traceback.format_exc(limit=-6)
-    sys.settrace(None)
     return {
         "error": error,
         "digest": cluster.trace.digest.hexdigest(),
         "seconds": cluster.scheduler.now,
         "counts": cluster.counts,
-        "entered": [(code.co_filename, code.co_firstlineno) for code in entered.values()],
+        "entered": sorted(ENTERED),
     }
 
 

@@ -79,7 +79,13 @@ def shrunk_code(loader: SourceFileLoader, module: str) -> CodeType | None:
     package, _, rest = module.partition(".")
     if package != "trouped" or rest not in THRESHOLDS:
         return _original_code(loader, module)
-    names, tree = THRESHOLDS[rest].split(), ast.parse(loader.get_data(loader.path))
+    tree = ast.parse(loader.get_data(loader.path))
+    shrink(module, tree)
+    return compile(tree, loader.path, "exec", dont_inherit=True)
+
+
+def shrink(module: str, tree: ast.Module) -> None:
+    names = THRESHOLDS.get(module.removeprefix("trouped."), "").split()
     classes = [node for node in tree.body if isinstance(node, ast.ClassDef)]
     for node in (node for scope in (tree, *classes) for node in scope.body):
         if isinstance(node, ast.AnnAssign) and (name := ast.unparse(node.target)) in names:
@@ -87,7 +93,6 @@ def shrunk_code(loader: SourceFileLoader, module: str) -> CodeType | None:
             node.value = ast.copy_location(ast.Constant(value), node)
             names.remove(name)
     assert not names, f"{module} no longer defines {names}"
-    return compile(tree, loader.path, "exec", dont_inherit=True)
 
 
 if __name__ == "sitecustomize":
