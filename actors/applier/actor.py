@@ -28,8 +28,9 @@ from trouped.actors.messages import Apply, Checkpointed, InstallSnapshot, Prune,
 from trouped.actors.metrics.apply import ApplyTimes, load_counts, publish_counts
 from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.runtime import failpoints
-from trouped.actors.runtime.base import Actor, handles, run
+from trouped.actors.runtime.base import Actor, handles
 from trouped.actors.runtime.free_memory import KEPT_AT_REST_BYTES, FreeMemory
+from trouped.actors.runtime.main import run
 from trouped.actors.shared import markers
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.gateway_state import gateway_states

@@ -24,7 +24,8 @@ from trouped.actors.archiver.snapshot_job import SnapshotJob
 from trouped.actors.archiver.standing import Standing
 from trouped.actors.archiver.uploader import LAST_CONFIRMATION_MS, POLL_MS, Uploader
 from trouped.actors.metrics.layout import ArchiverMetric
-from trouped.actors.runtime.base import Actor, handles, run
+from trouped.actors.runtime.base import Actor, handles
+from trouped.actors.runtime.main import run
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.archiver_state import ArchiverStateWriter
 from trouped.actors.shared.egress import Egress

@@ -35,7 +35,8 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.histograms import compaction_pause, compaction_total
 from trouped.actors.metrics.layout import CompactorMetric
-from trouped.actors.runtime.base import NANOSECONDS, Actor, handles, run
+from trouped.actors.runtime.base import NANOSECONDS, Actor, handles
+from trouped.actors.runtime.main import run
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.archiver_state import ArchiverState
 from trouped.actors.shared.defragmentation import Defragmentation

@@ -33,9 +33,10 @@ from trouped.actors.messages import (
     ReadStates,
 )
 from trouped.actors.metrics.layout import GatewayMetric
-from trouped.actors.runtime.base import handles, run
+from trouped.actors.runtime.base import handles
 from trouped.actors.runtime.faults import REFUSED
 from trouped.actors.runtime.loop_actor import LoopActor
+from trouped.actors.runtime.main import run
 from trouped.environment import env
 from trouped.kv.errors import STOPPED
 from trouped.kv.store import HistoryRow

@@ -44,7 +44,8 @@ from trouped.actors.messages import (
     Propose,
 )
 from trouped.actors.metrics.layout import LessorMetric
-from trouped.actors.runtime.base import NANOSECONDS, Actor, handles, run
+from trouped.actors.runtime.base import NANOSECONDS, Actor, handles
+from trouped.actors.runtime.main import run
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.lease_clocks import ClockFile
 from trouped.actors.shared.process_state import ProcessState

@@ -18,8 +18,9 @@ from typing import Any, Final
 from trouped.actors.messages import Propose
 from trouped.actors.metrics.layout import MirrorMetric
 from trouped.actors.mirror.jobs import Jobs
-from trouped.actors.runtime.base import handles, run
+from trouped.actors.runtime.base import handles
 from trouped.actors.runtime.loop_actor import LoopActor
+from trouped.actors.runtime.main import run
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest

@@ -66,8 +66,9 @@ from trouped.actors.raft_node.roles import describe
 from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.raft_node.stalls import Stalls
-from trouped.actors.runtime.base import Actor, handles, run
+from trouped.actors.runtime.base import Actor, handles
 from trouped.actors.runtime.batching import LAZY_SECONDS
+from trouped.actors.runtime.main import run
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.peer_status import PeerStatus

@@ -8,7 +8,6 @@ decides whether to restart it.
 
 from __future__ import annotations
 
-import gc
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -20,7 +19,6 @@ from pykka._envelope import Envelope
 
 from trouped.actors.contracts import CONTRACTS, Contract
 from trouped.actors.messages import Noise
-from trouped.actors.peering.admission import REMOVED_EXIT_CODE, MemberRemovedError
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.faults import ActorFaults, Fault
 from trouped.actors.runtime.garbage import GarbageCollector
@@ -30,10 +28,6 @@ from trouped.actors.runtime.instrumentation import TICK_TAG as TICK_TAG
 from trouped.actors.runtime.tap import described
 from trouped.actors.wire import codec_for, kind, neighbours
 from trouped.environment import env
-from trouped.storage.fs.factory import default_files
-from trouped.storage.fs.failures import DAMAGE_MANUAL, STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
-from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE, quarantine_for
-from trouped.storage.maintenance.failed_sync import note_failed_sync
 from trouped.transport.local.address import recording_socket
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import ControlServer, Handler
@@ -292,44 +286,3 @@ class Actor(pykka.ThreadingActor):
         """Handle the control command `stop`. Subclasses override this to stop gracefully."""
         self.actor_inbox.put(Envelope(pykka.messages._ActorStop()))
         return {}
-
-
-def _start(actor_class: type[Actor], context: ActorContext) -> None:
-    tool = recording_socket(context.run_dir, context.name)
-    if not tool.exists():
-        actor_class.start(context)
-        return
-    from trouped.actors.recording.recorder import recorded  # imported late: rarely needed
-
-    with recorded(actor_class, context, tool) as recorded_class:
-        recorded_class.start(context)
-
-
-def run(actor_class: type[Actor], context: ActorContext) -> None:
-    """Run one actor until it is stopped. Re-raises the exception that crashed it, if any."""
-    gc.disable()
-    try:
-        _start(actor_class, context)
-    except UNUSABLE as error:
-        if is_failed_sync(error):
-            note_failed_sync(context.data_dir / "member" / "db", default_files())
-        log = Logger(context.log_fd, context.name)
-        log.error(
-            "cannot go on with this data directory",
-            data_dir=str(context.data_dir),
-            error=f"{type(error).__name__}: {error}",
-            manual=DAMAGE_MANUAL,
-        )
-        found = quarantine_for(error, context.data_dir / "member")
-        if found is None:
-            raise SystemExit(STORAGE_EXIT_CODE) from error
-        try:
-            found.write()
-        except OSError as failure:
-            log.error("cannot record that the data is wrong", error=str(failure))
-        raise SystemExit(QUARANTINE_EXIT_CODE) from error
-    except MemberRemovedError as error:  # the messages are etcd's
-        log = Logger(context.log_fd, context.name)
-        log.warning("server error", error=str(error))
-        log.warning("data-dir used by this member must be removed", data_dir=str(context.data_dir))
-        raise SystemExit(REMOVED_EXIT_CODE) from error

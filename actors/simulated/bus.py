@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+import msgpack
 import zmq
 
 from trouped.actors.simulated.network import Network, Stream
@@ -124,11 +125,15 @@ class Socket:
 
 
 class Router(Socket):
-    """A control socket. A client delivers a request to it, and then reads `replies`."""
+    """A control socket. A client calls `request`, and then reads `replies`."""
 
     def __init__(self, bus: Bus) -> None:
         super().__init__(bus)
-        self.replies: list[bytes] = []
+        self.replies: list[dict[str, Any]] = []
+
+    def request(self, fields: dict[str, Any]) -> None:
+        """Queue a control command."""
+        self.deliver(msgpack.packb(fields))
 
     def recv_multipart(self, flags: int = 0) -> list[bytes]:
         """Return the next request, after its client's identity."""
@@ -136,7 +141,7 @@ class Router(Socket):
 
     def send_multipart(self, parts: list[bytes], flags: int = 0) -> None:
         """Reply."""
-        self.replies.append(parts[-1])
+        self.replies.append(msgpack.unpackb(parts[-1]))
 
 
 class _Push(Socket):

@@ -37,8 +37,9 @@ from trouped.actors.metrics.layout import (
 from trouped.actors.metrics.snapshot import receives, sends, snapshot_times
 from trouped.actors.peering.codec import decode_peer
 from trouped.actors.peering.joining import log_directory
-from trouped.actors.runtime.base import Actor, handles, run
+from trouped.actors.runtime.base import Actor, handles
 from trouped.actors.runtime.free_memory import FreeMemory
+from trouped.actors.runtime.main import run
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.raft_state import RaftState

@@ -44,8 +44,9 @@ from trouped.actors.peering.admission import check_own_data
 from trouped.actors.peering.joining import has_join_info, read_join_info
 from trouped.actors.peering.origin_file import read_origin
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, is_marked, mark
-from trouped.actors.runtime.base import Actor, handles, run
+from trouped.actors.runtime.base import Actor, handles
 from trouped.actors.runtime.free_memory import FreeMemory
+from trouped.actors.runtime.main import run
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import DirectStatus
 from trouped.actors.shared.raft_state import RaftState

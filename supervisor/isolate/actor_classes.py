@@ -7,7 +7,8 @@ import sys
 from importlib import import_module
 from pkgutil import resolve_name
 
-from trouped.actors.runtime.base import Actor, run
+from trouped.actors.runtime.base import Actor
+from trouped.actors.runtime.main import run
 from trouped.supervisor.isolate.errors import IsolatedActorError
 from trouped.transport.local.context import ActorContext
 

@@ -8,9 +8,8 @@ import traceback
 from functools import partial
 from typing import Any, Final
 
-import msgpack
-
-from trouped.actors.runtime.base import Actor, run
+from trouped.actors.runtime.base import Actor
+from trouped.actors.runtime.main import run
 from trouped.actors.simulated.environment import Simulation
 from trouped.actors.simulated.scheduler import Killed
 from trouped.base.records import replaced
@@ -64,9 +63,9 @@ class VirtualProcess:
         world, context = self._world, self._context
         control = world.bus.bound.get(f"ipc://{context.run_dir}/{context.name}.ctl")
         if control is not None:
-            control.deliver(msgpack.packb({"cmd": command, **arguments}))
+            control.request({"cmd": command, **arguments})
             with using(world):
                 world.sleep(ANSWER_SECONDS)
             if control.replies:
-                return dict(msgpack.unpackb(control.replies.pop()))
+                return dict(control.replies.pop())
         raise ControlTimeoutError(command)

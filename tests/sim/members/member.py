@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from tests.sim.members.disk import Volume
 from trouped.actors.gateway.kv.proposals import SessionClosedError
 from trouped.actors.peering.admission import REMOVED_EXIT_CODE
-from trouped.actors.runtime.base import run
+from trouped.actors.runtime.main import run
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState

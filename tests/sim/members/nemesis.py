@@ -7,8 +7,6 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
 
-import msgpack
-
 from tests.sim.members.client import Client
 from tests.sim.members.member import Member
 from trouped.actors.simulated.disk import SYNC_SECONDS
@@ -104,7 +102,7 @@ class Nemesis:
 
     def _command(self, member: Member, actor: str, **request) -> None:
         if control := self._cluster.world.bus.bound.get(f"ipc://{member.run_dir}/{actor}.ctl"):
-            control.deliver(msgpack.packb(request))
+            control.request(request)
 
     async def kill_member(self, member: Member) -> None:
         member.stop()

@@ -9,7 +9,7 @@ import pytest
 from tests.sim.members.coverage import coverage
 from tests.sim.members.runs import failure, run_seeds
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.e2e, pytest.mark.long]
 SEEDS = range(16)
 
 
