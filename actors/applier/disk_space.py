@@ -118,7 +118,8 @@ class DiskSpace:
     def _count_inodes(self, store: SqliteStore) -> None:
         self._inodes_wal_bytes = store.wal_bytes()
         directories = filter(Path.exists, (store.path.parent, self._raft_log))
-        lacked, self._lacks_inodes = self._lacks_inodes, any(map(lacks_inodes, directories))
+        lacked = self._lacks_inodes
+        self._lacks_inodes = env.external("inodes", lambda: any(map(lacks_inodes, directories)))
         if self._lacks_inodes and not lacked:
             self._actor.log.error(FEW_INODES)
         elif lacked and not self._lacks_inodes:

@@ -43,17 +43,14 @@ def record(
             for found in _records(connection):
                 data = msgpack.packb(found) if found else b""
                 size += len(data)
-                if found and found[0] == "end":
-                    reason = found[1]
-                elif size > bytes_max:
-                    reason = "it has reached --max-bytes"
-                elif not goes_on(steps):
+                if size > bytes_max or found[:1] == ["end"]:
+                    reason = "it has reached --max-bytes" if size > bytes_max else found[1]
+                    break
+                output.write(data)
+                steps += found[:1] == ["step"]
+                if not goes_on(steps):
                     reason = "it was ended on request"
-                else:
-                    output.write(data)
-                    steps += found[:1] == ["step"]
-                    continue
-                break
+                    connection.shutdown(socket.SHUT_RD)  # the steps on their way are still read
         output.write(msgpack.packb(("end", reason)))
     if not steps:
         raise RecordingError(f"the recording ended within the starting state: {reason}")

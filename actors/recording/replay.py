@@ -52,7 +52,7 @@ def replay(path: Path, name: str, actor_class: type[Actor], folder: Path, run: P
     records = read_records(path)
     header = _header(records, path, name)
     (folder / "data").mkdir(mode=0o700, parents=True)  # never into existing data
-    (folder / "data/member/wal").mkdir(parents=True)
+    (folder / "data/member").mkdir(mode=0o700)
     shm = SharedTable(run / SHM_FILE, create=header["names"])
     shm.slots[shm.block(name) :][:BLOCK_SLOTS] = memoryview(header["block"]).cast("Q")
     with (folder / "log").open("ab") as log, closing(Simulation()) as world:

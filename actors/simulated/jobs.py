@@ -63,7 +63,7 @@ class Future(futures.Future[Any]):
 
 
 class Executor(futures.Executor):
-    """Runs each job on a new thread, as soon as the job `threads` places before it has ended."""
+    """Runs each job on a new thread, in order, and at most `threads` of them at once."""
 
     def __init__(self, scheduler: Scheduler, name: str, threads: int) -> None:
         self._scheduler = scheduler

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -17,18 +18,20 @@ import zstandard
 from tests.support.supervisor.toys import eventually
 from trouped.actors.applier.actor import Applier
 from trouped.actors.lessor.actor import LessorActor
+from trouped.actors.messages import AppliedTo, Apply, InstallSnapshot
 from trouped.actors.recording.records import ACTORS, RecordingError, read_records
 from trouped.actors.recording.replay import replay
 from trouped.actors.wire import codec
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
+from trouped.supervisor.isolate.isolated_actor import IsolatedActor
 
 pytestmark = pytest.mark.e2e
 TROUPECTL = Path(sys.executable).parent / "troupectl"
 FLAGS = ["--election-timeout=5000", "--manage-space", "--corrupt-check-time=1s"]
 SENT = {
-    "applier": {"Applied", "LeaseFacts", "Committed", "Pruned", "Vacuumed"},
+    "applier": {"Applied", "Pruned", "Vacuumed"},
     "lessor": {"LeaseTold"},
     "compactor": {"Prune", "Vacuum"},
     "raft-node": {"Apply", "PeerMessages", "ReadStates"},
@@ -41,10 +44,11 @@ def troupectl(*arguments):
 
 
 @contextmanager
-def recording(member, actor, path):
+def recording(member, actor, path, supervise=lambda: None):
     command = [TROUPECTL, "record", actor, path, f"--data-dir={member.data_dir}"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as tool:
         try:
+            supervise()
             assert f"Recording {actor}" in tool.stderr.readline()
             yield tool
         finally:
@@ -84,6 +88,11 @@ def recordings(leader, tmp_path_factory):
     return folder
 
 
+def sent_in(path):
+    outputs = (one for record in read_records(path) if record[0] == "step" for one in record[-1])
+    return {type(codec.decode(data)).__name__ for kind, _, data in outputs if kind == "sent"}
+
+
 def replay_in(folder, path, name, actor_class):
     return replay(path, name, actor_class, folder, folder)
 
@@ -98,15 +107,34 @@ def rewritten(source, target, change):
 def test_a_replay_gives_the_recorded_outputs(recordings, actor):
     steps = [record for record in read_records(recordings / actor) if record[0] == "step"]
     outputs = [output for step in steps for output in step[-1]]
-    sent = {type(codec.decode(data)).__name__ for kind, _, data in outputs if kind == "sent"}
 
     done = troupectl("isolate", actor, f"--replay={recordings / actor}")
 
     assert done.returncode == 0, done.stderr
     summary = json.loads(done.stdout.splitlines()[0])
     assert summary == {"replayed": len(steps), "equal_outputs": len(outputs)}
-    assert sent >= SENT[actor]
+    assert sent_in(recordings / actor) >= SENT[actor]
     assert (recordings / actor).stat().st_mode & 0o777 == 0o600
+
+
+def test_a_lease_a_snapshot_and_a_crash_are_replayed(isolated_actor, tmp_path):
+    with IsolatedActor("lessor", tmp_path / "peer", virtual_time=True) as peer:
+        peer.store.put("colour", "red")
+        peer.store.put("colour", "blue")
+    applier, path = isolated_actor("applier"), tmp_path / "recording"
+
+    with recording(applier, "applier", path, lambda: applier.wait_exit(60) and applier.start()):
+        applier.store.grant(7, ttl=60)
+        shutil.copy(peer.data_dir / "member/db/db.0-0", applier.data_dir / "member/db/db.1-2")
+        applier.send("raft-node", InstallSnapshot(index=2, term=1))
+        applier.expect(AppliedTo, index=2)
+        applier.send("raft-node", Apply(3, 3, [1], [], []))  # its lists differ in length
+        applier.wait_exit()
+    done = replay_in(tmp_path, path, "applier", Applier)
+
+    assert sent_in(path) >= {"LeaseFacts", "Committed", "AppliedTo"}
+    assert "ValueError: zip()" in done.trace
+    assert (tmp_path / "data/member/db/CURRENT").read_text() == "db.1-2\n"
 
 
 def test_changed_code_is_shown_its_first_difference(recordings, tmp_path):
