@@ -19,7 +19,7 @@ NOT_AT_A_START = {
     *("google.protobuf.internal.python_message", "google.protobuf.descriptor_pb2"),
     *("trouped.api.json.gateway", "trouped.actors.metrics.collector"),
     *("trouped.kv.v2", "trouped.storage.db.v2_tree", "trouped.api.v2.keys"),
-    *("trouped.proxy", "trouped.net.grpc.client", "dns"),
+    *("trouped.proxy", "trouped.net.grpc.client", "dns", "greenlet"),
 }
 MEMBER = """trouped.supervisor.startup.start, trouped.supervisor.tree as tree, importlib
 for spec in tree.children(1, 1): importlib.import_module(spec.module)
