@@ -41,6 +41,8 @@ class Users:
             ("Watch/Watch", {"create_request": keys}),
         )
         method, fields = self._guest.chance.choice(attempts)
+        if method == "Watch/Watch":  # it needs no quorum, so a lagging member may authorize it
+            await self._guest.call("Cluster/MemberList", linearizable=True)
         try:
             if getattr(response := await self._guest.call(method, **fields), "canceled", False):
                 self._guest.log_out()
