@@ -67,7 +67,7 @@ EXPIRIES_SHOWN: Final = 5
 LEADER_TICK_SECONDS: Final = 0.1
 """The tick interval while the member leads and a lease may soon expire."""
 SOON_NS: Final = 60 * SECOND_NS
-"""While nothing is due this soon, the lessor rests, and overlooks stalls of up to one tick."""
+"""While nothing is due this soon, the lessor rests, and overlooks pauses of up to 1.5 s."""
 STALL_NS: Final = SECOND_NS // 2
 TRANSPORT_STALL_NS: Final = 5 * SECOND_NS // 4
 """A transport that has made no progress for this long is stuck. An idle one wakes every second."""

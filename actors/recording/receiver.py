@@ -69,8 +69,8 @@ def _restarted(run_dir: Path, actor: str) -> Iterator[socket.socket]:
             listener.settimeout(START_SECONDS)
             _ask_restart(run_dir, actor)
             connection, _ = listener.accept()
-        except (TimeoutError, ControlTimeoutError):
-            raise RecordingError(f"{actor} has not restarted in {START_SECONDS:g} s") from None
+        except TimeoutError:
+            raise RecordingError(f"{actor} has not restarted; see `troupectl tree`") from None
         finally:
             path.unlink(missing_ok=True)
     with connection:

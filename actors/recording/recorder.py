@@ -63,6 +63,7 @@ class _Recorder(Tape):
         self._tool: socket.socket | None = tool
         self._thread = get_ident()
         self._shm = SharedTable(context.run_dir / SHM_FILE)
+        self._loops = self._shm.block(context.name) + Cell.LOOPS
         self._egress = Egress(self._shm, context.data_dir)
         self._inputs: dict[str, list[bytes]] | None = None  # None outside a step
 
@@ -104,13 +105,13 @@ class _Recorder(Tape):
                         yield "member", f"{pattern}/{file.name}", file
 
     def _send_file(self, directory: str, name: str, path: Path) -> None:
-        offset, loops = 0, self._shm.block(self._context.name) + Cell.LOOPS
+        offset = 0
         with suppress(FileNotFoundError), path.open("rb") as file:  # it may just have been purged
             while self._tool is not None and (piece := file.read(PIECE_BYTES)):
                 if piece != _ZEROS:
                     self._send("file", directory, name, offset + len(piece), offset, piece)
                 offset += len(piece)
-                self._shm.slots[loops] += 1  # progress, for the watchdog
+                self._shm.slots[self._loops] += 1  # progress, for the watchdog
             self._send("file", directory, name, offset, offset, b"")
 
     def take(self, name: str, read: Callable[[], Any]) -> Any:

@@ -87,10 +87,10 @@ class Tape:
             self.outputs += self._changed_slots()
 
     def _changed_slots(self) -> Iterator[list[Any]]:
-        if self.actor is None:
+        if (actor := self.actor) is None:
             return
-        cells = self.actor.shm.slots[self.actor.shm.block(self.actor.name) :]
-        for cell, name in slot_names(self.actor.name).items():
+        cells = actor.shm.slots[actor.shm.block(actor.name) :]
+        for cell, name in slot_names(actor.name).items():
             # Times would differ as soon as changed code reads the clock once more.
             if cells[cell] != self._published.get(cell, 0) and not name.endswith(("_ns", "_at")):
                 self._published[cell] = cells[cell]

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.support.actors.shm import make_shm
+from trouped.actors.contracts import CONTRACTS
 from trouped.actors.messages import Vacuuming
 from trouped.actors.metrics import layout
 from trouped.actors.shared.applier_state import SAMPLE_ROWS, ApplierState
@@ -21,7 +22,7 @@ from trouped.actors.shared.compactor_state import CompactorState, CompactorState
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.process_state import ProcessState
 from trouped.actors.shared.raft_state import HEARD_ROWS, RaftState, RaftStateWriter
-from trouped.actors.shared.slots import SharedState, Writer
+from trouped.actors.shared.slots import Ordering, SharedState, Writer
 from trouped.actors.shared.states import STATES
 from trouped.actors.shared.transport_state import (
     PEER_ROWS,
@@ -119,6 +120,15 @@ def test_slots_overlap_neither_each_other_nor_the_counters(state: type[SharedSta
     assert max(cells) < Cell.METRICS == BLOCK_SLOTS - METRIC_SLOTS
 
 
+@pytest.mark.parametrize("state", STATES)
+def test_every_slot_has_a_declared_reader(state: type[SharedState]) -> None:
+    lists = (contract.reads_slots.get(state.owner, "") for contract in CONTRACTS.values())
+    read = {*" ".join(lists).split(), "accepted", "answers_until"}  # the supervisor reads these two
+
+    for name, slot in state.slots().items():
+        assert name in read or slot.ordering is Ordering.RESTART, name
+
+
 def test_only_the_owner_uses_a_writer() -> None:
     uses = used_outside_owner("StateWriter")
 
@@ -150,7 +160,6 @@ def test_counters_of_another_actor_are_read_only_for_display() -> None:
 def test_deciding_code_addresses_no_other_block_directly() -> None:
     """The supervisor is exempt: it writes the process header of every block."""
     own = {"self.name", "context.name", "actor.name", "name"}
-    own |= {"self.actor.name", "self._context.name"}
     found = set()
     for path, text in sources().items():
         exempt = (*DISPLAY, "supervisor/root.py", "actors/shared/slots.py")
