@@ -82,13 +82,13 @@ class Kind(Enum):
     MIGRATION_BROKEN = "migration-broken", "operate/migration.md#when-following-breaks", Role.FAULT
     MIGRATION_COPYING = "migration-copying", "operate/migration.md#the-procedure", Role.FAULT
     BACKUP_FAILING = "backup-failing", "operate/backup.md#when-the-destination-fails"
-    BACKUP_STALE = "backup-stale", "operate/backup.md#when-the-destination-fails"
     CERTIFICATE = "certificate", "operate/security.md#tls-for-clients"
     CLOCK_DIFFERS = "clock-differs", "start/guarantees.md#fault-model"
     WATCHERS_SLOW = "watchers-slow", "observe/observing.md#fields-of-troupectl-state-gateway-n"
     FAULT_INJECTED = "fault-injected", _FAULTS, Role.FAULT
     CONNECTIONS_REJECTED = "connections-rejected", "observe/diagnosis.md#findings", Role.FAULT
     CPU_SHORTAGE = "cpu-shortage", "observe/diagnosis.md#slow-requests", Role.IMPAIRMENT
+    BACKUP_STALE = "backup-stale", "operate/backup.md#when-the-destination-fails"
     ACTOR_BACKLOG = "actor-backlog", "observe/observing.md#why-was-a-request-slow", Role.SYMPTOM
     MEMBER_LAGGING = "member-lagging", _OVERVIEW, Role.SYMPTOM
     NO_LEADER = "no-leader", "observe/diagnosis.md#findings", Role.SYMPTOM

@@ -59,9 +59,12 @@ def _explains_elsewhere(cluster: Cluster, cause: Finding, other: Finding) -> boo
     """Return whether a finding explains a symptom at another member, or of the whole cluster."""
     if cause.kind is Kind.CPU_SHORTAGE and other.kind in _LATE_ANSWERS:
         return bool(other.member)
-    if cause.kind is Kind.CPU_SHORTAGE and other.severity is Severity.CRITICAL:
+    if cause.kind is Kind.CPU_SHORTAGE:
         is_starved = any(one.is_starved and one.name == other.member for one in cluster.members)
-        if cause.severity is Severity.WARNING and not is_starved:
+        is_critical = other.severity is Severity.CRITICAL
+        if other.kind is Kind.BACKUP_STALE:  # the archiver yields to clients, but not for minutes
+            return is_starved and not is_critical
+        if is_critical and cause.severity is Severity.WARNING and not is_starved:
             return False  # a member that still serves its own clients does not stop another's
     is_silent = any(one.problem and one.name == other.member for one in cluster.members)
     is_own = is_silent or other.severity is Severity.INFO or other.is_misconfiguration

@@ -163,6 +163,25 @@ def test_stuck_background_actor_explains_no_slow_request(three: Figures) -> None
     assert three.findings() == ["warning cpu-shortage m2"]
 
 
+def test_lack_of_cpu_explains_a_backup_that_is_seconds_behind(three: Figures) -> None:
+    backup = three.vitals("m1")["backup"] = {
+        "lag_seconds": 13,
+        "interval_seconds": 1,
+        "snapshot_age_seconds": 0,
+        "snapshot_interval_seconds": 300,
+    }
+    three.pace("m2")["actors"]["applier"]["queued"] = 0.9
+    assert three.findings() == ["warning cpu-shortage m2", "warning backup-stale m1"]
+
+    three.pace("m1")["actors"]["applier"]["queued"] = 0.8
+    (finding,) = judged(three.overview(), [])["findings"]
+    assert finding["kind"] == "cpu-shortage"
+    assert "m1's backup was last up to date" in finding["symptoms"][0]
+
+    backup["lag_seconds"] = 3600
+    assert three.findings() == ["critical backup-stale m1", "warning cpu-shortage m2"]
+
+
 def test_lack_of_cpu_does_not_explain_requests_over_a_limit(three: Figures) -> None:
     three.pace("m2")["actors"]["applier"]["queued"] = 0.9
     failed = {"method": "Put", "code": "ResourceExhausted", "count": 30, "of": 70}
