@@ -122,6 +122,9 @@ def _link(one: Member, other: Member, limit: float) -> tuple[Kind, str] | None:
     views = filter(None, (sender.links.get(receiver.id) for sender, receiver in ends))
     trips = [view.get("round_trip_min_us") or 0 for view in views if view["state"] == "active"]
     least, error = min(trips, default=0) / 1e6, one.ping_error_seconds + other.ping_error_seconds
+    if one.is_starved or other.is_starved:
+        # A ping also waits for ZeroMQ's thread, and the median of a few such waits varies widely.
+        excess, error = min(excess, least), 2 * error
     has_grown = excess - error >= min(limit, QUEUEING_SECONDS)
     # The best of several pings has waited less for a core than the typical one.
     if has_grown or least - error / 2 > one.election_seconds / ELECTION_ROUND_TRIPS:

@@ -104,6 +104,20 @@ def test_busy_host_is_blamed_on_neither_disk_nor_network(three: Figures) -> None
     assert three.findings() == ["warning disk-slow m2"]
 
 
+def test_on_a_busy_host_a_link_is_slow_only_if_its_best_ping_is(three: Figures) -> None:
+    ends = ("m2", "m3"), ("m3", "m2")
+    for name, peer in ends:
+        pace = three.pace(name)
+        pace["recent"][f"ping {peer}"] = 0.25
+        for shares in pace["actors"].values():
+            shares["queued"] = 0.25
+    assert three.findings() == ["warning cpu-shortage m2"]
+
+    for name, peer in ends:
+        three.vitals(name)["links"][peer]["round_trip_min_us"] = 240_000
+    assert three.findings() == ["warning link-slow m2"]
+
+
 def test_lossy_links_are_blamed_on_their_common_end(three: Figures) -> None:
     three.pace("m1")["segments"]["m2"]["resent"] = 40
     assert three.findings() == ["warning link-lossy m2"]
