@@ -59,6 +59,8 @@ if TYPE_CHECKING:
 
 BUSY_TICK_SECONDS: Final = 0.2
 """The tick interval while a job runs."""
+HELD_SECONDS: Final = 0.1
+"""The least pause after a slice that could prune nothing, as while the backup needs the history."""
 LIVE_ROW_SHARE: Final = 0.25
 """A row that pruning only reads counts this much towards --compaction-batch-limit."""
 MANAGED_PAUSE_SHARE: Final = 0.2
@@ -158,7 +160,7 @@ class Compactor(Actor):
         if message.rows and not message.finished and self._batch_rows < self._rows_per_slice:
             return 0.0
         self._batch_rows = 0.0
-        return self._sleep
+        return self._sleep if message.rows or message.finished else max(self._sleep, HELD_SECONDS)
 
     @handles(Vacuumed)
     def vacuumed(self, message: Vacuumed) -> None:
