@@ -9,14 +9,18 @@ import signal
 import tempfile
 import traceback
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import zip_longest
 from typing import Any
 
 import pytest
 from _pytest.runner import runtestprotocol
 
+from tests.mutation import sandbox
+
 MEMORY_BYTES = 4 << 30
 BLOCKED_SECONDS = 120
+BROKEN_STATUS = 99
 
 
 def in_child(generator: Iterator[Any]) -> list[Any]:
@@ -24,6 +28,7 @@ def in_child(generator: Iterator[Any]) -> list[Any]:
     with tempfile.TemporaryFile("w+") as file:
         if (pid := os.fork()) == 0:
             try:
+                os.setpgid(0, 0)  # a mutant may signal its whole process group
                 resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES, MEMORY_BYTES))
                 for value in generator:
                     file.write(json.dumps(value) + "\n")
@@ -31,18 +36,32 @@ def in_child(generator: Iterator[Any]) -> list[Any]:
                 os._exit(0)
             finally:
                 traceback.print_exc()
-                os._exit(1)
-        if os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) > 0:
+                os._exit(BROKEN_STATUS)
+        status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+        _end_orphans()
+        if status == BROKEN_STATUS:
             raise RuntimeError("the child process failed outside a test; see its traceback")
         file.seek(0)
         return [json.loads(line) for line in file]
 
 
-def run(tests: Sequence[pytest.Item], cpu_limits_seconds: Sequence[float]) -> Iterator[bool]:
+def _end_orphans() -> None:
+    """End the members of interrupted tests. The sandbox shows only this job's processes."""
+    assert sandbox.is_inside()
+    for pid in {int(name) for name in os.listdir("/proc") if name.isdecimal()} - {1, os.getpid()}:
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+
+
+def starts_processes(test: pytest.Item) -> bool:
+    return test.get_closest_marker("e2e") is not None
+
+
+def run(tests: Sequence[pytest.Item], limits_seconds: Sequence[float]) -> Iterator[bool]:
     """Yield whether each test passes. A test that exceeds its limit ends the process."""
-    for test, following, limit in zip_longest(tests, tests[1:], cpu_limits_seconds):
+    for test, following, limit in zip_longest(tests, tests[1:], limits_seconds):
         signal.setitimer(signal.ITIMER_PROF, limit)
-        signal.alarm(BLOCKED_SECONDS)
+        signal.alarm(round(limit) if starts_processes(test) else BLOCKED_SECONDS)
         test.repr_failure = lambda *_: "failed"  # a traceback costs more than most tests
         reports = runtestprotocol(test, log=False, nextitem=following)
         yield not any(report.failed for report in reports)

@@ -13,7 +13,8 @@ from textwrap import indent
 from types import CodeType, FunctionType
 
 ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = ("raft", "kv", "policy", "storage/wal", "api/auth")
+CORE = ("raft", "kv", "policy", "storage/wal", "api/auth")
+WIRING = ("actors", "storage", "supervisor")
 
 
 @dataclass(frozen=True)
@@ -50,9 +51,9 @@ class Function:
 
 @cache
 def all_functions() -> list[Function]:
-    """Import PACKAGES, and return their functions."""
+    """Import CORE and WIRING, and return their functions."""
     modules = {}
-    for path in sorted(path for name in PACKAGES for path in (ROOT / name).rglob("[!_]*.py")):
+    for path in sorted({one for name in CORE + WIRING for one in (ROOT / name).rglob("[!_]*.py")}):
         module = import_module(".".join(("trouped", *path.relative_to(ROOT).with_suffix("").parts)))
         if not path.samefile(module.__file__):
             raise SystemExit(f"{module.__file__} is not in this checkout; run `make install`")
@@ -65,8 +66,8 @@ def all_functions() -> list[Function]:
     }
     found = []
     for path, module in modules.items():
-        for name, node in _definitions(ast.parse(path.read_text())):
-            line = min(one.lineno for one in (node, *node.decorator_list))
+        for name, node in definitions(ast.parse(path.read_text())):
+            line = first_line(node)
             node.decorator_list = []
             node.body = node.body[1:] if ast.get_docstring(node) else node.body
             if node.body and ast.unparse(node.body[0]) != "...":
@@ -76,9 +77,13 @@ def all_functions() -> list[Function]:
     return found
 
 
-def _definitions(scope: ast.Module | ast.ClassDef) -> Iterator[tuple[str, ast.FunctionDef]]:
+def first_line(node: ast.FunctionDef) -> int:
+    return min(one.lineno for one in (node, *node.decorator_list))
+
+
+def definitions(scope: ast.Module | ast.ClassDef) -> Iterator[tuple[str, ast.FunctionDef]]:
     for node in scope.body:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             yield node.name, node
         elif isinstance(node, ast.ClassDef):
-            yield from ((f"{node.name}.{name}", one) for name, one in _definitions(node))
+            yield from ((f"{node.name}.{name}", one) for name, one in definitions(node))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from hashlib import sha256
 from itertools import zip_longest
 from pathlib import Path
@@ -43,11 +44,9 @@ def draw(
     """Return a sample, and the size of the population."""
     population = []
     rules = mutmut.__version__ + Path(__file__).read_text()
+    cache.share({rules + one.text: partial(_operators_in, one) for one in functions})
     for function in functions:
-        if (key := rules + function.text) not in cache:
-            body = libcst.parse_statement(function.text).body
-            cache[key] = [operator for operator, _, _ in _mutations(body)]
-        numbered = enumerate(cache[key])
+        numbered = enumerate(cache[rules + function.text])
         population += [(function, number) for number, name in numbered if name in operators]
     # With this order, an edit of one function leaves the rest of the sample as it is.
     population.sort(key=lambda one: sha256(f"{seed} {one[0]} {one[1]}".encode()).digest())
@@ -58,6 +57,10 @@ def equivalents() -> set[str]:
     """Return the names in equivalent/*.txt. The indented line below names gives their reason."""
     files = Path(__file__).with_name("equivalent").glob("*.txt")
     return {line for file in files for line in file.read_text().splitlines() if line[:1].strip()}
+
+
+def _operators_in(function: Function) -> list[str]:
+    return [operator for operator, _, _ in _mutations(libcst.parse_statement(function.text).body)]
 
 
 def _mutations(node: libcst.CSTNode) -> Iterator[tuple[str, libcst.CSTNode, libcst.CSTNode]]:

@@ -1,8 +1,11 @@
-"""Keeps results between runs."""
+"""Keeps results between runs, and divides their computation among the jobs."""
 
 from __future__ import annotations
 
+import fcntl
 import json
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -25,6 +28,20 @@ class Saved:
         unfinished = self._path(key).with_suffix(".new")
         unfinished.write_text(json.dumps(value))
         unfinished.replace(self._path(key))
+
+    @contextmanager
+    def locked(self, key: str, flags: int = 0) -> Iterator[None]:
+        with self._path(key).with_suffix(".lock").open("w") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | flags)
+            yield
+
+    def share(self, work: Mapping[str, Callable[[], Any]]) -> None:
+        """Compute the missing values that no other job is working on, and wait for the rest."""
+        for flags in (fcntl.LOCK_NB, 0):
+            for key, compute in work.items():
+                with suppress(BlockingIOError), self.locked(key, flags):
+                    if key not in self:
+                        self[key] = compute()
 
     def _path(self, key: str) -> Path:
         return self._directory / sha256(key.encode()).hexdigest()
