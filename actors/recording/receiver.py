@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import select
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
@@ -12,6 +14,7 @@ import msgpack
 import zstandard
 
 from trouped.actors.recording.records import ACTORS, RECORD_BYTES_MAX, RecordingError
+from trouped.environment import env
 from trouped.transport.local.address import recording_socket
 from trouped.transport.local.control import ControlClient, ControlTimeoutError
 
@@ -39,7 +42,7 @@ def record(
     compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
     steps, size, reason = 0, 0, "the actor has exited"
     with compressor.stream_writer(file, closefd=False) as output:
-        with _restarted(run_dir, actor) as connection:
+        with _restarted(run_dir, actor, partial(goes_on, 0)) as connection:
             for found in _records(connection):
                 data = msgpack.packb(found) if found else b""
                 size += len(data)
@@ -58,29 +61,27 @@ def record(
 
 
 @contextmanager
-def _restarted(run_dir: Path, actor: str) -> Iterator[socket.socket]:
+def _restarted(run_dir: Path, actor: str, goes_on: Callable[[], bool]) -> Iterator[socket.socket]:
     """Restart the actor, and yield the connection that its next incarnation makes."""
-    path = recording_socket(run_dir, actor)
+    path, deadline = recording_socket(run_dir, actor), env.monotonic() + START_SECONDS
     with socket.socket(socket.AF_UNIX) as listener:
         path.unlink(missing_ok=True)
         listener.bind(str(path))
         try:
             listener.listen()
-            listener.settimeout(START_SECONDS)
-            _ask_restart(run_dir, actor)
+            # The actor may exit before its answer has left. Its successor removes the socket.
+            _ask_restart(run_dir, actor, lambda: goes_on() and path.exists())
+            while not select.select([listener], [], [], POLL_SECONDS)[0]:
+                if not goes_on() or env.monotonic() > deadline:
+                    raise RecordingError(f"{actor} has not restarted; see `troupectl tree`")
             connection, _ = listener.accept()
-        except TimeoutError:
-            raise RecordingError(f"{actor} has not restarted; see `troupectl tree`") from None
         finally:
             path.unlink(missing_ok=True)
     with connection:
         yield connection
 
 
-def _ask_restart(run_dir: Path, actor: str) -> None:
-    def is_waiting() -> bool:  # the actor may exit before its answer has left
-        return recording_socket(run_dir, actor).exists()
-
+def _ask_restart(run_dir: Path, actor: str, is_waiting: Callable[[], bool]) -> None:
     with closing(ControlClient(run_dir / f"{actor}.ctl")) as control, suppress(ControlTimeoutError):
         if error := control.ask("record", START_SECONDS, may_answer=is_waiting).get("error"):
             raise RecordingError(f"{actor} cannot be recorded: {error}")

@@ -74,7 +74,9 @@ class StubMember:
 
     def _prepare(self) -> None:
         is_new, applier = not exists(self._directory), self._stub_applier()
-        if kind(self._actor.name) in NEED_MEMBERS:
+        has_peers = len(self._config.initial_cluster) > 1
+        sends_snapshots = has_peers and self._actor.name == "snapshotter"
+        if kind(self._actor.name) in NEED_MEMBERS or sends_snapshots:
             for member in self._initial_members() if is_new else ():
                 applier.add_member(member)
             self._identify()

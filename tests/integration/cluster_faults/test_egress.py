@@ -42,7 +42,20 @@ BODIES = {
 }
 ANY_BODY = {"key": KEY, "name": KEY, "ID": 1, "lease": 1, "user": "u", "role": "r", "password": "p"}
 NEEDED_IN_A_DISPUTE = ("Status", "Alarm", "HashKV", "MemberList", "Authenticate")
+RANGES = [
+    {"key": KEY, "serializable": is_serializable, "range_end": end}
+    for is_serializable in (False, True)
+    for end in ("", "AA==")
+]
+READ_ONLY_TXNS = [
+    *({"success": [{"request_range": one}] * count} for one in RANGES for count in (1, 2)),
+    {"compare": [{"key": KEY, "target": "VERSION", "version": 1}]},
+]
 HTTP = {
+    Outlet.READ: [
+        *(("POST", "/v3/kv/range", json.dumps(one)) for one in RANGES),
+        *(("POST", "/v3/kv/txn", json.dumps(one)) for one in READ_ONLY_TXNS),
+    ],
     Outlet.V2: [("GET", "/v2/keys/"), ("PUT", "/v2/keys/a?value=1")],
     Outlet.KEY_NAMES: [("GET", f"{PATH}/usage")],
 }
@@ -92,7 +105,7 @@ def test_every_outlet_has_a_rule_and_is_tried() -> None:
 )
 def test_each_outlet_follows_its_rule(tmp_path, trust: Trust) -> None:
     with ExitStack() as stack:
-        pool = stack.enter_context(ThreadPoolExecutor(64))
+        pool = stack.enter_context(ThreadPoolExecutor(96))
         cluster = stack.enter_context(Cluster(tmp_path, flags=[*FLAGS, *STEADY]))
         member, other, _ = cluster.members
         cluster.client(member).call(pb.LeaseGrantRequest(ID=1, TTL=600), pb.LeaseGrantResponse)

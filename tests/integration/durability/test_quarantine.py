@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 from pathlib import Path
 
@@ -10,6 +12,7 @@ import pytest
 from tests.support.cluster_faults.managed import MANAGED, exit_code, ids, wait_logged
 from tests.support.cluster_faults.timing import FAST
 from tests.support.durability.damage import checkpointed, flip_in, zero_page_with
+from tests.support.supervisor.toys import is_running
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
@@ -101,6 +104,21 @@ def test_a_report_of_damage_that_is_not_confirmed_costs_only_a_restart(tmp_path:
         assert exit_code(member) == STORAGE_EXIT_CODE
         member.start()
         assert cluster.client(member).answer(READ, 30.0, wait=True).message.kvs[0].value == VALUE
+
+
+def test_a_member_that_is_asked_to_stop_does_not_restart_to_verify_its_data(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, flags=FAST) as cluster:
+        (member,) = cluster.members
+        finder = member.actor("snapshotter")
+
+        os.kill(member.pid, signal.SIGSTOP)  # so that the supervisor learns of both together
+        Quarantine(member.data_dir / "member", Cause.DAMAGED, "one failed read").write()
+        cluster.wait_for(lambda: not is_running(finder), "an actor stops for the damage")
+        os.kill(member.pid, signal.SIGTERM)
+        os.kill(member.pid, signal.SIGCONT)
+
+        assert exit_code(member) == STORAGE_EXIT_CODE
+        assert "starting again" not in member.log
 
 
 @pytest.mark.long

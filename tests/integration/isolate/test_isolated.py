@@ -227,6 +227,10 @@ def test_port_conflict_releases_the_data_directory(tmp_path: Path) -> None:
 
 def test_compactor_proposal_can_be_expected(tmp_path: Path) -> None:
     flags = ["--auto-compaction-mode=revision", "--auto-compaction-retention=10"]
-    with IsolatedActor("compactor", tmp_path, flags=flags) as compactor:
-        compactor.expect_no(Propose, within=0.3)  # it has no leader lease
+    with IsolatedActor("compactor", tmp_path, flags=flags, virtual_time=True) as compactor:
+        for _ in range(20):
+            compactor.store.put("key", "value")
+        compactor.expect_no(Propose, within=600)  # it has no leader lease
         assert compactor.state()["leader"] is False
+        compactor.lead()
+        compactor.expect_request("compact", revision=11, timeout=600)

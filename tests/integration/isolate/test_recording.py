@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import shutil
@@ -9,20 +10,25 @@ import signal
 import subprocess
 import sys
 from contextlib import contextmanager
+from math import inf
 from pathlib import Path
 
 import msgpack
 import pytest
 import zstandard
 
+from tests.support.isolate.isolated import OPEN, batch, entries
 from tests.support.supervisor.toys import eventually
 from trouped.actors.applier.actor import Applier
 from trouped.actors.lessor.actor import LessorActor
 from trouped.actors.messages import AppliedTo, Apply, InstallSnapshot
+from trouped.actors.recording import receiver
 from trouped.actors.recording.records import ACTORS, RecordingError, read_records
 from trouped.actors.recording.replay import replay
+from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.wire import codec
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.policy.egress import Trust
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.supervisor.isolate.isolated_actor import IsolatedActor
@@ -36,6 +42,13 @@ SENT = {
     "compactor": {"Prune", "Vacuum"},
     "raft-node": {"Apply", "PeerMessages", "ReadStates"},
 }
+MUTE_LESSOR = """
+from trouped.actors.lessor.actor import LessorActor
+
+class Mute(LessorActor):
+    def _buffer_responses(self, *_):
+        pass
+"""
 
 
 def troupectl(*arguments):
@@ -135,6 +148,42 @@ def test_a_lease_a_snapshot_and_a_crash_are_replayed(isolated_actor, tmp_path):
     assert sent_in(path) >= {"LeaseFacts", "Committed", "AppliedTo"}
     assert "ValueError: zip()" in done.trace
     assert (tmp_path / "data/member/db/CURRENT").read_text() == "db.1-2\n"
+
+
+def test_a_recording_ends_when_the_data_comes_into_doubt(isolated_actor, tmp_path):
+    applier, path = isolated_actor("applier"), tmp_path / "recording"
+
+    def restart():
+        applier.wait_exit(60)
+        applier.start()
+
+    with recording(applier, "applier", path, restart) as tool:
+        applier.set_metric("transport", TransportState.trust, Trust.DOUBTED)
+        applier.send("raft-node", entries(1, OPEN, batch(1, {"put": {"key": "doubted key"}})))
+        assert tool.wait(60) == 0
+
+    with zstandard.open(path) as file:
+        saved = file.read()
+    assert saved.endswith(b"the member's data is in doubt")
+    assert b"doubted key" not in saved
+
+
+def test_the_wait_for_a_stuck_actor_ends_on_request(tmp_path_factory, monkeypatch):
+    monkeypatch.setattr(receiver, "START_SECONDS", inf)
+    run_dir = tmp_path_factory.mktemp("run")
+
+    with pytest.raises(RecordingError, match="has not restarted"):
+        receiver.record(run_dir, "applier", io.BytesIO(), 1000, goes_on=lambda _: False)
+    assert not list(run_dir.iterdir())
+
+
+def test_the_command_replays_with_a_users_class(recordings, tmp_path, monkeypatch):
+    (tmp_path / "mine.py").write_text(MUTE_LESSOR)
+    monkeypatch.chdir(tmp_path)
+
+    done = troupectl("isolate", "lessor", "--class=mine:Mute", f"--replay={recordings / 'lessor'}")
+
+    assert (done.returncode, "LeaseTold" in done.stderr) == (1, True), done.stderr
 
 
 def test_changed_code_is_shown_its_first_difference(recordings, tmp_path):

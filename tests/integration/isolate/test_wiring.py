@@ -4,8 +4,22 @@ from __future__ import annotations
 
 from tests.support.isolate.isolated import OPEN, SESSION, batch, entries
 from trouped.actors.applier.prune_hold import DELIVERY_SECONDS
-from trouped.actors.messages import Applied, Prune, Pruned
+from trouped.actors.messages import (
+    Applied,
+    CompactionScheduled,
+    PeerMessages,
+    Prune,
+    Pruned,
+    SendSnapshot,
+    SnapshotStatus,
+)
 from trouped.actors.metrics.layout import ArchiverMetric
+from trouped.actors.peering.codec import encode_peer
+from trouped.actors.shared.transport_state import TransportState
+from trouped.kv.identity import member_id
+from trouped.policy.egress import Trust
+from trouped.raft.messages import MsgSnap
+from trouped.raft.state import ConfState, Snapshot, SnapshotMetadata
 
 
 def test_a_later_entry_does_not_end_a_deferred_responses_hold_on_pruning(isolated_actor):
@@ -42,3 +56,34 @@ def test_a_backup_is_not_current_until_it_has_a_snapshot(isolated_actor, tmp_pat
     obstacle.unlink()
     archiver.advance(30)
     assert archiver.metric(ArchiverMetric.REVISION) == 2
+
+
+def test_a_snapshot_transfer_ends_when_the_data_comes_into_doubt(isolated_actor):
+    own, peer = "http://localhost:2380", "http://localhost:12380"
+    flags = [
+        "--name=a",
+        f"--initial-advertise-peer-urls={own}",
+        f"--initial-cluster=a={own},b={peer}",
+    ]
+    snapshotter = isolated_actor("snapshotter", flags=flags, virtual_time=True)
+    ids = tuple(member_id([url], "etcd-cluster") for url in (peer, own))
+    snapshotter.store.put("colour", "blue")
+    request = MsgSnap(*ids, 1, Snapshot(b"", SnapshotMetadata(1, 1, ConfState(ids))))
+    snapshotter.send("raft-node", SendSnapshot(request.to, encode_peer(request)))
+    snapshotter.expect(PeerMessages, to="transport")
+
+    snapshotter.set_metric("transport", TransportState.trust, Trust.DOUBTED)
+
+    snapshotter.expect(SnapshotStatus, ok=False, timeout=1.1)
+    assert "this member's data is in doubt" in snapshotter.log()
+
+
+def test_pruning_that_is_held_back_is_not_retried_at_full_speed(isolated_actor):
+    compactor = isolated_actor("compactor", virtual_time=True)
+    compactor.send("applier", CompactionScheduled(revision=9, pruned_to=0))
+    compactor.expect(Prune)
+
+    compactor.send("applier", Pruned(revision=9, rows=0, keys=0, finished=False))
+
+    compactor.expect_no(Prune, within=0.09)
+    compactor.expect(Prune, timeout=0.02)
