@@ -25,10 +25,10 @@ verify:         ## the release check: every slow suite, shortened; SUITES='a b' 
 soak:           ## three members under load and faults for MINUTES=90
 	$(PYTHON) -m tests.soak $(if $(MINUTES),--minutes $(MINUTES))
 
-sim:            ## one simulated run with its trace (SEED=7), or all of SEEDS=0..2000 within MINUTES=10; SEEDS=0.. is as many as that allows
-	$(PYTHON) -m tests.sim $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),0..2000) --minutes $(or $(MINUTES),10) --jobs $(or $(JOBS),2))
+sim:            ## CI's seeds of the simulation; or SEEDS=0..500, SEEDS=500.. MINUTES=10, SEED=7 for a trace; SCENARIO=storm
+	$(PYTHON) -m tests.sim $(SCENARIO) $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) $(if $(MINUTES),--minutes $(MINUTES)) --jobs $(or $(JOBS),2)
 
-mutants:        ## the share of COUNT=300 random mutants that the tests catch; SEED=1, PATHS='raft kv/txn.py'
+mutants:        ## the share of COUNT=300 random mutants that the tests catch; SEED=1, PATHS='actors storage supervisor'
 	$(PYTHON) -m tests.mutation $(PATHS) $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT))
 
 dist:           ## the wheel, source archive, chart and image in dist/, with checksums; BUILDERS= leaves the image out

@@ -37,8 +37,8 @@ class Simulation(Environment):
         containment.install(None)  # a gateway installs its own for the whole OS process
 
     def monotonic(self) -> float:
-        scheduler = self.scheduler
-        return scheduler.now - scheduler.thread.process.machine.booted_at
+        machine = self.scheduler.thread.process.machine
+        return (self.scheduler.now - machine.booted_at) * machine.clock_rate
 
     def monotonic_ns(self) -> int:
         return int(self.monotonic() * 1e9)

@@ -36,6 +36,8 @@ class Machine:
         self.address = address
         self.booted_at = -1000.0
         """The virtual time at which the monotonic clock was zero."""
+        self.clock_rate = 1.0
+        """How fast the monotonic clock runs."""
         self.unix_offset = 1_800_000_000.0
         """The time of day, minus the virtual time."""
 
@@ -181,6 +183,7 @@ class Scheduler:
             raise Killed
         waits = thread.waits
         if seconds < inf:
+            seconds /= thread.process.machine.clock_rate
             self.after(max(seconds, WAKE_SECONDS), self._resume, thread, waits)
         if descriptor >= 0:
             self.when_readable(

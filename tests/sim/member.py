@@ -1,249 +1,172 @@
-"""A simulated member: its processes, shared memory, disk and database, and their crashes."""
+"""One simulated member: its machine and data directory, and what an operator can do to them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import shutil
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING
 
-from tests.sim.connections import SimHandshakes
-from tests.sim.database import Database
-from tests.sim.disk import SimFiles
-from tests.sim.edges import Edges
-from tests.sim.gateway import SimGateway
-from tests.sim.node import SimRaftNode
-from tests.sim.process import MACHINE, Process, ProcessKilledError, SimTable, context_of
-from tests.sim.snapshotter import SimSnapshotter, SimTransport
-from trouped.actors.gateway.kv.proposals import SessionClosedError
-from trouped.actors.raft_node.recovery import Recovered, stored_state
+from tests.sim.faults.traps import Traps
+from tests.sim.faults.volume import Volume
+from tests.sim.observed import ObservedRaftNode
+from tests.sim.supervisor import Supervisor
+from trouped.actors.peering.admission import MemberRemovedError
+from trouped.actors.peering.origin_file import read_origin
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.slots import cell_of
 from trouped.actors.shared.transport_state import TransportState
-from trouped.kv.cluster import MemberChange, encode_member_change
-from trouped.policy.origin.identity import EMPTY, UNKNOWN, Origin
-from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
-from trouped.raft.state import Entry, HardState
-from trouped.storage.db.database import snapshot_name
+from trouped.actors.simulated.scheduler import Machine, Process
+from trouped.base.start_error import StartError
+from trouped.policy.origin.identity import EMPTY
+from trouped.storage.fs.failures import UNUSABLE, DivergedError, LostDataError
 from trouped.storage.wal.errors import WalDiskError
-from trouped.storage.wal.log import Wal
+from trouped.supervisor.config.errors import ConfigError
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
 
-LOG: Final = Path("/wal")
-
 
 class Member:
-    """One member of the cluster."""
-
-    segment_sizes: tuple[int, ...] = (1 << 14, 768)
-    """With the small one, the Raft log often rolls before a sync."""
-
-    def __init__(self, cluster: Cluster, id_: int) -> None:
-        self.cluster = cluster
-        self.world = cluster.world
-        self.id = id_
-        self.config = cluster.config
-        self._segment_bytes = self.world.chance.choice(self.segment_sizes)
-        self.rate = 1.0
-        self._began = (0.0, 0.0)
-        self.slow_sync = 0.0
-        self.least_sync = 0.0
-        self.disk_hangs_until = 0.0
-        self.power = True
-        self.is_wiped = False
-        self.lose_power_in = -1
-        self.shm = SimTable()
-        self.files = SimFiles(self.world.chance, self._before_change)
-        self.database = Database(self.world)
-        self.database.on_rows = cluster.invariants.rows
-        self.database.on_commit = self._around_commit
-        self.origin = UNKNOWN
-        self.baseline = 0
-        self.dispute: dict[int, int] = {}
-        self.copy_markers: set[int] = set()
-        """Stands in for the file of that name."""
-        self.edges = Edges(self)
-        self.handshakes: SimHandshakes | None = None
-        """The raft node's, once it has connections of its own."""
-        makers: dict[str, Callable[[Process], Any]] = {
-            "raft-node": lambda p: cluster.raft_node(context_of(p, self.config)),
-            "applier": lambda p: cluster.applier(context_of(p, self.config)),
-            "gateway-0": SimGateway,
-            "snapshotter": SimSnapshotter,
-            "transport": SimTransport,
-        }
-        self.processes = {name: Process(self, name, make) for name, make in makers.items()}
-        self.shm.set_slot("transport", TransportState.active_peers, 1)
+    def __init__(self, cluster: Cluster, number: int) -> None:
+        self.cluster, self.world, self.chance = cluster, cluster.world, cluster.chance
+        self._scheduler = cluster.scheduler
+        self.name, self._label = f"m{number}", f"{cluster.name}{number}"
+        self.machine = Machine(f"127.0.{cluster.subnet}.{number}")
+        self.peer_url = f"http://{self.machine.address}:2380"
+        self.flags: dict[str, object] = {}
+        self.initial_cluster: dict[str, str] = {}
+        """If it differs from the founders'."""
+        self._folder = self.run_dir = self.world.folder / f"host{len(self.world.members) + 1}"
+        self.data_dir = self._folder / "data"
+        self.database = self.data_dir / "member" / "db"
+        self.volume = self.world.disk.volumes[self.machine] = Volume(self.data_dir)
+        self.world.members[self.machine] = self
+        self.traps = Traps(self)
+        self.processes: dict[str, Process] = {}
+        self.node: ObservedRaftNode | None = None
+        self.supervisor: Supervisor | None = None
+        self.is_held = False
+        """Whether an operator keeps it from starting."""
+        self.exits = 0
+        """How often it has stopped by itself."""
+        self.mounts = self._starts = self._copies = 0
+        self._log_fd = self.world.trace.log_of(self._label)
+        self.forget_data()
 
     def __repr__(self) -> str:
-        return f"m{self.id}"
+        return self._label
 
-    # --- time -------------------------------------------------------------------------------------
-
-    def local_now(self) -> float:
-        """Return the member's own CLOCK_MONOTONIC, which may run fast or slow."""
-        world_then, local_then = self._began
-        return local_then + (self.world.now - world_then) * self.rate
-
-    def world_time(self, local: float) -> float:
-        """Return when the member's clock will show `local`."""
-        world_then, local_then = self._began
-        return world_then + (local - local_then) / self.rate
-
-    def set_rate(self, rate: float) -> None:
-        """Let the clock run faster or slower from now on."""
-        self._began = self.world.now, self.local_now()
-        self.rate = rate
-
-    def step_clock(self, seconds: float) -> None:
-        """Let the clock jump forwards, as it does when a paused machine resumes."""
-        self._began = self.world.now, self.local_now() + seconds
-
-    # --- life -------------------------------------------------------------------------------------
-
-    def create(self, founders: Sequence[int]) -> None:
-        """Make the data directory: with the initial configuration, or empty for one that joins."""
-        self.origin = EMPTY if founders else UNKNOWN
-        with self.processes["raft-node"].running():
-            wal = Wal.create(LOG, b"", self.files, segment_bytes=self._segment_bytes)
-            entries = []
-            for index, member in enumerate(founders, start=1):
-                context = encode_member_change(
-                    MemberChange("add", self.cluster.initial_member(member))
-                )
-                kind, data = encode(ConfChange(ConfChangeType.ADD_NODE, member, context))
-                entries.append(Entry(term=1, index=index, data=data, type=kind))
-            if entries:
-                wal.append(entries, HardState(term=1, vote=0, commit=len(entries)))
-            wal.close()
-
-    def start_all(self) -> None:
-        """Start whatever does not run, unless the member has lost its disk."""
-        self.power = not self.is_wiped
-        for process in self.processes.values():
-            if not process.alive and self.power:
-                process.start()
-
-    def recover(self, resume_at: int) -> Recovered:
-        """Open the log and see what the database has: raft_node.recovery, in memory."""
-        self.files.forget_descriptors()
-        wal, replay = Wal.open(
-            LOG,
-            self.files,
-            segment_bytes=self._segment_bytes,
-            resume_at=resume_at,
-            retain=bool(self.cluster.retained_bytes),
-        )
-        if len(wal.retained) > 1:
-            self.world.point("retained segments found at start")
-        if replay.resumed:
-            self.world.point("log resumed behind its beginning")
-        if replay.cut_bytes:
-            self.world.point("torn tail cut off")
-        applied_index = self.database.store.committed.state.progress.applied_index
-        if replay.snapshot.index > applied_index:
-            name = snapshot_name(replay.snapshot.term, replay.snapshot.index)
-            assert name in self.database.files, f"the log begins behind the database: no {name}"
-            self.world.point("log ahead of the database at start")
-        stored = stored_state(replay, applied_index, self.database.store.load().conf_state)
-        self.cluster.invariants.recovered(self, stored)
-        return Recovered(self.id, 1, wal, stored, origin=self.origin)
-
-    def write_origin(self, origin: Origin) -> None:
-        """Replace the origin durably. The raft node may die before or after."""
-        MACHINE.process.moment()
-        self.origin = origin
-        MACHINE.process.moment()
-
-    def died(self, process: Process, actor: Any) -> None:
-        """A process has ended; its supervisor starts it again if the member lives."""
-        if process.name == "gateway-0" and actor is not None:
-            actor.lost()
-        if process.name == "raft-node" and self.handshakes is not None:
-            self.handshakes.die(silently=not self.power and self.world.often(0.5))
-            self.handshakes = None
-        if process.name == "transport":
-            self.cluster.network.forget(self.id)
-        if self.power:
-            delay = self.world.chance.uniform(0.005, 0.05)
-            self.world.after(delay, self._restart, process)
-
-    def _restart(self, process: Process) -> None:
-        if self.power and not process.alive:
-            process.start()
-
-    def failed(self, process: Process, error: BaseException) -> bool:
-        """Handle an exception in a process. Return False if it is unexpected and ends the run."""
-        if isinstance(error, WalDiskError):
-            self.world.point("member ended by its disk")
-            self.kill(power=False)
-            self.world.after(0.1, self.start_all)
-            return True
-        if isinstance(error, SessionClosedError):
-            self.world.point("session closed under a gateway")
-            process.kill()
-            return True
-        return False
-
-    def kill(self, *, power: bool) -> None:
-        """Kill all processes at once; with `power`, lose what is not durable."""
-        self.power = False
-        for process in self.processes.values():
-            if process.alive:
-                process.kill()
-        self.cluster.lost(self)
-        if power:
-            before = self.files.torn
-            self.files.lose_power()
-            if self.files.torn > before:
-                self.world.point("write torn by a power loss")
-            self.database.lose_power()
-            self.shm = SimTable()
-            self.shm.set_slot("transport", TransportState.active_peers, 1)
-
-    def lose_power_soon(self, moments: int) -> None:
-        """Lose power before the member's next changes of files, after so many of them."""
-        self.lose_power_in = moments
-
-    def _before_change(self, operation: str) -> None:
-        if operation == "sync":
-            MACHINE.process.block(self.sync_seconds())
-        MACHINE.process.moment()
-        if self.lose_power_in >= 0 and MACHINE.process.member is self:
-            self.lose_power_in -= 1
-            if self.lose_power_in < 0:
-                self.world.point(f"power lost before a {operation}")
-                self.world.after(0.0, self._lose_power)
-                raise ProcessKilledError
-
-    def _lose_power(self) -> None:
-        if self.power:
-            self.kill(power=True)
-            self.world.after(self.world.chance.uniform(0.1, 3.0), self.start_all)
-
-    def _around_commit(self, operation: str) -> None:
-        self.processes["applier"].moment()
-
-    # --- the disk's speed -------------------------------------------------------------------------
-
-    def sync_seconds(self) -> float:
-        """Return how long the next fdatasync takes."""
-        chance = self.world.chance
-        least = max(self.least_sync, self.disk_hangs_until - self.world.now)
-        if chance.random() < 0.98:
-            return least + chance.uniform(1e-4, 1e-3) + self.slow_sync * chance.random()
-        return least + chance.uniform(1e-3, 0.1)
-
-    # --- looking in -------------------------------------------------------------------------------
+    def forget_data(self) -> None:
+        self.id = self.applied_index = 0
+        self.is_damaged = False
+        self.is_misplaced = False
+        """Whether it runs on a data directory that it should not have."""
 
     @property
-    def node(self) -> SimRaftNode | None:
-        """The raft node, if it lives."""
-        node: SimRaftNode | None = self.processes["raft-node"].actor
-        return node
+    def is_on(self) -> bool:
+        return self.supervisor is not None
 
-    def checked(self, process: Process) -> None:
-        """Check the invariants after a process has handled a batch of messages."""
-        if process.name == "raft-node":
-            self.cluster.invariants.raft_turn(self)
-        elif process.name == "applier":
-            self.cluster.invariants.applied(self)
+    def start(self) -> None:
+        if self.is_on or self.is_held:
+            return
+        self._starts += 1
+        self.run_dir = self._folder / f"run{self._starts}"
+        self.run_dir.mkdir(parents=True)
+        self.data_dir.mkdir(mode=0o700, exist_ok=True)
+        (self.data_dir / "member").mkdir(mode=0o700, exist_ok=True)
+        self.supervisor = Supervisor(self, self._flags(), self.run_dir, self._log_fd)
+        self.shm = self.supervisor.shm
+        self.raft, self.applier = RaftState(self.shm), ApplierState(self.shm)
+        self.transport = TransportState(self.shm)
+
+    def stop(self) -> None:
+        """Kill all processes."""
+        if self.is_on:
+            self.supervisor.kill_all()
+        self.supervisor = self.node = None
+
+    def hold(self) -> None:
+        self.is_held = True
+        self.stop()
+
+    def release(self) -> None:
+        self.is_held = False
+        self.start()
+
+    def kill(self, actor: str) -> None:
+        if process := self.processes.get(actor):
+            self.world.trace.note(f"FAULT kills {actor} of {self}")
+            self._scheduler.kill(process)
+
+    def freeze(self, actor: str, seconds: float) -> None:
+        if process := self.processes.get(actor):
+            self.world.trace.note(f"FAULT freezes {actor} of {self} for {seconds:.1f} s")
+            process.frozen_until = self._scheduler.now + seconds
+
+    def command(self, actor: str, **request) -> None:
+        if control := self.world.bus.bound.get(f"ipc://{self.run_dir}/{actor}.ctl"):
+            control.request(request)
+
+    def lose_power(self) -> None:
+        self.stop()
+        for loss in self.volume.lose_power(self.chance):
+            self.world.note(loss, self)
+        self.machine.booted_at = self._scheduler.now - 20
+
+    def wipe(self) -> None:
+        self.lose_power()
+        if self.data_dir.exists():
+            shutil.rmtree(self.data_dir)
+        self.forget_data()
+
+    def copy_volume(self) -> Path:
+        """Return a copy of the data directory at this instant, like a snapshot of the volume."""
+        self._copies += 1
+        return shutil.copytree(self.data_dir, self._folder / f"copy{self._copies}")
+
+    def mount(self, copy: Path) -> None:
+        self.wipe()
+        self.mounts, self.is_misplaced = self.mounts + 1, True
+        shutil.copytree(copy, self.data_dir)
+
+    def metric(self, actor: str, slot: int) -> int:
+        return self.shm.get(actor, cell_of(slot))
+
+    def _flags(self) -> list[str]:
+        cluster, client_url = self.cluster, self.peer_url.replace(":2380", ":2379")
+        listed = self.initial_cluster or cluster.initial_cluster
+        flags = cluster.plan.flags | self.flags
+        flags |= {
+            "name": self.name,
+            "data-dir": self.data_dir,
+            "listen-peer-urls": f"http://{self.machine.address}:2380",
+            "initial-advertise-peer-urls": self.peer_url,
+            "listen-client-urls": client_url,
+            "advertise-client-urls": client_url,
+            "initial-cluster": ",".join(f"{name}={url}" for name, url in listed.items()),
+            "backup-url": cluster.backup_url if cluster.plan.has_backup else "",
+        }
+        return [f"--{flag}={value}" for flag, value in flags.items()]
+
+    def exit(self, finder: str, reason: BaseException) -> None:
+        """Stop for an error, and start again as a service manager would."""
+        if not self._may_stop_for(reason):
+            raise AssertionError(f"{finder} of {self} fails: {reason!r}") from reason
+        self.exits += 1
+        self.world.note(f"stopped by {type(reason).__name__}", self)
+        self.world.trace.note(f"{self} exits: {reason}")
+        self.stop()
+        if not isinstance(reason, MemberRemovedError):
+            self._scheduler.after(2.0, self.start)
+
+    def _may_stop_for(self, error: BaseException) -> bool:
+        if isinstance(error, ConfigError | StartError | MemberRemovedError):
+            return True  # if that lasts, the cluster does not recover
+        if isinstance(error, DivergedError):
+            return self.id in self.cluster.copies.tainted
+        if isinstance(error, LostDataError):
+            return self.is_misplaced or read_origin(self.data_dir) == EMPTY
+        if isinstance(error, WalDiskError):
+            return self.volume.failed_syncs > 0
+        return self.is_damaged and isinstance(error, UNUSABLE)

@@ -1,14 +1,12 @@
 """Mutants: deliberate bugs that the simulation must catch, to show that it can find real ones.
 
-A mutant replaces functions of the real code, by name, inside a `planted` block.
+A mutant replaces functions of the real code, by name, in the process of one run.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any
 
 import trouped.kv.apply
 import trouped.kv.machine
@@ -22,23 +20,29 @@ import trouped.raft.raw_node
 import trouped.raft.step
 import trouped.raft.tracker
 import trouped.storage.wal.log
-from tests.sim.member import Member
-from tests.sim.process import MACHINE
+from trouped.actors.archiver.correction import Correction
 from trouped.actors.gateway.kv.reads import Reads
-from trouped.actors.raft_node import origin_keeper
+from trouped.actors.raft_node import origin_keeper, recovery
+from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.raft_node.stalls import Stalls
+from trouped.actors.shared.egress import Egress
+from trouped.actors.transport.actor import Transport
+from trouped.actors.transport.state_check import StateCheck
+from trouped.environment import env
 from trouped.kv.batch import Batch
 from trouped.kv.session import Sessions
 from trouped.kv.store import Session
+from trouped.policy.egress import UNLIMITED
 from trouped.policy.join.joiner import Founding, Joiner
 from trouped.policy.join.protocol import JoinReport
 from trouped.policy.join.steps import JoinSteps
 from trouped.policy.join.survey import Survey, Verdict
 from trouped.policy.origin import gate
 from trouped.raft.messages import MsgAppResp, MsgVoteResp
+from trouped.storage.maintenance import kept_databases
 
 Change = tuple[Any, str, Any]
 
@@ -156,14 +160,14 @@ def votes_twice() -> list[Change]:
 
 def hard_state_is_lost() -> list[Change]:
     """A restarted raft node forgets its vote."""
-    recover = Member.recover
+    stored_state = recovery.stored_state
 
-    def forgetful(self: Member, resume_at: int) -> Any:
-        recovered = recover(self, resume_at)
-        recovered.stored.hard_state = replace(recovered.stored.hard_state, vote=0)
-        return recovered
+    def forgetful(*arguments: Any) -> Any:
+        stored = stored_state(*arguments)
+        stored.hard_state = replace(stored.hard_state, vote=0)
+        return stored
 
-    return [(Member, "recover", forgetful)]
+    return [(recovery, "stored_state", forgetful)]
 
 
 def applied_before_durable() -> list[Change]:
@@ -224,7 +228,7 @@ def results_name_the_member() -> list[Change]:
         result = delete(writer, request, tally)
         if isinstance(result, int):
             return result
-        header = b"\x0a\x02\x10" + bytes([MACHINE.process.member.id])
+        header = b"\x0a\x02\x10" + env.boot_id().split()[0][-1].encode()  # of its address
         return result[0], header + result[1]
 
     return [(trouped.kv.machine, "apply_delete_range", signed)]
@@ -360,54 +364,38 @@ def origins_have_no_random_part() -> list[Change]:
     return [(origin_keeper, "random_part", lambda: 2)]
 
 
-MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
-    commit_without_quorum,
-    joiners_keep_the_old_id,
-    a_majority_founds_a_cluster,
-    live_members_are_replaced,
-    the_token_is_ignored,
-    every_start_forces_a_new_cluster,
-    a_forgotten_flag_counts_as_new,
-    origins_are_ignored,
-    origins_have_no_random_part,
-    votes_before_fsync,
-    acknowledgements_before_fsync,
-    reads_without_a_round,
-    requests_vouch_for_everybody,
-    reads_before_the_first_commit,
-    old_terms_are_committed,
-    no_log_matching,
-    commits_beyond_the_match,
-    votes_twice,
-    hard_state_is_lost,
-    applied_before_durable,
-    snapshots_recorded_without_sync,
-    copies_are_not_looked_up,
-    only_retries_are_looked_up,
-    closed_sessions_are_served,
-    results_name_the_member,
-    reads_of_the_only_voter_beside_learners,
-    reads_are_not_as_new_as_their_index,
-    read_ids_begin_anew,
-    changes_of_members_are_not_looked_up,
-    empty_appends_are_never_acknowledged,
-    a_selected_follower_counts_as_confirming,
-    stalled_leaders_stay,
-    slow_followers_are_impatient,
-)
+def states_are_not_compared() -> list[Change]:
+    """A member ignores the verdict on its state hash."""
+    return [(StateCheck, "act", lambda *_: None)]
 
 
-@contextmanager
-def planted(changes: list[Change]) -> Iterator[None]:
-    """Install a mutant's changes for the duration of a `with` block."""
-    before = [(where, name, _get(where, name)) for where, name, _ in changes]
-    for where, name, value in changes:
-        _set(where, name, value)
-    try:
-        yield
-    finally:
-        for where, name, value in before:
-            _set(where, name, value)
+def unconfirmed_data_is_archived() -> list[Change]:
+    """As in release 0.5, the leader archives at once, and no majority sets a wrong tail aside."""
+    return [(Egress, "archivable_index", UNLIMITED), (Correction, "may_vote", lambda *_: False)]
+
+
+def replaced_databases_are_deleted() -> list[Change]:
+    """As in release 0.5, a snapshot awaits no comparison, and the old database is not kept."""
+    return [(Transport, "_is_compared", lambda *_: True), (kept_databases, "keep", lambda *_: None)]
+
+
+def alarms_outlast_disputes() -> list[Change]:
+    """As in release 0.5, the members never withdraw their alarm."""
+    return [(StateCheck, "_withdraw_alarm", lambda *_: None)]
+
+
+def doubted_leaders_send_snapshots() -> list[Change]:
+    """The raft node asks for a snapshot to be sent, whatever is known about its data."""
+    return [(RaftNode, "_send_snapshot", lambda self, request: self.send("snapshotter", request))]
+
+
+def plant(mutant: str) -> None:
+    for where, name, value in globals()[mutant]():
+        if isinstance(where, dict):
+            where[name] = value
+        else:
+            getattr(where, name)  # or else the mutant is outdated
+            setattr(where, name, value)
 
 
 def _handlers(handler: Any, broken: Any) -> list[Change]:
@@ -417,14 +405,3 @@ def _handlers(handler: Any, broken: Any) -> list[Change]:
     return [
         (table, key, broken) for table in tables for key, value in table.items() if value is handler
     ]
-
-
-def _get(where: Any, name: Any) -> Any:
-    return where[name] if isinstance(where, dict) else getattr(where, name)
-
-
-def _set(where: Any, name: Any, value: Any) -> None:
-    if isinstance(where, dict):
-        where[name] = value
-    else:
-        setattr(where, name, value)

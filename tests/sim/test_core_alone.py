@@ -1,6 +1,6 @@
 """Seeded runs of the Raft core without the raft node, with eager and with lazy replication.
 
-The whole-member simulation (cluster.py) covers only lazy replication, which the raft node uses.
+Whole members use neither eager replication nor joint configurations, so only these runs do.
 
 Safety: messages are lost, duplicated and reordered, members crash and lose unsynced data, and
 leadership and membership change. After each step:

@@ -1,81 +1,118 @@
-"""Simulated time and randomness: a heap of events, and one seed for everything.
-
-A run depends only on its seed, never on a clock, a thread or an object's address. All randomness
-comes from `chance`, and all future work is an event. Events with the same time run in the order in
-which they were scheduled.
-"""
+"""What all clusters of a run share: the simulated environment, the trace and the counts."""
 
 from __future__ import annotations
 
-import heapq
-import random
+import asyncio
+import sys
 from collections import Counter
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Coroutine
+from math import inf
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgpack
+
+from tests.sim.checks.contracts import ContractCheck
+from tests.sim.faults.disk import FaultyDisks
+from tests.sim.trace import Trace
+from trouped.actors.simulated.environment import Simulation
+from trouped.actors.simulated.scheduler import Machine, Process
+from trouped.actors.wire import WIRE
+from trouped.environment import using
+from trouped.transport.local.streams import _FIELDS, Hello
+
+if TYPE_CHECKING:
+    from tests.sim.member import Member
+
+POLL_SECONDS = 0.05
 
 
-class InvariantBrokenError(AssertionError):
-    """A checker found a violated invariant, so the run has failed."""
+class World(Simulation):
+    """It changes the interpreter for good, so each run needs a process of its own."""
 
+    def __init__(self, seed: int, folder: Path, *, shows_trace: bool) -> None:
+        super().__init__(seed, FaultyDisks)
+        self.chance, self.folder = self.scheduler.random, folder
+        self.counts: Counter[str] = Counter()
+        self.trace = Trace(self.scheduler, folder, self.counts, is_shown=shows_trace)
+        self.members: dict[Machine, Member] = {}
+        self.awaited = ""
+        """What the run is waiting for, in case that never happens."""
+        self._listeners: dict[asyncio.Queue, str] = {}
+        self._contracts = ContractCheck(self.scheduler)
+        self.scheduler.latency = self._latency
+        self.bus.intercept, self.network.on_sent = self._on_frame, self.trace.packet
+        self.statvfs, self.shared_slots = self.disk.statvfs, self._contracts.shared_slots
+        self.disk.before_change = self._before_step
+        if self.chance.random() < 0.3:
+            self.monotonic = self._preempted_clock
 
-class World:
-    """Time, chance, and what happened so far. Times are seconds."""
+    def run(self, main: Callable[[], Coroutine], seconds_max: float) -> None:
+        """Run the clients' and operators' coroutine. Raises whatever check has failed."""
 
-    def __init__(self, seed: int, *, tracing: bool = False) -> None:
-        self.seed = seed
-        self.chance = random.Random(seed)
-        self.now = 0.0
-        self.events = 0
-        self.faults: Counter[str] = Counter()
-        """What was done to the cluster, by kind."""
-        self.points: Counter[str] = Counter()
-        """Rare situations that were reached: the coverage of a run."""
-        self.on_point: Callable[[str, Any], None] = lambda name, member: None
-        self.tracing = tracing
-        self.log: list[str] = []
-        self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
-        self._number = 0
+        def run_loop() -> None:
+            self._loop = self.new_event_loop()
+            self._loop.run_until_complete(main())
 
-    def after(self, delay: float, action: Callable[..., None], *arguments: Any) -> None:
-        """Have something happen `delay` seconds from now."""
-        self.at(self.now + delay, action, *arguments)
+        sys.addaudithook(self._contracts.audit)
+        with using(self):
+            clients = self.scheduler.spawn("clients", Machine(), run_loop)
+            next(iter(clients.threads)).join(seconds_max)
+        error = clients.error
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        if error is not None:
+            raise error
+        assert not clients.is_alive, f"still waiting until {self.awaited}"
+        assert not self._contracts.breaches, sorted(self._contracts.breaches)
 
-    def at(self, when: float, action: Callable[..., None], *arguments: Any) -> None:
-        """Have something happen at a moment.
+    async def until(self, what: str, holds: Callable[[], object], seconds: float = inf) -> None:
+        deadline = self.scheduler.now + seconds
+        while not holds():
+            assert self.scheduler.now < deadline, f"it takes over {seconds:.1f} s until {what}"
+            self.awaited = what
+            await asyncio.sleep(POLL_SECONDS)
 
-        What must stay in order asks for moments: now + (when - now) may round to less than `when`.
-        """
-        self._number += 1
-        heapq.heappush(self._heap, (when, self._number, action, arguments))
+    def note(self, what: str, member: Member) -> None:
+        """Count and trace something that has happened to a member."""
+        self.counts[what] += 1
+        self.trace.note(f"EVENT {member}: {what}")
+        for queue, wanted in self._listeners.items():
+            if wanted == what:
+                self._loop.call_soon_threadsafe(queue.put_nowait, member)
 
-    def run(self, until: float, done: Callable[[], bool] | None = None) -> bool:
-        """Let things happen up to a moment, or until `done`; return whether it was."""
-        heap = self._heap
-        while heap and heap[0][0] <= until:
-            self.now, _, action, arguments = heapq.heappop(heap)
-            self.events += 1
-            action(*arguments)
-            if done is not None and done():
-                return True
-        self.now = max(self.now, until)
-        return False
+    async def next_event(self, what: str, seconds: float) -> Member | None:
+        self._listeners[queue := asyncio.Queue()] = what
+        try:
+            async with asyncio.timeout(seconds):
+                return await queue.get()
+        except TimeoutError:
+            return None
+        finally:
+            del self._listeners[queue]
 
-    def fault(self, kind: str, text: str = "") -> None:
-        """Count a fault, and trace it."""
-        self.faults[kind] += 1
-        self.trace(f"FAULT {kind} {text}")
+    def _latency(self) -> float:
+        draw = self.chance.random()
+        return draw * 0.0003 if draw < 0.99 else (1 - draw) * 2
 
-    def point(self, name: str, member: Any = None) -> None:
-        """Note that a rare situation was reached, by a member perhaps."""
-        self.points[name] += 1
-        if member is not None:
-            self.on_point(name, member)
+    def _preempted_clock(self) -> float:
+        """Let time pass within a handler, so that work which is sliced by time gets interrupted."""
+        if self.chance.random() < 0.02:
+            self.scheduler.now += 0.0015
+        return Simulation.monotonic(self)
 
-    def trace(self, text: str) -> None:
-        """Add a line to the trace, if tracing is on."""
-        if self.tracing:
-            self.log.append(f"{self.now:11.6f} {text}")
+    def _before_step(self, step: str) -> None:
+        if member := self.members.get(self.scheduler.thread.process.machine):
+            member.traps.before_step(step)
 
-    def often(self, probability: float) -> bool:
-        """Return True with the given probability."""
-        return self.chance.random() < probability
+    def _on_frame(self, sender: Process, frame: bytes) -> bytes:
+        kind = WIRE[frame[0]]
+        if kind is Hello:
+            return frame
+        member, message = self.members[sender.machine], kind(*msgpack.unpackb(frame[_FIELDS]))
+        member.traps.before_step("send")
+        receiver = member.shm.names[frame[2]]
+        self.trace.message(member, sender.name, receiver, message, frame)
+        self._contracts.sent(receiver, message)
+        member.cluster.messages.sent(member, sender.name, receiver, message)
+        return member.traps.alter(receiver, message, frame)

@@ -14,7 +14,7 @@ import pytest
 
 COSTLY: Final = frozenset({"e2e", "thorough"})
 SAMPLE: Final = (
-    "tests/sim/test_simulation.py",
+    "tests/sim/test_scenarios.py",
     "tests/integration/cluster_faults/test_liveness.py",
     "tests/integration/durability/test_kill.py",
     "tests/integration/cluster_faults/test_serving.py",

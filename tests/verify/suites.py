@@ -50,7 +50,7 @@ SUITES: Final = (
     Suite("bit-flips", "Damage on disk is never served", "durability/test_bit_flips.py"),
     Suite(
         "simulation",
-        "Raft's invariants hold, and mutants are caught",
+        "Simulated clusters keep their invariants",
         "sim unit/kv/test_stores_agree.py unit/policy/test_space_model.py",
     ),
     Suite(

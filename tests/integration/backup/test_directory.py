@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import time
 import urllib.request
 from datetime import UTC, datetime
 
@@ -18,7 +17,6 @@ from tests.support.backup.checks import (
 )
 from tests.support.backup.load import Load
 from tests.support.space import logged, troupectl
-from trouped.actors.compactor.backup_hold import HOLD_SECONDS
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.storage.archive.catalog import list_chains
@@ -162,25 +160,6 @@ def test_objects_expire_while_nothing_can_be_written(tmp_path, url, bucket):
 
         cluster.wait_for(lambda: len(list_snapshots(bucket)) == 1, "expiry")
     assert troupectl("backup", "verify", url).returncode == 0
-
-
-@pytest.mark.long
-@pytest.mark.alone  # the upload has a few seconds
-def test_compaction_within_a_long_interval_leaves_no_gap(tmp_path, url, bucket):
-    flags = [f"--backup-url={url}", "--backup-interval=1h"]
-    with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
-        (member,) = cluster.members
-        client = cluster.client(member)
-        cluster.wait_for(lambda: metric(member, "snapshot_timestamp_seconds") > 0, "a snapshot")
-        revision = max(client.put(b"k", b"v") for _ in range(3))
-        time.sleep(HOLD_SECONDS + 0.5)  # the age of the revisions is the point of this test
-        client.call(pb.CompactionRequest(revision=revision, physical=True), pb.CompactionResponse)
-
-        def outcome():
-            return metric(member, "revision"), metric(member, "gaps_total")
-
-        cluster.wait_for(lambda: any(outcome()), "the upload")
-        assert outcome() == (revision, 0)
 
 
 @pytest.mark.long

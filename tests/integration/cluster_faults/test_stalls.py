@@ -6,7 +6,6 @@ import os
 import resource
 import signal
 import socket
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -109,20 +108,6 @@ def test_syncs_longer_than_the_election_timeout_cause_no_election(
             cluster.client(member).put(b"slow", b"")
 
         assert (cluster.leader(), cluster.term()) == (leader, term)
-
-
-@LONG
-def test_a_lease_outlives_a_stuck_transport_on_the_leader(cluster: Cluster) -> None:
-    leader = cluster.leader()
-    lease = put_with_lease(cluster.client(leader), b"held", 3)
-    ask = pb.LeaseTimeToLiveRequest(ID=lease)
-
-    with cluster.frozen(leader, "transport"):
-        time.sleep(4)  # longer than the TTL; after 6 s the leader would hand over
-        left = cluster.client(leader).call(ask, pb.LeaseTimeToLiveResponse).TTL
-
-    assert left >= 0
-    eventually(lambda: not exists(cluster.client(leader), b"held"), "the lease expires afterwards")
 
 
 @LONG

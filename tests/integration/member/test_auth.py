@@ -31,8 +31,6 @@ from trouped.pytest_trouped.member import Member
 pytestmark = pytest.mark.e2e
 
 CHEAP: Final = "--bcrypt-cost=4"
-TTL: Final = 1
-TIMEOUT_SECONDS: Final = 30.0
 INVALID: Final = "UNAUTHENTICATED: etcdserver: invalid auth token"
 DENIED: Final = "PERMISSION_DENIED: etcdserver: permission denied"
 NO_NAME: Final = "INVALID_ARGUMENT: etcdserver: user name is empty"
@@ -220,22 +218,6 @@ def test_permissions_survive_a_restart(users: Users) -> None:
     assert users.send(tokens[dora], GET) in (DENIED, INVALID)  # etcd's simple tokens are gone
     assert users.send(users.log_in("dora"), GET) == DENIED
     users.must_succeed(users.add("fred", role="fruit"), PUT)
-
-
-@pytest.mark.long
-def test_an_unused_token_expires_after_its_ttl(users: Users) -> None:
-    gina = users.add("gina", role="fruit")
-    users.restart(f"--auth-token-ttl={TTL}")
-    users.log_in("gina")
-    used = users.send(gina, GET)
-
-    assert used.startswith("header")
-    pause = 2 * TTL + 0.5  # etcd checks for expired tokens once a second
-    time.sleep(pause)
-    while users.send(gina, GET) != INVALID:  # each attempt renews a token that is still valid
-        assert pause < TIMEOUT_SECONDS
-        pause *= 2
-        time.sleep(pause)
 
 
 # --- signed tokens --------------------------------------------------------------------------------

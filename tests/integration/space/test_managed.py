@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,14 +19,13 @@ from tests.support.supervisor.toys import eventually
 from tests.support.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import NO_SPACE
-from trouped.policy.space import RETRY_SECONDS
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member
 
 pytestmark = pytest.mark.e2e
 MIB = 1 << 20
-NOSPACE, CORRUPT = pb.AlarmType.NOSPACE, pb.AlarmType.CORRUPT
+NOSPACE = pb.AlarmType.NOSPACE
 VALUE = bytes(20_000)
 KEYS = 100
 
@@ -132,23 +130,6 @@ def test_writes_resume_when_history_has_aged_and_the_file_shrinks(tmp_path: Path
         eventually(lambda: status(client).dbSize < MIB // 4, "the file shrinks")
         eventually(lambda: actions(member)["defragment"] == 1, "one defragmentation is counted")
         eventually(lambda: bool(logged(member, "returning free pages to the disk")), "the log line")
-
-
-@pytest.mark.long
-def test_corrupt_alarm_stays_and_that_of_an_unknown_member_is_cleared(tmp_path: Path) -> None:
-    with managed(tmp_path, MIB, "0s") as (member, client):
-        own = status(client).header.member_id
-        raise_alarm(client, 42, NOSPACE)
-        eventually(lambda: not alarms(client), "the alarm is cleared")
-        eventually(lambda: bool(actions(member)["clear_alarm"]), "that is counted")
-        before = actions(member)
-
-        raise_alarm(client, own, CORRUPT)
-        raise_alarm(client, own, NOSPACE)
-        time.sleep(3 * RETRY_SECONDS)  # nothing must happen, so there is no condition to wait for
-
-        assert alarms(client) == {(own, CORRUPT), (own, NOSPACE)}
-        assert actions(member) == before
 
 
 @pytest.mark.long

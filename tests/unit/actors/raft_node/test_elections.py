@@ -8,11 +8,10 @@ import time
 from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
-from tests.sim.process import SimTable
 from tests.support.actors.shm import make_shm
 from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.raft_node.elections import LOST_LEADER_SECONDS, Elections
@@ -214,8 +213,8 @@ def test_leaving_without_leadership_needs_no_waiting(tmp_path: Path) -> None:
 class SharedBlock:
     """The raft node's block of shared memory."""
 
-    def __init__(self) -> None:
-        self.shared = RaftStateWriter(cast("Any", SimTable()))
+    def __init__(self, folder: Path) -> None:
+        self.shared = RaftStateWriter(make_shm(folder))
         self.counted: list[RaftMetric] = []
 
     def roles(self, descriptor: int | None = None) -> RoleStatus:
@@ -231,8 +230,8 @@ def led(words: SharedBlock, term: int, ago: float) -> None:
     words.shared.led_at = env.boottime_ns() - int(ago * 1e9)
 
 
-def test_the_force_window_is_granted_once_for_a_recently_led_term() -> None:
-    words = SharedBlock()
+def test_the_force_window_is_granted_once_for_a_recently_led_term(tmp_path: Path) -> None:
+    words = SharedBlock(tmp_path)
     led(words, 5, ago=0.1)
     assert 1.8 < words.roles().take_force_window(5) <= 1.9
     assert not words.roles().take_force_window(5)
@@ -246,7 +245,7 @@ def test_leader_changes_are_logged_with_etcds_messages(tmp_path: Path) -> None:
     said = tmp_path / "log"
     descriptor = os.open(said, os.O_WRONLY | os.O_CREAT)
     node = follower()
-    roles = SharedBlock().roles(descriptor)
+    roles = SharedBlock(tmp_path).roles(descriptor)
 
     for lead, term in ((0, 1), (2, 2), (2, 2), (3, 4), (0, 5)):
         node.raft.lead, node.raft.term = lead, term
@@ -261,11 +260,11 @@ def test_leader_changes_are_logged_with_etcds_messages(tmp_path: Path) -> None:
 
 
 def test_a_leader_that_ticks_late_has_failed_to_send_heartbeats(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     now = 10**9
     monkeypatch.setattr(env, "boottime_ns", lambda: now)
-    words = SharedBlock()
+    words = SharedBlock(tmp_path)
     roles = words.roles()
     node: Any = SimpleNamespace(
         is_leader=True, status=lambda: SimpleNamespace(progress={1: None, 2: None})

@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import product
 from pathlib import Path
 
-from tests.sim.disk import SimFiles
+from tests.support.storage.power.cached_files import SimFiles
 from tests.support.storage.wal_bench import SEGMENT_BYTES, entry, fill
 from trouped.raft.state import HardState, SnapshotMetadata
 from trouped.storage.wal.log import Wal

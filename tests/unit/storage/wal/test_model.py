@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.disk import SimFiles
+from tests.support.storage.power.cached_files import SimFiles
 from trouped.raft.errors import CompactedError, UnavailableError
 from trouped.raft.state import ConfState, Entry, HardState, SnapshotMetadata
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.sim.disk import SimFiles
 from tests.support import datadriven
+from tests.support.storage.power.cached_files import SimFiles
 from tests.support.storage.wal_bench import entry
 from trouped.raft.state import HardState, SnapshotMetadata
 from trouped.storage.wal.errors import WalError

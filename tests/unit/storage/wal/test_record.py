@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.disk import SimFiles
+from tests.support.storage.power.cached_files import SimFiles
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.wal import record
 from trouped.storage.wal.record import HEADER_BYTES, SegmentReader, read_header, read_remains

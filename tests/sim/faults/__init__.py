@@ -1,0 +1,1 @@
+"""The faults, and the disks and links that suffer them."""

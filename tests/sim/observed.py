@@ -1,0 +1,97 @@
+"""The real raft node and applier, with calls to the checks. They change no behaviour."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from trouped.actors.applier.actor import Applier
+from trouped.actors.raft_node.actor import RaftNode
+from trouped.actors.runtime.base import handles
+from trouped.raft.raw_node import RawNode
+
+if TYPE_CHECKING:
+    from tests.sim.member import Member
+
+
+@dataclass
+class Drive:
+    """Lets a scenario use the Raft core between two of the raft node's handlers."""
+
+    action: Callable[[RawNode], object]
+
+
+class ObservedRaftNode(RaftNode):
+    member: Member
+
+    def _build_write_path(self, recovered) -> None:
+        super()._build_write_path(recovered)
+        member, check, wal = self.member, self.member.cluster.raft, recovered.wal
+        write, sync, send = self._disk.write, wal.sync, self._sender.send
+
+        def checked_write(entries, hard_state) -> None:
+            if entries:
+                self.durable_index = min(self.durable_index, entries[0].index - 1)
+                check.writing(member, entries)
+            write(entries, hard_state)
+
+        def noted_sync() -> None:
+            sync()
+            self.durable_state, self.durable_index = wal.hard_state, wal.last_index
+
+        def checked_send(messages) -> None:
+            for message in messages:
+                check.sending(member, message)
+            send(messages)
+
+        self._disk.write, wal.sync, self._sender.send = checked_write, noted_sync, checked_send
+        self.durable_state, self.durable_index = wal.hard_state, wal.last_index
+        self.core, self.raft = self._node, self._raft
+        member.node, member.id = self, recovered.member_id
+        check.recovered(member, recovered)
+
+    def flush(self, message) -> None:
+        super().flush(message)
+        self.member.cluster.raft.after_turn(self.member)
+
+    def snapshot_received(self, message) -> None:
+        self.member.world.note("snapshot received", self.member)
+        super().snapshot_received(message)
+
+    @handles(Drive)
+    def drive(self, message: Drive) -> None:
+        message.action(self._node)
+
+
+class ObservedApplier(Applier):
+    member: Member
+
+    def _load_machine(self) -> None:
+        super()._load_machine()
+        check, apply = self.member.cluster.copies, self._apply_entry
+
+        def checked_apply(index: int, term: int, data: bytes):
+            outcome = apply(index, term, data)
+            check.computed(self.member, index, outcome)
+            return outcome
+
+        self._apply_entry = checked_apply
+        check.applied(self.member, self._machine)
+
+    def _apply_transaction(self, entries) -> None:
+        super()._apply_transaction(entries)
+        self.member.cluster.copies.applied(self.member, self._machine)
+
+    def install_snapshot(self, message) -> None:
+        with self.member.cluster.copies.installing(self.member):
+            super().install_snapshot(message)
+
+
+OBSERVED = {RaftNode: ObservedRaftNode, Applier: ObservedApplier}
+
+
+def observed(actor_class: type, member: Member) -> type:
+    if actor_class not in OBSERVED:
+        return actor_class
+    return type(actor_class.__name__, (OBSERVED[actor_class],), {"member": member})

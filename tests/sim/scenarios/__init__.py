@@ -1,0 +1,1 @@
+"""The kinds of run. catalog.py names them."""

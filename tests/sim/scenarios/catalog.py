@@ -1,0 +1,70 @@
+"""The names of the scenarios. This module imports none, since a worker first sets thresholds."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Listing(NamedTuple):
+    location: str
+    """The module and the class."""
+    seeds: int
+    """How many CI runs."""
+    events: tuple[str, ...] = ()
+    """What those seeds must reach, lest they pass without having tested anything."""
+    allows_tiny: bool = True
+    """Whether odd seeds have tiny thresholds, with which slow disks fall ever further behind."""
+
+
+GENERAL_EVENTS = (
+    *("backup restored", "snapshot received", "snapshot recorded", "database fell back"),
+    *("stopped by DivergedError", "stopped by WalCorruptError", "stopped by MemberRemovedError"),
+    "refused with etcdserver: request timed out",
+)
+STORM_EVENTS = (
+    *("Raft log torn", "database torn", "name lost", "frame lost", "stopped by WalSyncError"),
+    *("log ahead of the database at start", "log resumed behind its beginning"),
+    *(f"struck before a {step}" for step in ("send", "write", "sync")),
+    *(f"struck in a turn of {name}" for name in ("raft-node", "applier", "gateway-0")),
+)
+SCENARIOS = {
+    "general": Listing("general:General", 60, GENERAL_EVENTS),
+    "storm": Listing("consensus:Storm", 60, STORM_EVENTS),
+    "elections": Listing("consensus:Elections", 4),
+    "deposed-leader": Listing("consensus:DeposedLeader", 2),
+    "stale-tail": Listing("consensus:StaleTail", 4, ("append shortened",)),
+    "lost-acknowledgements": Listing("consensus:LostAcknowledgements", 2),
+    "echoes": Listing("consensus:Echoes", 2, ("late message delivered",)),
+    "catch-up": Listing(
+        "consensus:CatchUp", 12, ("entries read back", "retained segments found at start")
+    ),
+    "learner-ahead": Listing("consensus:LearnerAhead", 2),
+    "shrinking": Listing("consensus:Shrinking", 8),
+    "leader-stalls": Listing("stalls:LeaderStalls", 6, allows_tiny=False),
+    "slow-disks": Listing("stalls:SlowDisks", 6, allows_tiny=False),
+    "wrong-data": Listing(
+        "wrong_data:WrongData", 12, ("read from a wrong copy", "member replaced itself")
+    ),
+    "wrong-backup": Listing("wrong_data:WrongBackup", 2),
+    "wrong-snapshot": Listing(
+        "wrong_data:WrongSnapshot", 6, ("right copy replaced by a wrong one",)
+    ),
+    "dispute": Listing("wrong_data:Dispute", 2),
+    "stalemate": Listing("wrong_data:Stalemate", 2, ("dispute settled by the operator",)),
+    "joins": Listing("joins:Joins", 8, ("LOG promoted this member to a voter",)),
+    "founding": Listing("joins:Founding", 6),
+    "lost-majority": Listing("joins:LostMajority", 2),
+    "wrong-addresses": Listing("mistakes:WrongAddresses", 4, ("stopped by StartError",)),
+    "old-volumes": Listing("mistakes:OldVolumes", 8, ("stopped by LostDataError",)),
+    "forced-recovery": Listing(
+        "mistakes:ForcedRecovery",
+        6,
+        ("LOG forcing a new cluster of this member alone", "LOG --force-new-cluster has no effect"),
+    ),
+    "strangers": Listing("histories:Strangers", 6, ("stranger stopped", "empty member yielded")),
+    "restored-apart": Listing("histories:RestoredApart", 4),
+    "late-compaction": Listing("timers:LateCompaction", 2),
+    "stuck-transport": Listing("timers:StuckTransport", 2),
+    "foreign-alarms": Listing("timers:ForeignAlarms", 2),
+    "unused-token": Listing("timers:UnusedToken", 2),
+}

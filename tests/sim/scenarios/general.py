@@ -1,0 +1,128 @@
+"""The course of a run: members start, clients work through faults, and all must recover."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, suppress
+from typing import ClassVar
+
+from tests.sim import plan
+from tests.sim.checks.recovery import NeedsForceError, Recovery
+from tests.sim.client import Client
+from tests.sim.cluster import Cluster
+from tests.sim.faults import clients, data, links, machines, membership
+from tests.sim.faults.nemesis import Fault, strike
+from tests.sim.workloads.keys import Keys
+from tests.sim.workloads.leases import Leases
+from tests.sim.workloads.maintenance import Operator
+from tests.sim.workloads.users import Users, enable_auth
+from tests.sim.workloads.watches import Watcher
+from tests.sim.world import World
+from trouped.net.client.errors import CallError
+
+
+class Scenario:
+    """A cluster without optional features, whose clients read and write keys."""
+
+    sizes: tuple[int, ...] = (3, 3, 3, 5)
+    flags: ClassVar[dict[str, object]] = {}
+    """They override the drawn ones."""
+    faults: tuple[Fault, ...] = machines.FAULTS + links.FAULTS
+    seconds_max = 100.0
+
+    def __init__(self, world: World) -> None:
+        self.world, self.chance = world, world.chance
+        self.cluster = Cluster(world, self.draw_plan())
+
+    def draw_plan(self) -> plan.Plan:
+        return plan.draw(self.chance, self.sizes, self.flags)
+
+    def workloads(self, cluster: Cluster) -> list:
+        return workloads(cluster, [Keys, Keys])
+
+    async def run(self) -> None:
+        await self.begin()
+        async with under_load(self.cluster, self.workloads(self.cluster)):
+            await self.disturb()
+
+    async def begin(self) -> None:
+        self.cluster.start()
+        await self.cluster.write_through_all()
+
+    async def disturb(self) -> None:
+        raise NotImplementedError
+
+    def draw_faults(self, least: int, most: int) -> list[Fault]:
+        """Draw from only some kinds, since a rare bug may need one of them several times."""
+        kinds = self.chance.sample(self.faults, self.chance.randint(2, len(self.faults)))
+        return self.chance.choices(kinds, k=self.chance.randint(least, most))
+
+
+class General(Scenario):
+    """All features, clients and faults, so that they cross."""
+
+    sizes = (1, 3, 3, 3, 3, 3, 3, 5)
+    faults = (*Scenario.faults, machines.fill_disk, machines.fill_disk)
+
+    def draw_plan(self) -> plan.Plan:
+        return plan.draw_with_features(self.chance, self.sizes, self.flags)
+
+    def workloads(self, cluster: Cluster) -> list:
+        kinds = [Keys, Keys, Watcher, Leases, Operator, self.chance.choice((Keys, Watcher))]
+        return workloads(cluster, kinds + [Users] * cluster.plan.has_users)
+
+    async def begin(self) -> None:
+        await super().begin()
+        if self.cluster.plan.has_users:
+            await enable_auth(Client(self.cluster, "founder"))
+
+    async def disturb(self) -> None:
+        cluster, faults = self.cluster, self.draw_faults(3, 10)
+        if cluster.plan.flags["enable-faults"] == "true":
+            faults += clients.FAULTS * 3
+        losses = [*data.FAULTS, membership.replace] if cluster.plan.size > 1 else []
+        if self.chance.random() < 0.5:
+            faults.append(self.chance.choice([*losses, membership.grow_and_shrink]))
+        await strike(cluster, faults, self.chance.uniform(6, 14))
+
+
+def workloads(cluster: Cluster, kinds: Iterable[type]) -> list:
+    return [kind(Client(cluster, f"{kind.__name__}{n}")) for n, kind in enumerate(kinds)]
+
+
+@asynccontextmanager
+async def under_load(cluster: Cluster, workloads: list) -> AsyncIterator[None]:
+    """Keep the clients working during the block, and then require that the cluster recovers."""
+    recovery = Recovery(cluster)
+    try:
+        async with asyncio.TaskGroup() as group:
+            working = [group.create_task(_work(cluster, one)) for one in workloads]
+            yield
+            cluster.is_calm = True
+            for task in working:
+                task.cancel()
+            repairing = group.create_task(recovery.repair())
+            for one in workloads:
+                await _finish(cluster, one)
+            await recovery.check()
+            repairing.cancel()
+    except* NeedsForceError:
+        cluster.world.counts["ended with mostly wrong copies"] += 1
+
+
+async def _work(cluster: Cluster, workload) -> None:
+    chance = cluster.chance
+    while not cluster.is_calm:
+        with suppress(CallError):
+            await workload.step()
+        await asyncio.sleep(chance.choice((0, 4 * chance.random())) * workload.pause_seconds)
+
+
+async def _finish(cluster: Cluster, workload) -> None:
+    cluster.world.awaited = f"{type(workload).__name__} finishes"
+    while hasattr(workload, "finish"):
+        with suppress(CallError):
+            await workload.finish()
+            return
+        await asyncio.sleep(0.3)

@@ -1,0 +1,88 @@
+"""Scenarios for --manage-members, in which members without data found or join a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import ClassVar
+
+from tests.sim.faults import machines, membership
+from tests.sim.faults.nemesis import Fault, inject, strike
+from tests.sim.member import Member
+from tests.sim.scenarios.general import Scenario
+from trouped.policy.reconfiguration import quorum
+
+
+async def lose_disks(member: Member) -> None:
+    """Wipe up to a minority, and perhaps kill the joiners, whose requests still arrive."""
+    chance, others = member.chance, member.cluster.others(member)
+    lost = [member, *chance.sample(others, chance.randrange(len(others) // 2))]
+    for one in lost:
+        await membership.replace(one)
+    for one in chance.choices(lost, k=chance.randrange(3)):
+        await asyncio.sleep(chance.uniform(0, 3))
+        one.stop()
+        one.start()
+
+
+async def grow(member: Member) -> None:
+    if len(member.cluster.members) < 5:
+        member.cluster.members.append(new := member.cluster.new_member())
+        new.start()
+
+
+async def duplicate_name(member: Member) -> None:
+    """For a few seconds, run a joiner at another address under the name of a live member."""
+    duplicate = member.cluster.new_member()
+    duplicate.name, duplicate.flags["initial-cluster-state"] = member.name, "existing"
+    duplicate.initial_cluster = member.cluster.peer_urls() | {member.name: duplicate.peer_url}
+    duplicate.start()
+    await asyncio.sleep(member.chance.uniform(1.0, 4.0))
+    duplicate.hold()
+
+
+class Joins(Scenario):
+    """One event follows another as soon as the cluster is whole, each amid ordinary faults."""
+
+    flags: ClassVar = {"manage-members": "true"}
+    seconds_max = 150.0
+
+    def draw_events(self) -> list[Fault]:
+        return [lose_disks, self.chance.choice((lose_disks, grow, duplicate_name, duplicate_name))]
+
+    async def disturb(self) -> None:
+        for event in self.draw_events():
+            await self.cluster.await_whole()
+            await strike(self.cluster, [event, *self.draw_faults(0, 4)], 3.0)
+
+
+class Founding(Scenario):
+    """The initial members must agree to found the cluster while faults strike."""
+
+    # Without PreVote, founders that are no quorum raise their terms, and so seem to have data.
+    flags = Joins.flags | {"pre-vote": "true"}
+
+    async def begin(self) -> None:
+        self.cluster.start()
+
+    async def disturb(self) -> None:
+        await strike(self.cluster, self.draw_faults(3, 10), 3.0)
+
+
+class LostMajority(Scenario):
+    """A majority loses its disks while the other members are down. The joiners must wait."""
+
+    flags = Joins.flags
+
+    async def run(self) -> None:
+        await self.begin()
+        members = self.chance.sample(self.cluster.members, len(self.cluster.members))
+        wiped, kept = members[: quorum(len(members))], members[quorum(len(members)) :]
+        for member in kept:
+            member.lose_power()
+            self.world.scheduler.after(self.chance.uniform(3.0, 10.0), member.start)
+        for member in wiped:
+            await inject(membership.replace, member)
+        for _ in range(4):
+            await asyncio.sleep(self.chance.uniform(2.0, 5.0))
+            assert not any(member.id for member in wiped), "a joiner started without a quorum"
+            await inject(machines.kill_member, self.chance.choice(wiped))

@@ -1,0 +1,117 @@
+"""Stories without faults, in which several actors wait for timers."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import ClassVar
+
+from tests.sim.client import Client
+from tests.sim.scenarios.general import Scenario
+from tests.sim.workloads.users import enable_auth
+from trouped.actors.compactor.backup_hold import HOLD_SECONDS
+from trouped.actors.metrics.layout import ArchiverMetric, CompactorMetric
+from trouped.etcdpb.rpc_pb2 import CORRUPT, NOSPACE
+from trouped.kv.errors import INVALID_AUTH_TOKEN
+from trouped.net.client.errors import CallError
+
+
+class LateCompaction(Scenario):
+    """A compaction within a long --backup-interval leaves no gap in the backup."""
+
+    sizes = (1,)
+    flags: ClassVar = {"backup-interval": "1h"}
+
+    async def run(self) -> None:
+        (member,), client = self.cluster.members, Client(self.cluster, "client")
+        self.cluster.plan.has_backup = True
+        await self.begin()
+        await self.world.until(
+            "a snapshot is archived", lambda: member.metric("archiver", ArchiverMetric.SNAPSHOT_MS)
+        )
+        for _ in range(3):
+            revision = (await client.call("KV/Put", key=b"k")).header.revision
+        await asyncio.sleep(HOLD_SECONDS + 0.5)
+
+        await client.insist("KV/Compact", "compacted", revision=revision, physical=True)
+
+        await asyncio.sleep(2 * HOLD_SECONDS)
+        assert member.metric("archiver", ArchiverMetric.REVISION) == revision, "no upload"
+        assert not member.metric("archiver", ArchiverMetric.GAPS), "the backup has a gap"
+
+
+class StuckTransport(Scenario):
+    """A lease outlives a stuck transport on the leader, through which no renewal could arrive."""
+
+    sizes = (3,)
+    flags: ClassVar = {"experimental-direct-peer-links": "true"}
+
+    async def run(self) -> None:
+        await self.begin()
+        await asyncio.sleep(2.0)
+        leader, history = await self.cluster.await_leader(), self.cluster.history
+        client = Client(self.cluster, "client", member=leader)
+        await client.call("Lease/LeaseGrant", ID=7, TTL=3)
+        await client.call("KV/Put", key=b"held", lease=7)
+
+        leader.freeze("transport", 4.1)  # after 6 s the leader would hand over
+        await asyncio.sleep(4.0)
+
+        assert (await client.call("Lease/LeaseTimeToLive", ID=7)).TTL >= 0, "the lease has expired"
+        await self.world.until("the lease expires", lambda: not history.get(b"held"), 5.0)
+
+
+class ForeignAlarms(Scenario):
+    """--manage-space clears an unknown member's alarm, and does nothing during a CORRUPT one."""
+
+    sizes = (1,)
+    flags: ClassVar = {
+        "manage-space": "true",
+        "manage-space-keep": "0s",
+        "quota-backend-bytes": 1 << 20,
+    }
+
+    async def run(self) -> None:
+        (member,), history = self.cluster.members, self.cluster.history
+        await self.begin()
+        await self._raise(42, NOSPACE)
+        await self.world.until("the alarm is cleared", lambda: not history.alarms, 5.0)
+        before = self._actions()
+        assert before["ALARMS_CLEARED"]
+
+        await self._raise(member.id, CORRUPT)
+        await self._raise(member.id, NOSPACE)
+        await asyncio.sleep(30.0)
+
+        assert history.alarms == {(member.id, CORRUPT), (member.id, NOSPACE)}
+        assert self._actions() == before
+
+    async def _raise(self, owner: int, alarm: int) -> None:
+        client = Client(self.cluster, "operator")
+        await client.call("Maintenance/Alarm", action="ACTIVATE", memberID=owner, alarm=alarm)
+
+    def _actions(self) -> dict[str, int]:
+        (member,), names = (
+            self.cluster.members,
+            ("COMPACTIONS", "DEFRAGMENTATIONS", "ALARMS_CLEARED"),
+        )
+        return {
+            name: member.metric("compactor", CompactorMetric[f"SPACE_{name}"]) for name in names
+        }
+
+
+class UnusedToken(Scenario):
+    """A token lasts while it is used, and then expires."""
+
+    sizes = (1,)
+    flags: ClassVar = {"auth-token-ttl": 10, "bcrypt-cost": 4}
+
+    async def run(self) -> None:
+        await self.begin()
+        await enable_auth(client := Client(self.cluster, "root"))
+        for pause in (9, 9, 9, 15):
+            await client.call("KV/Range", key=b"k")
+            await asyncio.sleep(pause)
+
+        (answer,) = await asyncio.gather(client.call("KV/Range", key=b"k"), return_exceptions=True)
+        assert isinstance(answer, CallError), "the token is still valid"
+        assert answer.text == INVALID_AUTH_TOKEN.text
