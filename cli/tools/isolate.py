@@ -47,6 +47,8 @@ def run(arguments: Arguments) -> int:
     with tempfile.TemporaryDirectory(prefix="trouped-isolated-") as directory:
         try:
             folder = Path(flags["keep"] or directory)
+            if flags["class"]:  # the launcher ignores PYTHONPATH and the working directory
+                sys.path.append(str(Path.cwd()))
             actor_class = class_named(flags["class"]) if flags["class"] else None
             if flags["replay"] and is_recording(Path(flags["replay"])):
                 return _replay(arguments, actor_class, folder, Path(directory))
