@@ -71,7 +71,9 @@ def _restarted(run_dir: Path, actor: str, goes_on: Callable[[], bool]) -> Iterat
             listener.listen()
             # The actor may exit before its answer has left. Its successor removes the socket.
             _ask_restart(run_dir, actor, lambda: goes_on() and path.exists())
-            while not select.select([listener], [], [], POLL_SECONDS)[0]:
+            poller = select.poll()
+            poller.register(listener, select.POLLIN)
+            while not poller.poll(1000 * POLL_SECONDS):
                 if not goes_on() or env.monotonic() > deadline:
                     raise RecordingError(f"{actor} has not restarted; see `troupectl tree`")
             connection, _ = listener.accept()

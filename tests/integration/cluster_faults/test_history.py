@@ -41,7 +41,7 @@ def unknown(kind: Kind, value: bytes, called: float) -> Operation:
 
 
 def check(timeline: list[State], *operations: Operation) -> History:
-    """Check a history, and require the simulation's checker to agree."""
+    """Check a history, and require the scenarios' checker to agree."""
     history = History()
     history._revision, history._floor = 1, 1
     history.check_against(timeline, list(operations))

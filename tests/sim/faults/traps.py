@@ -40,18 +40,23 @@ class Traps:
         self.frames_to_lose = 0
         self.miscalculates = False
         self._strike: Callable[[Process], object] | None = None
-        self._steps = 0
+        self._steps, self._only = 0, ""
         self._late: list[tuple[float, tuple]] = []
 
-    def ambush(self, strike: Callable[[Process], object] | None, steps: int = 0) -> None:
-        """Let the member's actors take some more steps, and strike before the next."""
-        self._strike, self._steps = strike, steps
+    def ambush(
+        self, strike: Callable[[Process], object] | None, steps: int = 0, only: str = ""
+    ) -> None:
+        """Let the member's actors take some more steps, and strike before the next.
+
+        `only` names the kind of step, or the actor, that counts.
+        """
+        self._strike, self._steps, self._only = strike, steps, only
 
     def before_step(self, step: str) -> None:
         process = self._scheduler.thread.process
         if self._strike is None or process.name == "root":
             return
-        self._steps -= 1
+        self._steps -= self._only in ("", step, process.name)
         if self._steps < 0:
             strike, self._strike = self._strike, None
             self._world.note(f"struck before a {step}", self._member)

@@ -27,6 +27,10 @@ STORM_EVENTS = (
     *(f"struck before a {step}" for step in ("send", "write", "sync")),
     *(f"struck in a turn of {name}" for name in ("raft-node", "applier", "gateway-0")),
 )
+RARE_STEPS = (
+    *(f"struck before a {step}" for step in ("create", "rename", "deletion")),
+    "struck in a turn of snapshotter",
+)
 SCENARIOS = {
     "general": Listing("general:General", 60, GENERAL_EVENTS),
     "storm": Listing("consensus:Storm", 60, STORM_EVENTS),
@@ -38,6 +42,7 @@ SCENARIOS = {
     "catch-up": Listing(
         "consensus:CatchUp", 12, ("entries read back", "retained segments found at start")
     ),
+    "rare-steps": Listing("consensus:RareSteps", 6, RARE_STEPS),
     "learner-ahead": Listing("consensus:LearnerAhead", 2),
     "shrinking": Listing("consensus:Shrinking", 8),
     "leader-stalls": Listing("stalls:LeaderStalls", 6, allows_tiny=False),

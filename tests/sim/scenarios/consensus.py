@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from typing import ClassVar
 
 from tests.sim.client import Client
 from tests.sim.cluster import Cluster
@@ -168,6 +169,22 @@ class CatchUp(Scenario):
                     member.kill("raft-node")
         faults = links.isolate, links.bad_weather, machines.lose_power, machines.kill_in_a_turn
         await strike(self.cluster, self.chance.choices(faults, k=4), 2.0)
+
+
+class RareSteps(Scenario):
+    """Power is lost before the rare steps with which the Raft log rolls over and is shortened."""
+
+    sizes = (3,)
+    flags: ClassVar = {"snapshot-count": 5, "snapshot-catchup-entries": 1, "max-wals": 1}
+
+    async def disturb(self) -> None:
+        self.cluster.plan.value_bytes = 12_000
+        for step in self.chance.sample(("create", "rename", "deletion", "snapshotter"), 4):
+            member = self.chance.choice(self.cluster.members)
+            member.traps.ambush(lambda _, one=member: one.lose_power(), only=step)
+            await asyncio.sleep(4.0)
+            member.traps.ambush(None)
+            member.start()
 
 
 class LearnerAhead(Scenario):

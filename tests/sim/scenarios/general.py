@@ -21,6 +21,9 @@ from tests.sim.workloads.watches import Watcher
 from tests.sim.world import World
 from trouped.net.client.errors import CallError
 
+RECOVERY_SECONDS_MAX = 40.0
+REPLACEMENT_SECONDS_MAX = 80.0
+
 
 class Scenario:
     """A cluster without optional features, whose clients read and write keys."""
@@ -99,7 +102,7 @@ async def under_load(cluster: Cluster, workloads: list) -> AsyncIterator[None]:
         async with asyncio.TaskGroup() as group:
             working = [group.create_task(_work(cluster, one)) for one in workloads]
             yield
-            cluster.is_calm = True
+            cluster.is_calm, calm_since = True, cluster.scheduler.now
             for task in working:
                 task.cancel()
             repairing = group.create_task(recovery.repair())
@@ -107,6 +110,10 @@ async def under_load(cluster: Cluster, workloads: list) -> AsyncIterator[None]:
                 await _finish(cluster, one)
             await recovery.check()
             repairing.cancel()
+            may_replace = cluster.plan.manages_members or cluster.copies.tainted
+            seconds = cluster.scheduler.now - calm_since
+            limit = REPLACEMENT_SECONDS_MAX if may_replace else RECOVERY_SECONDS_MAX
+            assert seconds < limit, f"the recovery has taken {seconds:.0f} s"
     except* NeedsForceError:
         cluster.world.counts["ended with mostly wrong copies"] += 1
 

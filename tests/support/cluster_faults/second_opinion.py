@@ -1,4 +1,4 @@
-"""Cross-checks a history with the simulation's checker, which never reads the store.
+"""Cross-checks a history with the scenarios' checker, which never reads the store.
 
 That checker shares no code with history.py. It searches for a valid order with etcd's model,
 whereas history.py reads the true order back from the store.
@@ -33,7 +33,7 @@ def judge(revision: int, state: State, operations: Iterable[Operation]) -> Verdi
 
 
 def translated(number: int, operation: Operation) -> Judged:
-    """Convert an operation for the simulation's checker; an unknown outcome has no return."""
+    """Convert an operation for the scenarios' checker; an unknown outcome has no return."""
     request = _request(operation)
     if operation.outcome is Outcome.UNKNOWN:
         return Judged(number, operation.called, request)
