@@ -174,7 +174,11 @@ class Elections:
 
 def hand_over(node: RawNode, peers: PeerStatus) -> int:
     """Transfer leadership to the longest-connected voter. Return its id, or 0 if there is none."""
-    to = peers.longest_active(node.raft.tracker.config.voters - {node.raft.id})
+    raft = node.raft
+    voters = raft.tracker.config.voters - {raft.id}
+    # A transfer would not outlast a snapshot, and a leader in a dispute sends none.
+    near = [one for one in voters if raft.tracker.progress[one].match >= raft.log.compacted_index]
+    to = peers.longest_active(near) or peers.longest_active(voters)
     if to:
         node.transfer_leader(to)
     return to

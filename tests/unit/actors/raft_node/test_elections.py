@@ -21,9 +21,9 @@ from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.environment import env
 from trouped.raft.config import Config, StoredState
-from trouped.raft.messages import MsgHeartbeat, MsgPreVote, MsgVote
+from trouped.raft.messages import MsgHeartbeat, MsgPreVote, MsgVote, MsgVoteResp
 from trouped.raft.raw_node import RawNode
-from trouped.raft.state import ConfState, HardState
+from trouped.raft.state import ConfState, HardState, Snapshot, SnapshotMetadata
 from trouped.transport.local.log import Logger
 
 TIMEOUT = 1.0
@@ -208,6 +208,22 @@ def test_leaving_without_leadership_needs_no_waiting(tmp_path: Path) -> None:
     assert rules.may_stop(time.monotonic()) is None
     assert rules.leave(PeerStatus(make_shm(tmp_path))) == 0
     assert rules.may_stop(time.monotonic()) == 0.0
+
+
+@pytest.mark.parametrize(("matches", "successor"), [((9, 9), 2), ((8, 9), 3), ((8, 8), 2)])
+def test_a_leader_hands_over_to_a_voter_that_needs_no_snapshot(matches, successor) -> None:
+    voters = ConfState((1, 2, 3))
+    stored = StoredState(
+        HardState(5, 0, 9), Snapshot(b"", SnapshotMetadata(9, 5, voters)), [], 9, voters
+    )
+    node = RawNode(Config(id=1, election_tick=10, heartbeat_tick=1, rng=lambda _: 0), stored)
+    node.campaign()
+    node.advance(node.ready())
+    node.step(MsgVoteResp(1, 2, 6, reject=False))
+    node.raft.tracker.progress[2].match, node.raft.tracker.progress[3].match = matches
+    peers = SimpleNamespace(longest_active=lambda members: min(members, default=0))
+
+    assert elections(node).leave(peers) == node.raft.lead_transferee == successor
 
 
 class SharedBlock:
