@@ -34,8 +34,10 @@ class Leader:
         self.raft = SimpleNamespace(
             id=1,
             pending_conf_index=3,
-            log=SimpleNamespace(applied=3),
-            tracker=SimpleNamespace(config=config),
+            log=SimpleNamespace(applied=3, compacted_index=0),
+            tracker=SimpleNamespace(
+                config=config, progress=dict.fromkeys(config.voters, SimpleNamespace(match=3))
+            ),
         )
         self.leadership_to: list[int] = []
         node: Any = SimpleNamespace(raft=self.raft, transfer_leader=self.leadership_to.append)
