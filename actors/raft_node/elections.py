@@ -176,7 +176,7 @@ def hand_over(node: RawNode, peers: PeerStatus) -> int:
     """Transfer leadership to the longest-connected voter. Return its id, or 0 if there is none."""
     raft = node.raft
     voters = raft.tracker.config.voters - {raft.id}
-    # A transfer would not outlast a snapshot, and a leader in a dispute sends none.
+    # Prefer a voter that needs no snapshot: that takes long, and a disputed leader sends none.
     near = [one for one in voters if raft.tracker.progress[one].match >= raft.log.compacted_index]
     to = peers.longest_active(near) or peers.longest_active(voters)
     if to:

@@ -1,4 +1,4 @@
-"""Has runs carried out by worker processes."""
+"""Sends seeds to worker processes, and returns their reports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Faults that lie in wait inside a member, and strike when one of its actors takes a step."""
+"""Faults that trigger when one of a member's actors sends a message or changes a file."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NO_STREAM = b"\xff" * 8
 
 
 class Weather(NamedTuple):
-    """The chances that a Raft message from the transport meets each fate."""
+    """The probability of each fault, for a Raft message that the transport delivers."""
 
     loss: float = 0.0
     repeat: float = 0.0

@@ -11,7 +11,7 @@ class Listing(NamedTuple):
     seeds: int
     """How many CI runs."""
     events: tuple[str, ...] = ()
-    """What those seeds must reach, lest they pass without having tested anything."""
+    """Events that those seeds must reach, so that they cannot pass without testing anything."""
     allows_tiny: bool = True
     """Whether odd seeds have tiny thresholds, with which slow disks fall ever further behind."""
 

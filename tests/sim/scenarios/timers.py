@@ -1,4 +1,4 @@
-"""Stories without faults, in which several actors wait for timers."""
+"""Scenarios without random faults, in which several actors wait for timers."""
 
 from __future__ import annotations
 
