@@ -10,12 +10,14 @@ Members that have applied the same entries must have the same state. Each member
 4. A higher index overrules a lower one, because a snapshot may have repaired the member. A new
    hash at the same index overrules the old one, because a restart may have loaded other data.
 5. A snapshot copies its sender's faults. Its receiver therefore counts towards a majority only
-   after a majority without it, or all voters together, have confirmed its hash.
+   after a majority without it, or all voters together, have confirmed its hash. Until then, it
+   shares any dispute between two voters that it is too far behind to be compared with.
 
 Members commit in batches of their own, and report at different moments. To have indexes in common,
 all end a transaction at every multiple of SAMPLE_INTERVAL, and keep one sample per `level`. A
 sample of level n is replaced after 2^(n+1) entries, so at any write rate, some level lasts just
-long enough for every member to report it.
+long enough for every member to report it. A member also repeats the samples in which it differs
+from a voter, which may have missed them, and cannot catch up by a snapshot during a dispute.
 """
 
 from __future__ import annotations
@@ -79,6 +81,8 @@ class StateComparison:
         self._hashes: dict[int, dict[int, int]] = {}  # by index and member; the latest report last
         self._judged: dict[int, int] = {}  # each member's highest index that had a majority
         self._is_copy: dict[int, bool] = {}
+        self._split = _Difference(0, 0.0)  # between any two voters
+        self._split_hashes: dict[int, int] = {}
         self._first_index = 0  # kept for a peer that stopped with this member, and returns late
 
     @property
@@ -115,6 +119,8 @@ class StateComparison:
                 hashes[member] = value
                 self._judge(index, hashes)
                 self._compare(index, hashes, now)
+                if self._sides(index, hashes) and not self._split_sides():
+                    self._split, self._split_hashes = _Difference(index, now), hashes
             if member == self._own_id:
                 self._first_index = min(index, self._first_index or index)
         while len(self._hashes) > INDEXES_KEPT:
@@ -136,20 +142,39 @@ class StateComparison:
         if self._own_id in self.outvoted:
             return Verdict.OUTVOTED
         if opponents := self.opponents():
-            since = min(self.differences[peer].since for peer in opponents)
+            since = min(difference.since for difference in opponents.values())
             return Verdict.DISPUTED if now >= since + self._grace_seconds else Verdict.DOUBTED
         # Any remaining difference is overruled, or is with a member that has been removed.
         is_settled = self._own_id in self._judged or self.differences
         return Verdict.UNCONTESTED if is_settled else Verdict.UNKNOWN
 
-    def opponents(self) -> list[int]:
-        """Return the voters that differ from this member, where no majority has decided."""
+    def opponents(self) -> dict[int, _Difference]:
+        """Return the voters that contest this member's data, where no majority has decided."""
         judged = self._judged.get(self._own_id, 0)
-        return [
-            peer
+        is_copy = self.own_index and self._is_copy[self._own_id]
+        return dict.fromkeys(self._split_sides() if is_copy else (), self._split) | {
+            peer: difference
             for peer, difference in self.differences.items()
             if peer in self.voters and peer not in self.outvoted and difference.first_index > judged
-        ]
+        }
+
+    def evidence(self) -> list[Sample]:
+        """Return this member's samples in which its opponents last differed from it."""
+        indexes = {self.compared[peer] for peer in self.opponents() if peer in self.differences}
+        hashes = {index: self._hashes.get(index, {}).get(self._own_id) for index in indexes}
+        return sorted(Sample(index, value) for index, value in hashes.items() if value is not None)
+
+    def _split_sides(self) -> list[int]:
+        return self._sides(self._split.first_index, self._split_hashes)
+
+    def _sides(self, index: int, hashes: dict[int, int]) -> list[int]:
+        """Return the voters in an undecided dispute that this member has not yet reached."""
+        if index <= max(self._judged.values(), default=0):
+            return []
+        sides = [one for one in hashes if one in self.voters and one not in self.outvoted]
+        if len({hashes[one] for one in sides}) < 2:
+            return []
+        return [one for one in sides if self.compared.get(one, 0) < index]
 
     def _retract(self, index: int, changed: int) -> None:
         """Withdraw the confirmations that rested on a member's previous hash at an index."""

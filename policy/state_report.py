@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from struct import Struct
 from typing import Final, NamedTuple
 
-from trouped.policy.state_comparison import Sample
+from trouped.policy.state_comparison import LEVELS, Sample
 
 _SAMPLE: Final = Struct("<QI")
 _COPY: Final = 1 << 63
@@ -18,6 +18,14 @@ class StateReport(NamedTuple):
 
     samples: Sequence[Sample]
     is_copy: bool = False
+
+    def repeating(self, earlier: Sequence[Sample]) -> StateReport:
+        """Return the report with earlier samples. If it is full, they replace its oldest ones."""
+        indexes = {sample.applied_index for sample in self.samples}
+        missing = [sample for sample in earlier if sample.applied_index not in indexes]
+        if not missing:
+            return self
+        return self._replace(samples=[*sorted(self.samples), *missing][-LEVELS:])
 
     def encode(self) -> bytes:
         """Serialise the report. A ping pads it with zeros."""

@@ -24,7 +24,7 @@ from trouped.policy.copies import Confirmation, Copy
 from trouped.policy.egress import Trust, archivable_index
 from trouped.policy.hash_baseline import FROM_THE_START, Baseline
 from trouped.policy.origin.identity import UNKNOWN, Origin
-from trouped.policy.state_comparison import ALARM_ID, StateComparison, Verdict
+from trouped.policy.state_comparison import ALARM_ID, Sample, StateComparison, Verdict
 from trouped.policy.state_report import StateReport, compares, decode_report
 from trouped.storage.fs.failures import DivergedError
 from trouped.transport.local.log import Logger
@@ -79,6 +79,7 @@ class StateCheck:
         self._reports: dict[int, StateReport] = {}
         self._has_news = False
         self._fingerprint = b""
+        self._evidence: list[Sample] = []
         self._named: set[int] = set()
         self._alarm_seen_at = 0  # an applied index, or 0 without the alarm
         self._saved_opponents: dict[int, int] = {}
@@ -96,8 +97,9 @@ class StateCheck:
         if not self._encoded:
             self._load_markers(now)
         own = self._encoded.get(self._own_id, b"")
-        if (fingerprint := self._applier.samples_fingerprint()) != self._fingerprint:
-            self._fingerprint = fingerprint
+        fingerprint, evidence = self._applier.samples_fingerprint(), self._comparison.evidence()
+        if (fingerprint, evidence) != (self._fingerprint, self._evidence):
+            self._fingerprint, self._evidence = fingerprint, evidence
             own = self._own_report()
         encoded = {**reports, self._own_id: own}
         if self._has_news or encoded != self._encoded:
@@ -121,7 +123,9 @@ class StateCheck:
             index = markers.copied_at(self._data_dir)
             if self._copy is None or self._copy.index != index:
                 self._copy = Copy(index, self.grace_seconds) if index else None
-        return StateReport(samples, self._copy is not None).encode()
+        copied_at = self._copy.index if self._copy else 0
+        evidence = [one for one in self._evidence if samples and one.applied_index >= copied_at]
+        return StateReport(samples, self._copy is not None).repeating(evidence).encode()
 
     def _compare(self, now: float) -> None:
         baseline, cluster = self._baseline, self._cluster
@@ -225,8 +229,7 @@ class StateCheck:
         return takes_part and self._baseline.is_expected(peer)
 
     def _save_markers(self) -> None:
-        differences = self._comparison.differences
-        opponents = {peer: differences[peer].first_index for peer in self._comparison.opponents()}
+        opponents = {peer: one.first_index for peer, one in self._comparison.opponents().items()}
         if opponents != self._saved_opponents:
             markers.save_dispute(self._data_dir, opponents)
             self._saved_opponents = opponents

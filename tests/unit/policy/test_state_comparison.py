@@ -7,6 +7,7 @@ import random
 import pytest
 
 from trouped.policy.state_comparison import (
+    LEVELS,
     SAMPLE_INTERVAL,
     SAMPLE_STEP,
     Sample,
@@ -14,6 +15,7 @@ from trouped.policy.state_comparison import (
     Verdict,
     level,
 )
+from trouped.policy.state_report import StateReport
 
 GRACE = 2.0
 
@@ -178,3 +180,33 @@ def test_the_first_sample_is_kept_for_a_peer_that_returns_late() -> None:
     report(comparison, 8, "--b")
 
     assert comparison.verdict(GRACE) is Verdict.DISPUTED
+
+
+@pytest.mark.parametrize(
+    ("own", "later", "opponents"),
+    [
+        ("A", ["-bc--"], [1, 2]),
+        ("a", ["-bc--"], []),
+        ("-", ["-bc--"], []),
+        ("A", ["-bb--"], []),
+        ("A", ["-b---c"], []),
+        ("A", ["-bcbb", "-de--"], []),
+        ("A", ["-bc--", "-d-dd"], []),
+        ("A", ["-bc--", "DDD--"], []),
+        ("A", ["-bc--", "-d-dd", "---ef"], [3, 4]),
+    ],
+)
+def test_only_a_lagging_copy_shares_an_undecided_dispute(own, later, opponents) -> None:
+    comparison = compared(own, voters=range(5))
+    for index, hashes in enumerate(later, 9):
+        report(comparison, index, hashes)
+
+    assert list(comparison.opponents()) == opponents
+
+
+def test_a_repeated_sample_replaces_the_oldest_of_a_full_report() -> None:
+    samples = [Sample(1 << n, n) for n in range(LEVELS)]
+
+    repeated = StateReport(samples).repeating([Sample(3, 7), Sample(4, 99)])
+
+    assert repeated.samples == [*samples[1:], Sample(3, 7)]

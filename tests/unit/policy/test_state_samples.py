@@ -33,7 +33,7 @@ def test_a_difference_at_the_first_index_is_disputed_decided_and_repaired(compar
 
     comparison.record(2, [Sample(1, 6)], 11)
     assert (comparison.outvoted, comparison.confirmed_index) == ({0: 1}, 0)
-    assert comparison.opponents() == []
+    assert list(comparison.opponents()) == []
 
     comparison.record(0, [Sample(1, 6)], 12)
     assert (comparison.outvoted, comparison.differences, comparison.confirmed_index) == ({}, {}, 1)
@@ -47,11 +47,11 @@ def test_the_earliest_opponent_that_is_not_outvoted_starts_the_grace_period(comp
 
     for member in range(1, 5):
         comparison.record(member, [Sample(9, member == 1)], now=20)
-    assert (comparison.opponents(), comparison.verdict(20)) == ([2], Verdict.DOUBTED)
+    assert (list(comparison.opponents()), comparison.verdict(20)) == ([2], Verdict.DOUBTED)
 
 
 def test_learners_do_not_complete_a_majority(comparison):
     for member, value in enumerate((7, 6, 5, 6, 6)):
         comparison.record(member, [Sample(8, value)], 0)
 
-    assert (comparison.outvoted, comparison.opponents()) == ({}, [1, 2])
+    assert (comparison.outvoted, list(comparison.opponents())) == ({}, [1, 2])

@@ -109,6 +109,25 @@ def test_only_the_comparisons_own_alarm_is_withdrawn(tmp_path) -> None:
     assert group.alarms == others
 
 
+def test_a_lagging_member_learns_of_a_difference_in_a_sample_that_it_missed(tmp_path) -> None:
+    group = Group(tmp_path)
+    group.run(9, "a--")
+    group.run(11, "a--")  # replaces the sample of index 9
+
+    assert group.run(9, ".b-") == "??+"
+
+
+def test_a_lagging_copy_shares_a_dispute_until_a_majority_confirms_it(tmp_path) -> None:
+    group = Group(tmp_path)
+    group.run(11, "ab-")
+    group.members[2].install(9)
+
+    assert group.run(9, "..c") == "???"
+    group.facts["voters"] = frozenset({0, 2})
+    assert group.run(12, "a-a") == "+?+"
+    assert not group.alarms
+
+
 def test_removing_the_opponent_withdraws_the_alarm_of_an_idle_cluster(tmp_path) -> None:
     group = Group(tmp_path, 2)
     group.run(8, "ab")
