@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
+from tests.support.actors.log import KeptLog
 from trouped.actors.peering.codec import decode_peer, encode_peer, stamp_of
 from trouped.actors.peering.origin_file import FILE, read_origin
+from trouped.actors.raft_node import origin_keeper
 from trouped.actors.raft_node.origin_keeper import OriginKeeper
 from trouped.policy.origin.identity import FORKED, UNKNOWN, Origin, Stage, forked
 from trouped.raft.messages import MsgApp
@@ -18,13 +21,16 @@ from trouped.storage.fs.failures import LostDataError
 SETTLED = Origin(7, 99, 2, Stage.SETTLED)
 
 
+def joiners_keeper(folder: Path) -> OriginKeeper:
+    (folder / "member").mkdir()
+    actor = SimpleNamespace(context=SimpleNamespace(data_dir=folder), log=KeptLog())
+    return OriginKeeper(actor, SimpleNamespace(raft=SimpleNamespace(term=0)), UNKNOWN)
+
+
 @pytest.fixture
 def keeper(tmp_path: Path) -> OriginKeeper:
     """The keeper of a joiner that has just heard from its leader."""
-    (tmp_path / "member").mkdir()
-    log = SimpleNamespace(info=lambda *_, **__: None)
-    actor = SimpleNamespace(context=SimpleNamespace(data_dir=tmp_path), log=log)
-    made = OriginKeeper(actor, SimpleNamespace(raft=SimpleNamespace(term=0)), UNKNOWN)
+    made = joiners_keeper(tmp_path)
     assert not refusal(made, stamp_of(SETTLED))
     return made
 
@@ -52,3 +58,21 @@ def test_a_damaged_file_is_not_taken_for_another_origin(tmp_path: Path) -> None:
 
     with pytest.raises(LostDataError, match="is damaged"):
         read_origin(tmp_path)
+
+
+def test_only_a_full_disk_postpones_the_origin_to_the_next_tick(tmp_path, monkeypatch) -> None:
+    def fail(*_) -> None:
+        raise OSError(codes.pop(0), "failed")
+
+    keeper, codes = joiners_keeper(tmp_path), [errno.EIO, errno.ENOSPC]
+    with monkeypatch.context() as patch:
+        patch.setattr(origin_keeper, "write_origin", fail)
+        with pytest.raises(OSError, match="failed"):
+            refusal(keeper, stamp_of(SETTLED))
+        refusal(keeper, stamp_of(SETTLED))
+
+    refusal(keeper, stamp_of(SETTLED))
+    assert keeper.origin == UNKNOWN
+    keeper.tick()
+    refusal(keeper, stamp_of(SETTLED))
+    assert keeper.origin == read_origin(tmp_path) == SETTLED

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
+from tests.support.actors.log import KeptLog
 from tests.support.actors.shm import make_shm
 from trouped.actors.shared import markers
 from trouped.actors.shared.applier_state import ApplierStateWriter
@@ -25,7 +25,6 @@ from trouped.storage.maintenance.kept_databases import kept
 from trouped.transport.peers.timing import Timing
 
 FOUNDED = EMPTY._replace(stage=Stage.SETTLED)
-LOG = SimpleNamespace(**dict.fromkeys(("info", "warning", "error"), lambda *_, **__: None))
 
 
 class Member:
@@ -40,7 +39,7 @@ class Member:
     def start(self) -> None:
         shm = make_shm(self.folder)
         self.applier, self.egress = ApplierStateWriter(shm), Egress(shm, self.folder)
-        self.check = StateCheck(self.id, self.folder, shm, Timing(), self._propose, LOG)
+        self.check = StateCheck(self.id, self.folder, shm, Timing(), self._propose, KeptLog())
 
     def install(self, index: int) -> None:
         markers.mark_copied(self.folder, index, has_data=True)
@@ -61,6 +60,7 @@ class Group:
 
     def _apply(self, message) -> None:
         batch = decode_batch(message.batch)
+        assert message.count == len(batch.ops) == 1
         if batch.ops[0] == Op.ALARM:
             apply_alarm(self.alarms, AlarmRequest.FromString(batch.requests[0]))
         else:

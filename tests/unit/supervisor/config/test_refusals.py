@@ -14,6 +14,7 @@ def refusal(*argv: str) -> ConfigError:
     return caught.value
 
 
+TRACING = "distributed tracing configurition is not valid:"  # etcd's spelling
 TLS = ("--cert-file=c", "--key-file=k")
 LISTEN = ("--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=https://a:1")
 
@@ -56,6 +57,20 @@ LISTEN = ("--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=h
         (
             ["--discovery-fallback=proxy"],
             'v2 proxy is deprecated, and --discovery-fallback can\'t be configured as "proxy"',
+        ),
+        (
+            ["--enable-distributed-tracing", "--distributed-tracing-sampling-rate=-1"],
+            f"{TRACING} (tracing sampling rate must be positive)",
+        ),
+        (
+            ["--enable-distributed-tracing", "--distributed-tracing-sampling-rate=1000001"],
+            f"{TRACING} (tracing sampling rate must be less than 1000000)",
+        ),
+        (
+            ["--log-outputs=systemd/journal,stderr"],
+            "running with systemd/journal but other '--log-outputs' values "
+            """(["stderr" "systemd/journal"]) are configured with 'default'; """
+            "override 'default' value with something else",
         ),
         (["--auto-compaction-mode=x"], 'unknown auto-compaction-mode "x"'),
         (["--auto-compaction-mode="], "undefined auto-compaction-mode"),
@@ -168,3 +183,20 @@ def test_a_wrong_log_level_exits_with_2_as_etcd_s_panic_does() -> None:
     error = refusal("--log-level=foo")
 
     assert (str(error), error.exit_code) == ('panic: unrecognized level: "foo"\n', 2)
+
+
+@pytest.mark.parametrize(
+    ("flag", "bound", "beyond"),
+    [
+        ("manage-space-keep", ">=0", "-1ms"),
+        ("stopped-exit-code", "<=255", "256"),
+        ("gateways", "<=64", "65"),
+        ("backup-interval", ">=100ms", "99ms"),
+        ("backup-snapshot-interval", ">=1s", "999ms"),
+        ("backup-retention", ">=0s", "-1ms"),
+    ],
+)
+def test_a_flag_that_etcd_lacks_is_refused_only_beyond_its_bound(flag, bound, beyond) -> None:
+    parse([f"--{flag}={bound[2:]}"], {})
+
+    assert str(refusal(f"--{flag}={beyond}")) == f"--{flag} must be {bound} (set to {beyond})"
