@@ -141,7 +141,8 @@ class Script:
             else:
                 self._send(line)
         except (TypeError, ValueError, LookupError, ObserveError) as error:
-            raise ScriptError(str(error).strip("'\"")) from None
+            reason = error.args[0] if isinstance(error, KeyError) else error  # without its quotes
+            raise ScriptError(str(reason)) from None
         self.listen(0.0)
 
     def tapped(self, text: str) -> None:
@@ -154,6 +155,8 @@ class Script:
             line = json.loads(text) if text.strip() else {}
         except ValueError as error:
             raise ScriptError(f"not what a tap prints: {error}") from None
+        if not isinstance(line, dict):
+            raise ScriptError("not what a tap prints: each line must be a JSON object")
         if line.get("direction") != "in" or line.get("type") in STREAM_MESSAGES:
             return
         if "message" not in line:

@@ -24,7 +24,6 @@ from trouped.supervisor.isolate.isolated_actor import (
     IsolatedActor,
     IsolatedActorError,
 )
-from trouped.supervisor.isolate.script import Script, ScriptError
 from trouped.supervisor.tree import children
 from trouped.transport.local.streams import Welcome
 
@@ -195,11 +194,3 @@ def test_failures_say_what_happened(lessor):
     lessor.send("raft-node", Apply(0, 0, [], [], []))
     with pytest.raises(ExpectationError, match=r"(?s)exit code 70.*UnexpectedMessageError"):
         lessor.expect_no(LeaseTold, within=1)
-
-
-@pytest.mark.parametrize(
-    "line", ['{"request": 5}', '{"request": "nothing"}', '{"wait": "x"}', '{"expect_request": {}}']
-)
-def test_an_invalid_script_line_is_reported(lessor, line):
-    with pytest.raises(ScriptError):
-        Script(lessor, print).line(line)

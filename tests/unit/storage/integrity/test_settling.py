@@ -8,13 +8,23 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.actors.log import KeptLog
 from tests.support.storage.checks import content_after_replay, start, visible
 from tests.support.storage.stopped_member import TERM, MemberFiles
 from tests.support.supervisor.toys import eventually
 from trouped.raft.state import SnapshotMetadata
-from trouped.storage.db.database import CURRENT, FIRST_FILE, DamagedDatabaseError, create
+from trouped.storage.archive.journal import journal_start
+from trouped.storage.db.database import (
+    CURRENT,
+    FIRST_FILE,
+    DamagedDatabaseError,
+    create,
+    open_writer,
+)
 from trouped.storage.integrity.opening import find_doubt
 from trouped.storage.maintenance.checkpoint import Checkpointer
+from trouped.supervisor.config.load import parse
+from trouped.supervisor.startup.data_check import DAMAGE_MANUAL, check_database
 
 
 @pytest.fixture
@@ -60,6 +70,24 @@ def test_an_older_database_file_is_repaired(files, tmp_path, is_copied, has_snap
 
     assert content_after_replay(member / "db") == content
     assert (member / "mismatched-1" / f"{FIRST_FILE}-wal").exists()
+
+
+@pytest.mark.parametrize("has_backup", [False, True])
+def test_a_repair_is_logged_and_keeps_the_backups_journal(files, tmp_path, has_backup) -> None:
+    leave_older_file(files)
+    url, log = (tmp_path / "backup").as_uri() if has_backup else "", KeptLog()
+    config = parse([f"--data-dir={files.data_dir}", f"--backup-url={url}"], {})
+    doubt = find_doubt(config.member_dir / "db")
+
+    check_database(config, log)
+
+    verifying, (_, repairing, _), (level, applied, fields) = log.take()
+    assert verifying == ("info", "verifying the database", {"reason": doubt})
+    assert repairing.endswith(f"the replaced files are in {config.member_dir}/mismatched-1")
+    assert applied == "applied 1 entries of the Raft log again"  # the last commit is not logged
+    assert (level, fields) == ("warn", {"manual": DAMAGE_MANUAL})
+    with closing(open_writer(config.member_dir / "db")) as connection:
+        assert bool(journal_start(connection)) == has_backup
 
 
 def test_without_the_entries_the_files_are_refused_and_left_alone(files) -> None:

@@ -199,3 +199,12 @@ def test_a_stream_that_is_read_receives_a_burst_of_events(
     assert 50 < len(live.lines) < 70
     assert late.closed  # it has not been read since
     assert len(late.lines) == 50
+
+
+def test_a_gateway_that_drains_ends_its_watches(harness: Harness) -> None:
+    poll = harness.watch("/a", stream=True)
+
+    poll.on_drain()
+
+    assert poll.closed
+    assert not harness.watches
