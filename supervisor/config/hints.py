@@ -39,6 +39,10 @@ _ADVICE: Final = (
         r"--advertise-client-urls is required",
         "add --advertise-client-urls with the URLs at which clients reach this member",
     ),
+    (
+        r"found data inconsistency with peers$",
+        "either side may be wrong: start without InitialCorruptCheck, and a majority will decide",
+    ),
     (r"multi logoutput", "use stderr instead of default"),
     (r"no sink found", "outputs are default, stderr, stdout, systemd/journal and paths of files"),
     (r"^--log-outputs requires a single file", "add --log-outputs=FILE, or leave out rotation"),

@@ -22,6 +22,7 @@ from trouped.policy.origin.identity import EMPTY
 from trouped.storage.fs.failures import UNUSABLE, DivergedError, LostDataError
 from trouped.storage.wal.errors import WalDiskError
 from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.hints import advice
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
@@ -150,13 +151,16 @@ class Member:
         return [f"--{flag}={value}" for flag, value in flags.items()]
 
     def exit(self, finder: str, reason: BaseException) -> None:
-        """Stop for an error, and start again as a service manager would."""
+        """Stop for an error, and start again as a service manager or an operator would."""
         if not self._may_stop_for(reason):
             raise AssertionError(f"{finder} of {self} fails: {reason!r}") from reason
         self.exits += 1
         self.world.note(f"stopped by {type(reason).__name__}", self)
         self.world.trace.note(f"{self} exits: {reason}")
         self.stop()
+        if "without InitialCorruptCheck" in advice(str(reason)).get("advice", ""):
+            assert self.cluster.copies.tainted, f"{self} finds a difference, although none is wrong"
+            self.flags["feature-gates"] = ""
         if not isinstance(reason, MemberRemovedError):
             self._scheduler.after(2.0, self.start)
 
