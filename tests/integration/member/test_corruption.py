@@ -63,8 +63,6 @@ def write_and_compact(endpoint: str, stop: threading.Event) -> None:
 
 
 def test_healthy_members_raise_no_alarm_under_load(cluster: Cluster) -> None:
-    client = cluster.client(cluster.leader())
-    client.put(b"victim", b"whole")
     stop = threading.Event()
     load = threading.Thread(target=write_and_compact, args=(cluster.endpoints[0], stop))
     load.start()
@@ -87,6 +85,7 @@ def test_healthy_members_raise_no_alarm_under_load(cluster: Cluster) -> None:
 def test_a_damaged_member_fails_the_initial_and_the_periodic_check(cluster: Cluster) -> None:
     leader, victim = cluster.leader(), cluster.followers()[0]
     client = cluster.client(leader)
+    client.put(b"victim", b"whole")
     cluster.wait_applied()
     victim_id = cluster.status(victim).header.member_id
     victim.terminate()
@@ -106,6 +105,7 @@ def test_a_damaged_member_fails_the_initial_and_the_periodic_check(cluster: Clus
     assert refused == 1
     assert "found different hash values from remote peer" in victim.log
     assert f'"error":"{victim_id:x} found data inconsistency with peers"' in victim.log
+    assert "start without InitialCorruptCheck" in victim.log
     assert alarms(cluster) == [(victim_id, pb.CORRUPT)]
     assert client.answer(pb.PutRequest(key=b"a")).text == "etcdserver: corrupt cluster"
     assert client.get(b"victim") == b"whole"

@@ -59,6 +59,12 @@ class StuckTransport(Scenario):
         assert (await client.call("Lease/LeaseTimeToLive", ID=7)).TTL >= 0, "the lease has expired"
         await self.world.until("the lease expires", lambda: not history.get(b"held"), 5.0)
 
+        def has_current_indexes() -> bool:
+            applied = {peer.id: peer.applied_index for peer in leader.transport.peers()}
+            return applied == {one.id: one.applied_index for one in self.cluster.others(leader)}
+
+        await self.world.until("the transport reports on the peers", has_current_indexes, 2.0)
+
 
 class ForeignAlarms(Scenario):
     """--manage-space clears an unknown member's alarm, and does nothing during a CORRUPT one."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -84,3 +85,12 @@ def test_an_exit_without_sigkill_is_never_named(kernel: Kernel) -> None:
     kernel.oom_kill(99)
 
     assert kernel.reap(1, status=1 << 8) == ""
+
+
+@pytest.mark.e2e
+def test_a_process_is_dying_from_its_kill_on() -> None:
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        assert not oom_kills.is_dying(process.pid)
+        process.kill()
+        assert oom_kills.is_dying(process.pid)
+    assert oom_kills.is_dying(process.pid)

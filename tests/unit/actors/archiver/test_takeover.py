@@ -8,6 +8,7 @@ from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op
 from trouped.storage.archive.catalog import list_chains
+from trouped.storage.archive.errors import NameTakenError
 
 LONGEST_WAIT_SECONDS = COPY_CLAIM_MS // SECOND + 3
 
@@ -184,3 +185,16 @@ def test_last_segment_that_stays_unreadable_ends_its_chain(world, cluster):
     assert "input/output error" in cluster.leader.uploader.stats()["error"]
     world.run(UNREADABLE_MS // SECOND)
     assert (is_backed_up(cluster), len(list_chains(cluster.store))) == (True, 2)
+
+
+def test_a_name_that_stays_taken_is_reported(world, cluster, monkeypatch):
+    def create(name, _):
+        raise NameTakenError(f"{name} exists")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster.store, "create", create)
+        cluster.put(b"key")
+        world.run(10)
+    assert "the destination may be inconsistent" in cluster.warnings()
+    world.run(LONGEST_WAIT_SECONDS)
+    assert is_backed_up(cluster)

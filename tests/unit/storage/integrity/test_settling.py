@@ -100,7 +100,7 @@ def test_without_the_entries_the_files_are_refused_and_left_alone(files) -> None
     before = {path: path.read_bytes() for path in directory.iterdir()}
 
     with pytest.raises(DamagedDatabaseError, match="does not reach back far enough"):
-        start(directory)
+        check_database(parse([f"--data-dir={files.data_dir}"], {}), KeptLog())
 
     assert {path: path.read_bytes() for path in directory.iterdir()} == before
 
