@@ -144,7 +144,7 @@ _DECLARED: Final = {
         },
         reads_files="db origin invitation*",
         writes_files="dispute* baseline* unconfirmed-* peer-tls* no-plaintext-fallback* "
-                     "cluster-token* replaced-*",
+                     "cluster-token* replaced-* rolled-back*",
     ),
     "archiver": Contract(
         reads_slots={

@@ -25,7 +25,7 @@ import msgpack
 from trouped.actors.peering.admission import MemberRemovedError
 from trouped.actors.peering.joining import delete_join_info, log_directory, read_join_info
 from trouped.actors.peering.origin_file import read_origin
-from trouped.actors.peering.plaintext_fallback import is_marked, mark
+from trouped.actors.peering.rolled_back import refuse_if_rolled_back, stop_as_rolled_back
 from trouped.actors.raft_node.first_origin import begin_origin, recover_origin
 from trouped.actors.raft_node.retention import SPARE_BYTES, is_enabled
 from trouped.base.actor_config import ActorConfig
@@ -41,7 +41,7 @@ from trouped.raft.messages import Message, MsgHeartbeat
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot
 from trouped.storage.db.database import exists, snapshot_name
 from trouped.storage.fs.factory import default_files
-from trouped.storage.fs.failures import LogMismatchError, LostDataError, retry_while_disk_full
+from trouped.storage.fs.failures import LogMismatchError, retry_while_disk_full
 from trouped.storage.fs.files import Files, scaled, sync_ancestors
 from trouped.storage.read.reader import Reader
 from trouped.storage.wal.errors import WalCorruptError
@@ -54,8 +54,6 @@ NEW: Final = "new"
 """The subdirectory in which a new Raft log is built before it is moved into place."""
 SPACE_SECONDS: Final = 0.1
 """The pause between attempts to open the Raft log or the database while the disk is full."""
-ROLLED_BACK: Final = Path("member", "rolled-back")
-"""Marks a data directory whose Raft log lacks acknowledged entries (rule 4)."""
 
 
 @slotted
@@ -85,8 +83,7 @@ def recover(
 
     Raises MemberRemovedError if the database shows that this member was removed.
     """
-    if is_marked(context.data_dir, ROLLED_BACK):
-        raise _rolled_back(context)
+    refuse_if_rolled_back(context.data_dir)
     directory = log_directory(context)
     files = default_files()
     is_new = not Wal.exists(directory, files)
@@ -153,19 +150,7 @@ def check_not_rolled_back(context: ActorContext, received: Message, last_index: 
     """
     is_behind = isinstance(received, MsgHeartbeat) and received.commit > last_index
     if is_behind and not context.config.unsafe_rejoin:
-        try:
-            mark(context.data_dir, ROLLED_BACK)
-        except OSError as error:  # the member must stop even if its disk is full
-            raise _rolled_back(context) from error
-        raise _rolled_back(context)
-
-
-def _rolled_back(context: ActorContext) -> LostDataError:
-    return LostDataError(
-        "the Raft log lacks entries that this member has acknowledged, so the data directory is an "
-        "earlier copy. Start with the current one, or move this one away and replace the member. "
-        f"If no other data is left, delete {context.data_dir / ROLLED_BACK}"
-    )
+        stop_as_rolled_back(context.data_dir)
 
 
 def _check_unused(database: Path, directory: Path) -> None:

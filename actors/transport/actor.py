@@ -131,7 +131,7 @@ class Transport(Actor):
         self._joins: Joins | None = None
         self._state_check: StateCheck | None = None
         self._debug_relay: DebugRelay | None = None
-        self._refusals = Refusals(self.log)
+        self._refusals = Refusals(self.log, context.data_dir)
         self._members: list[PeerMember] = []
         self._identity: Identity | None = None
         self._tls: PeerTls | None = None

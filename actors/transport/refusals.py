@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
+from trouped.actors.peering.rolled_back import stop_as_rolled_back
 from trouped.base.log_limit import LogLimit
 from trouped.policy.origin.gate import REMEDY
 from trouped.storage.fs.failures import LostDataError
@@ -17,16 +19,20 @@ LOG_SECONDS: Final = 30.0
 class Refusals:
     """Acts on the verdicts of policy/origin/gate.py."""
 
-    def __init__(self, log: Logger) -> None:
+    def __init__(self, log: Logger, data_dir: Path) -> None:
+        self._data_dir = data_dir
         self._log = log
         self._limit = LogLimit(LOG_SECONDS)
 
     def tick(self, peers: Peers, members: Sequence[PeerMember], now: float) -> None:
         """Log the refused peers. Raises LostDataError if this member must stop."""
+        gate = peers.origins.gate
+        if gate.ran_with and peers.origins.own.nonce in gate.ran_with:
+            stop_as_rolled_back(self._data_dir)
         refused = [link for link in peers.links.values() if link.is_refused]
         if not refused:
             return
-        gate, own = peers.origins.gate, peers.origins.own
+        own = peers.origins.own
         for link in refused:
             link.refusal = refusal = gate.refusal(link.member.id, now)
             if refusal is not None and self._limit.allows(now, link.member.id):

@@ -11,10 +11,13 @@ Rules:
 4. A verdict is about one process, so a copy of a peer cannot discredit that peer.
 5. A member stops if a quorum of its voters keeps refusing it. An empty member stops at the first
    refusal, so that empty members never outvote one that has data. No member's data is replaced.
+6. A peer that lags may not have seen a blank member run, and admit it. The member stops for good if
+   it so enters the history of another peer that has.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Collection
 from typing import Final
 
@@ -94,6 +97,8 @@ class Gate:
         self._seconds = REFUSED_ELECTIONS * election_seconds
         self._verdicts: dict[tuple[int, int], tuple[str, bool]] = {}  # (reason, whether final)
         self._refusals: dict[int, Refusal] = {}
+        self.ran_with: deque[int] = deque(maxlen=PROCESSES_MAX)
+        """The nonces of the histories in which this member had run before it was blank (rule 6)."""
 
     def judge(self, member: int, session: int, own: Claim, peer: Claim, now: float) -> bool:
         """Judge a ping or its answer, and return whether its sender is admitted."""
@@ -101,6 +106,8 @@ class Gate:
         if not is_final:
             reason = mismatch(own, peer)
             is_final = bool(reason) and own.origin.is_blank  # later, rule 2 would no longer show it
+            if is_final and reason == RAN_BEFORE and peer.origin.nonce:
+                self.ran_with.append(peer.origin.nonce)
         if len(self._verdicts) == PROCESSES_MAX:
             del self._verdicts[next(iter(self._verdicts))]
         self._verdicts[member, session] = reason, is_final

@@ -159,3 +159,21 @@ def test_the_verdicts_on_the_256_latest_processes_are_kept() -> None:
         gate.judge(2, session, RUNNING, RUNNING, 0)
 
     assert [session for session in range(258) if not gate.admits(2, session)] == [1, 2]
+
+
+@pytest.mark.parametrize(
+    ("own", "peer", "nonces"),
+    [
+        (new(BLANK), RUNNING, [SETTLED.nonce]),
+        (new(BLANK), new(SETTLED), []),
+        (new(BLANK), Claim(forked(SETTLED, 8), True, True), []),
+        (new(BLANK), Claim(UNKNOWN, True, True), []),
+        (RUNNING, new(Origin(7, 11, 4)), []),
+    ],
+)
+def test_a_blank_member_remembers_in_which_history_it_has_run(own, peer, nonces) -> None:
+    gate = Gate(1.0)
+    for now in (0.0, 1.0):
+        gate.judge(2, 77, own, peer, now)
+
+    assert list(gate.ran_with) == nonces
