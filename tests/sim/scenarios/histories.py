@@ -14,6 +14,7 @@ from tests.sim.scenarios.consensus import campaign
 from tests.sim.scenarios.general import Scenario, under_load
 from tests.support.storage.database_driver import SqliteDriver
 from trouped.actors.peering.origin_file import random_part, read_origin, write_origin
+from trouped.actors.shared import markers
 from trouped.etcdpb.rpc_pb2 import CompactionRequest, PutRequest
 from trouped.policy.origin.identity import EMPTY, UNKNOWN, forked
 from trouped.storage.bolt.dump import dump
@@ -144,4 +145,11 @@ class RestoredApart(Scenario):
 
     async def disturb(self) -> None:
         await strike(self.cluster, self.draw_faults(2, 8), 6.0)
-        await self.world.until("the keys are rehashed", lambda: self.cluster.history.rehashed_at)
+        cluster, counts = self.cluster, self.world.counts
+        await self.world.until(
+            "all members have a baseline",
+            lambda: all(markers.load_baseline(member.data_dir) for member in cluster.members),
+        )
+        counts["keys rehashed"] += bool(cluster.history.rehashed_at)
+        # A snapshot brings its sender's rolling hash, which may leave no difference to explain.
+        assert counts["keys rehashed"] or counts["snapshot recorded"], "the keys were not rehashed"
