@@ -11,8 +11,8 @@ Rules:
 4. A verdict is about one process, so a copy of a peer cannot discredit that peer.
 5. A member stops if a quorum of its voters keeps refusing it. An empty member stops at the first
    refusal, so that empty members never outvote one that has data. No member's data is replaced.
-6. A peer that lags may not have seen a blank member run, and admit it. The member stops for good if
-   it so enters the history of another peer that has.
+6. A peer that lags may not have seen a blank member run, and admit it. If the member then adopts
+   the nonce of a peer that has seen it run, it has lost entries, and stops for good.
 """
 
 from __future__ import annotations
