@@ -30,6 +30,8 @@ from trouped.net.http.messages import Request
 PATHS: Final = {path: rpc for rpc in RPCS.values() for path in rpc.json}
 """The RPCs by their path after /v3/."""
 _METADATA: Final = "grpc-metadata-"
+PARSE_SECONDS: Final = 1e-5
+"""A shorter timeout is over before the request is parsed, and its timer could lose to the reply."""
 PARTS_MAX: Final = 10_000
 PARTS_PER_OP: Final = 16
 """PARTS_MAX and PARTS_PER_OP limit the number of JSON values in a request body.
@@ -115,6 +117,9 @@ class JsonGateway:
         request.body = b""
         call = self.begin(request, rpc)
         if call is None or self.is_too_long(call, messages):
+            return
+        if 0 < seconds < PARSE_SECONDS:
+            call.abandon(Code.DEADLINE_EXCEEDED)
             return
         if seconds:
             call.timer = self._later(seconds, lambda: call.abandon(Code.DEADLINE_EXCEEDED))

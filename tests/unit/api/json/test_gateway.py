@@ -145,6 +145,15 @@ def test_a_timeout_ends_the_call_and_a_response_cancels_the_timer() -> None:
     assert server.timers[1].cancelled
 
 
+def test_a_request_whose_timeout_is_already_over_is_not_run() -> None:
+    server = FakeJsonServer()
+
+    answer = server.post("/v3/kv/range", "{}", "Grpc-Timeout: 1n")
+
+    assert split(answer) == (504, {"code": 4, "message": "context deadline exceeded"})
+    assert not server.calls
+
+
 def test_a_disconnect_cancels_the_call() -> None:
     server = FakeJsonServer()
     closed: list[bool] = []
