@@ -25,6 +25,7 @@ TIMEOUT_SECONDS = 180.0
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("corrupt"), flags=FLAGS) as running:
+        running.client(running.leader()).put(b"victim", b"whole")
         yield running
 
 
@@ -85,7 +86,6 @@ def test_healthy_members_raise_no_alarm_under_load(cluster: Cluster) -> None:
 def test_a_damaged_member_fails_the_initial_and_the_periodic_check(cluster: Cluster) -> None:
     leader, victim = cluster.leader(), cluster.followers()[0]
     client = cluster.client(leader)
-    client.put(b"victim", b"whole")
     cluster.wait_applied()
     victim_id = cluster.status(victim).header.member_id
     victim.terminate()

@@ -67,7 +67,10 @@ SCENARIOS = {
         ("LOG forcing a new cluster of this member alone", "LOG --force-new-cluster has no effect"),
     ),
     "strangers": Listing("histories:Strangers", 6, ("stranger stopped", "empty member yielded")),
-    "restored-apart": Listing("histories:RestoredApart", 4, ("keys rehashed",)),
+    "restored-apart": Listing("histories:RestoredApart", 4),
+    "restored-with-snapshots": Listing(
+        "histories:RestoredWithSnapshots", 4, ("snapshot recorded",)
+    ),
     "late-compaction": Listing("timers:LateCompaction", 2),
     "stuck-transport": Listing("timers:StuckTransport", 2),
     "foreign-alarms": Listing("timers:ForeignAlarms", 2),

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from contextlib import closing
 from pathlib import Path
+from typing import ClassVar
 
 from tests.sim.cluster import Cluster
 from tests.sim.faults import links, machines
 from tests.sim.faults.nemesis import strike
 from tests.sim.member import Member
-from tests.sim.scenarios.consensus import campaign
+from tests.sim.scenarios.consensus import WITHOUT_SNAPSHOTS, campaign
 from tests.sim.scenarios.general import Scenario, under_load
 from tests.support.storage.database_driver import SqliteDriver
 from trouped.actors.peering.origin_file import random_part, read_origin, write_origin
@@ -129,6 +130,7 @@ def _is_empty(member: Member) -> bool:
 class RestoredApart(Scenario):
     """Members have equal data and different rolling hashes. None may ever doubt its data."""
 
+    flags = WITHOUT_SNAPSHOTS
     faults = FAULTS
 
     async def begin(self) -> None:
@@ -145,11 +147,19 @@ class RestoredApart(Scenario):
 
     async def disturb(self) -> None:
         await strike(self.cluster, self.draw_faults(2, 8), 6.0)
-        cluster, counts = self.cluster, self.world.counts
+        await self.await_equal_hashes()
+
+    async def await_equal_hashes(self) -> None:
+        await self.world.until("the keys are rehashed", lambda: self.cluster.history.rehashed_at)
+
+
+class RestoredWithSnapshots(RestoredApart):
+    """A snapshot brings its sender's rolling hash, which may end the difference before a rehash."""
+
+    flags: ClassVar = {"snapshot-count": 5, "snapshot-catchup-entries": 1}
+
+    async def await_equal_hashes(self) -> None:
         await self.world.until(
             "all members have a baseline",
-            lambda: all(markers.load_baseline(member.data_dir) for member in cluster.members),
+            lambda: all(markers.load_baseline(one.data_dir) for one in self.cluster.members),
         )
-        counts["keys rehashed"] += bool(cluster.history.rehashed_at)
-        # A snapshot brings its sender's rolling hash, which may leave no difference to explain.
-        assert counts["keys rehashed"] or counts["snapshot recorded"], "the keys were not rehashed"

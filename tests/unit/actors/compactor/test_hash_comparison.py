@@ -78,7 +78,7 @@ def lines(findings) -> list[tuple]:
     return [(one.level, one.msg, one.fields) for one in findings]
 
 
-def test_a_follower_that_is_ahead_is_logged_as_by_etcd() -> None:
+def test_a_follower_that_is_ahead_is_logged_in_full() -> None:
     verdict = judge_newest(response(7, 6), {ANNA: response(8, 6, 13)}, 12, 5)
 
     peer, rule = {"follower-peer-id": "2"}, "from follower must be less than or equal to leader's"
@@ -92,7 +92,7 @@ def test_a_follower_that_is_ahead_is_logged_as_by_etcd() -> None:
     ]
 
 
-def test_a_tie_is_logged_as_by_etcd() -> None:
+def test_a_tie_is_logged_in_full() -> None:
     answers = {ANNA: response(8), BERT: response(7), CLEO: response(8)}
 
     text = "Detected compaction hash mismatch"
@@ -105,7 +105,7 @@ def test_a_tie_is_logged_as_by_etcd() -> None:
     ]
 
 
-def test_skipped_peers_are_logged_as_by_etcd() -> None:
+def test_skipped_peers_are_logged_in_full() -> None:
     answers = {ANNA: None, BERT: response(8, compact=4), CLEO: response(7)}
 
     other = "the peer's CompactRevision 4 doesn't match leader's CompactRevision 5"
@@ -122,7 +122,7 @@ def test_skipped_peers_are_logged_as_by_etcd() -> None:
     ]
 
 
-def test_differences_at_startup_are_logged_as_by_etcd() -> None:
+def test_differences_at_startup_are_logged_in_full() -> None:
     def fields(owner: str, **values) -> dict:
         return {f"{owner}-{name}".replace("_", "-"): value for name, value in values.items()}
 
