@@ -58,7 +58,7 @@ _DECLARED: Final = {
             "compactor": "defrag_inflight defrag_result",
         },
         reads_files="db dispute invitation*",
-        writes_files="*token-ages* injected-alarm",
+        writes_files="*token-ages* injected-alarm*",
     ),
     "raft-node": Contract(
         sends={

@@ -97,6 +97,10 @@ class Command(NamedTuple):
         own = {flag.name for flag in self.flags}
         return tuple(one for one in self.output_flags + self.target.flags if one.name not in own)
 
+    @property
+    def _newer_flags(self) -> tuple[str, ...]:
+        return ("fault-key", "from") if self.name == "fault" else ()
+
     def find_flag(self, name: str) -> Option | None:
         """Return the own or shared flag that has this name, alias or abbreviation."""
         groups = (self.flags, *shared.GROUPS)
@@ -108,7 +112,7 @@ class Command(NamedTuple):
                 one for one in group if one.name.startswith(name) or one.alias.startswith(name)
             ]
             if len(matches) > 1:  # `fault --f` has always meant --for
-                matches = [one for one in matches if one.name != "fault-key"]
+                matches = [one for one in matches if one.name not in self._newer_flags]
             if matches:
                 return matches[0] if len(matches) == 1 else None
         return None

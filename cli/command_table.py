@@ -54,6 +54,7 @@ _PREFIX: Final = Option("prefix", "bool", False, "all keys that begin with KEY")
 _FROM_KEY: Final = Option("from-key", "bool", False, "all keys from KEY on, in byte order")
 _PREV_KV: Final = Option("prev-kv", "bool", False, "also print the previous key and value")
 _VALUE_ONLY: Final = Option("print-value-only", "bool", False, "leave the keys out")
+_TRACE: Final = Option("trace", "bool", False, "also print the call's path through the cluster")
 _key_command = partial(
     Command, target=CLUSTER, formats=_FIELDS, prints_keys=True, counts_arguments=False)
 _KEYS: Final = (
@@ -61,13 +62,13 @@ _KEYS: Final = (
         "put", "[--] KEY [VALUE]", "store a key; without VALUE, read it from standard input",
         "greeting hello --endpoints localhost:2379", "etcdctl.keys:put", flags=(
             Option("lease", "string", "0", "attach the key to this lease, in hexadecimal"),
-            _PREV_KV,
+            _PREV_KV, _TRACE,
             Option("ignore-value", "bool", False, "keep the key's current value"),
             Option("ignore-lease", "bool", False, "keep the key's current lease"))),
     _key_command(
         "get", "KEY [RANGE_END]", "print a key or a range of keys",
         "/jobs/ --prefix --keys-only", "etcdctl.keys:get", flags=(
-            _PREFIX, _FROM_KEY, _VALUE_ONLY,
+            _PREFIX, _FROM_KEY, _VALUE_ONLY, _TRACE,
             Option("rev", "int", 0, "read at this revision"),
             Option("limit", "int", 0, "print at most this many keys"),
             Option("keys-only", "bool", False, "leave the values out"),
@@ -82,7 +83,7 @@ _KEYS: Final = (
     _key_command(
         "del", "KEY [RANGE_END]", "delete a key or a range of keys",
         "/jobs/ --prefix", "etcdctl.keys:delete", is_destructive=True, flags=(
-            _PREFIX, _FROM_KEY, _PREV_KV,
+            _PREFIX, _FROM_KEY, _PREV_KV, _TRACE,
             Option("range", "bool", False, "delete up to RANGE_END without warning and delay"))),
     _key_command(
         "watch", "KEY [RANGE_END]", "print changes of a key or a range of keys as they happen",
@@ -144,6 +145,14 @@ _LOAD: Final = (
         flags=(Option("limit", "int", 10, "rows of each table"),)),
 )
 
+_VALUES: Final = Option("values", "bool", False, "also show values; needs a local member")
+_FAULT_KEY: Final = Option(
+    "fault-key", "string", "", "the key of the member at --endpoints (or TROUPED_FAULT_KEY)")
+_MATCH: Final = (
+    Option("type", "string", "", "only messages of this type, such as Apply, MsgApp or Put"),
+    Option("from", "string", "", "only messages from this actor or member, or from clients"),
+    Option("prefix", "string", None, "only calls or messages with a key that has this prefix"),
+)
 _ACTORS: Final = (
     _inspection("tree", "", "show the actors, their states and their restarts",
                 "--data-dir m1.etcd", "member_commands:show_tree"),
@@ -153,7 +162,19 @@ _ACTORS: Final = (
                 "--follow", "member_commands:show_events", local_flags=("follow",),
                 flags=(Option("follow", "bool", False, "keep printing; needs a local member"),)),
     _inspection("peek", "ACTOR", "show an actor's current message and mailbox, even if it is stuck",
-                "applier", "member_commands:show_mailbox"),
+                "applier", "member_commands:show_mailbox", local_flags=("values",),
+                flags=(_VALUES,)),
+    _inspection(
+        "break", "ACTOR", "suspend an actor before its next matching message",
+        "applier --prefix /config/", "member_commands:set_breakpoint", is_destructive=True,
+        details="It needs --enable-faults. Go on with peek, step and fault resume.", flags=(
+            *_MATCH, _FAULT_KEY,
+            _int("count", usage="stop before this many messages (default 1)"),
+            _seconds("for", default=None, usage="when breakpoint and pause expire (default 60)"))),
+    _inspection(
+        "step", "ACTOR [N]", "let a suspended actor handle its next message, or N of them",
+        "applier", "member_commands:step_actor", local_flags=("values",), is_destructive=True,
+        flags=(_VALUES, _FAULT_KEY)),
     _inspection("recorder", "ACTOR", "show an actor's last messages, even if it is dead",
                 "applier --last 20", "member_commands:show_recorder",
                 flags=(_count("last", default=0, usage="show only this many"),)),
@@ -164,7 +185,8 @@ _ACTORS: Final = (
         "raft-node --type Propose --for 5s", "member_commands:show_tap", local_flags=("values",),
         flags=(
             Option("type", "strings", (), "only messages of these types"),
-            Option("from", "strings", (), "only messages to or from these actors"),
+            Option("from", "strings", (), "only messages to or from these actors or members"),
+            Option("slots", "bool", False, "also show changes of the shared slots that it reads"),
             _count("limit", default=0, usage="exit after this many messages"),
             _seconds("for", default=0.0, usage="exit after this time"),
             Option("values", "bool", False, "show keys and values; needs a local member"))),
@@ -268,11 +290,9 @@ _TESTING: Final = (
         "fault", "VERB [TARGET]", "inject a fault into client calls, an actor, the disk or a link",
         "slow applier --ms 50 --for 30s", "member_commands:inject_fault", is_destructive=True,
         formats=_JSON, choices=VERBS, details=VERBS_HELP, local_flags=("at-start",), flags=(
-            Option("fault-key", "string", "",
-                   "the key of the member at --endpoints (or TROUPED_FAULT_KEY)"),
+            _FAULT_KEY, *_MATCH,
             _seconds("for", default=None, usage="the fault's duration (default 10, at most 3600)"),
             Option("method", "strings", None, "affect only these RPCs, such as Put or Txn"),
-            Option("prefix", "string", None, "affect only keys with this prefix"),
             Option("error", "string", None,
                    "the error that the client gets: timeout (default), no-leader, leader-changed, "
                    "too-many-requests, or a gRPC code such as unavailable"),
@@ -281,11 +301,19 @@ _TESTING: Final = (
                    "for slow, instead of --ms: delay one message in 50 by this much, which raises "
                    "the actor's p99 but not its median (200ms, 0.5s; at most 1s)",
                    parse=milliseconds),
-            Option("type", "string", "", "affect only this message type (edge faults and hang)"),
             Option("ratio", "float", None, "share of messages or calls (default 1)", parse=float),
-            _int("count", usage="number of messages to flood, or of calls to affect"),
+            _int("count", usage="affect at most this many; for flood, how many messages to send"),
             _int("bytes", usage="memory to allocate, for hog (default 256 MiB)"),
             Option("at-start", "bool", None, "for crash: at every start, until the member stops"))),
+    Command(
+        "fault-matrix", "", "measure what clients notice of each fault, in temporary members",
+        "--role follower --actor applier --fault kill,suspend", "tools.matrix:run",
+        DATA_DIRECTORY, (
+            Option("role", "strings", (), "single, leader or follower (default: all)"),
+            Option("actor", "strings", (), "only the faults of these actors"),
+            Option("fault", "strings", (), "only these faults")),
+        exit_codes=UNIX_CODES,
+        details="A role takes about five minutes. It exits with 1 if the manual says otherwise."),
     Command(
         "scenario", "FILE", "run a load and timed faults, and check the history",
         "partitions.yaml --report partitions.html", "tools.scenario:run", CLUSTER, (

@@ -11,15 +11,17 @@ import os
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
+from trouped.base.detail import Detail
 from trouped.base.page_address import PATH, page_url
 from trouped.base.redaction import map_strings, printable, redact_urls
 from trouped.cli.command import Arguments
-from trouped.cli.etcdctl.errors import CommandError, failing_on
+from trouped.cli.etcdctl.errors import CommandError, UsageError, failing_on
 from trouped.cli.local_member import local_flags, local_member, member_at_endpoints
 from trouped.cli.output import warn
 from trouped.cli.privileges import become_data_owner
@@ -119,7 +121,7 @@ def show_top(arguments: Arguments) -> None:
             return _draw(arguments, overview, "cluster")
         from trouped.cli.render import cluster
 
-        return cluster.show_live(overview, lambda: client.get_from_any("cluster.json"))
+        return cluster.show_live(overview, client.get_from_any)
     with local_member(arguments) as view:
         if arguments.wants_json:
             return _print_json(top.once(view))
@@ -189,7 +191,8 @@ def show_page(arguments: Arguments) -> None:
 
 def show_mailbox(arguments: Arguments) -> None:
     """Run `troupectl peek`."""
-    _draw(arguments, _fetch_of_actor(arguments, peek.peek), "peek")
+    detail = Detail.VALUES if arguments.flags["values"] else Detail.KEYS
+    _draw(arguments, _fetch_of_actor(arguments, partial(peek.peek, detail=detail)), "peek")
 
 
 def show_recorder(arguments: Arguments) -> None:
@@ -227,6 +230,7 @@ def _tap_local(arguments: Arguments, show: Callable[[dict[str, Any]], None]) -> 
             types=flags["type"],
             peers=flags["from"],
             values=flags["values"],
+            slots=flags["slots"],
             limit=flags["limit"],
             seconds=flags["for"],
         )
@@ -242,7 +246,9 @@ def _tap_remote(
 
     actors = _remote_actors(client)
     tap.check_names("actor", arguments.positional, actors)
-    tap.check_names("actor", arguments.flags["from"], ["root", *actors])
+    links = client.get_from_any("peers.json") if arguments.flags["from"] else ()
+    members = [link[field] for link in links for field in ("name", "id")]
+    tap.check_names("actor", arguments.flags["from"], ["root", *actors, *members])
     tap.check_names("message type", arguments.flags["type"], sorted(MESSAGE_NAMES.values()))
     return remote_member.tap(client, arguments.positional[0], show, arguments.flags)
 
@@ -271,20 +277,50 @@ def show_traces(arguments: Arguments) -> None:
     _print_json(to_perfetto(found))
 
 
-def inject_fault(arguments: Arguments) -> None:
-    """Run `troupectl fault`."""
-    verb, target, *_ = *arguments.positional, ""
-    options = {flag.name: arguments.flags[flag.name] for flag in arguments.command.flags}
-    options["p99_ms"], options["at_start"] = options.pop("p99"), options.pop("at-start") or None
+@failing_on(ObserveError)
+def _inject(arguments: Arguments, verb: str, target: str, **more: Any) -> Any:
+    """Inject a fault, whose options are the command's own flags."""
+    renamed = {"p99": "p99_ms", "at-start": "at_start"}
+    flags = {flag.name: arguments.flags[flag.name] for flag in arguments.command.flags}
+    options = {renamed.get(name, name): one for name, one in flags.items() if one is not False}
     key = options.pop("fault-key")
+    options |= more
     if client := _remote_client(arguments):
         from trouped.cli.remote_member import FAULT_SECONDS, inject
 
+        injector.validate(verb, target, options)  # an older member would ignore some options
         seconds = 0.0 if "command-timeout" in arguments.given else FAULT_SECONDS
-        found = inject(client, key, {"verb": verb, "target": target, **options}, seconds)
-    else:
-        with local_member(arguments) as view:
-            found = injector.inject(view, verb, target, **options)
+        return inject(client, key, {"verb": verb, "target": target, **options}, seconds)
+    with local_member(arguments) as view:
+        return injector.inject(view, verb, target, **options)
+
+
+def set_breakpoint(arguments: Arguments) -> None:
+    """Run `troupectl break`."""
+    (actor,) = arguments.positional
+    found = _inject(arguments, "break", actor)
+    lines = [
+        f"{actor} will stop before the next matching message.",
+        f"The breakpoint {found['id']} and its pause expire in {found['for']:g} s.",
+    ]
+    _print(arguments, found, *lines, *filter(None, map(found.get, ("notice", "warning"))))
+
+
+def step_actor(arguments: Arguments) -> None:
+    """Run `troupectl step`."""
+    actor, count, *_ = *arguments.positional, "1"
+    if not (count.isdecimal() and len(count) < 10):
+        raise UsageError(f"N must be a number of messages, not {count!r:.40}")
+    _draw(arguments, _inject(arguments, "step", actor, count=int(count)), "steps")
+
+
+def inject_fault(arguments: Arguments) -> None:
+    """Run `troupectl fault`."""
+    verb, target, *_ = *arguments.positional, ""
+    found = _inject(arguments, verb, target)
+    if verb == "step":
+        _draw(arguments, found, "steps")
+        return
     if verb == "list":
         active = *found["faults"], *found.get("other_faults", ())  # 0.3 lists only the first
         lines = list(map(injector.describe_listed, active)) or ["no fault is active"]
@@ -293,6 +329,8 @@ def inject_fault(arguments: Arguments) -> None:
         lines = [injector.describe(verb, target, found)]
     if verb in injector.WATCHED:
         lines.append("The watchdog may end this early; see troupectl fault list.")
+    if "notice" in found:
+        lines.append(found["notice"])
     if verb == "heal" and "warning" in found:
         lines.append(found["warning"])
     _print(arguments, found, *lines)
@@ -319,7 +357,7 @@ def _fetch_of_crashes(arguments: Arguments, route: str, read: Callable[[Path], A
 
 def list_crashes(arguments: Arguments) -> None:
     """Run `troupectl crash list`."""
-    found = _fetch_of_crashes(arguments, "crashes.json", crash.reports)
+    found = _fetch_of_crashes(arguments, "crashes.json", partial(crash.reports, detail=Detail.KEYS))
     _draw(arguments, found, "crash", "listing")
 
 
@@ -327,7 +365,7 @@ def show_crash(arguments: Arguments) -> None:
     """Run `troupectl crash show`."""
     name, *_ = *arguments.positional, "last"
     route = f"crash/{quote(os.fsencode(name))}.json"
-    found = _fetch_of_crashes(arguments, route, lambda directory: crash.load(directory, name))
+    found = _fetch_of_crashes(arguments, route, partial(crash.load, name=name, detail=Detail.KEYS))
     _draw(arguments, found, "crash", "report", traceback=found["traceback"].rstrip().splitlines())
 
 

@@ -30,7 +30,7 @@ def inject(client: DebugClient, key: str, fault: Mapping[str, Any], seconds: flo
         )
         error.add_note("With --enable-faults, `troupectl page --local` there prints #key=KEY.")
         raise error
-    body = json.dumps({name: value for name, value in fault.items() if value is not None})
+    body = json.dumps({name: value for name, value in fault.items() if value not in (None, "")})
     headers = {"Fault-Key": key, "Content-Type": "application/json"}
     try:
         with client.opened(endpoint, "faults", body, headers, seconds) as response:
@@ -49,6 +49,7 @@ def tap(
 ) -> int:
     """Show an actor's messages until --limit or --for; return how many were skipped."""
     filters = urlencode({"stream": "1", "type": flags["type"], "from": flags["from"]}, doseq=True)
+    filters += "&slots=1" if flags["slots"] else ""
     began, shown, skipped = time.monotonic(), 0, 0
     with closing(_events(client, f"tap/{actor}?{filters}")) as events:
         for event, data in events:  # an idle stream has heartbeats

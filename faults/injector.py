@@ -9,15 +9,29 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from trouped.base.detail import Detail
 from trouped.faults import audit
 from trouped.faults.audit import Origin
 from trouped.faults.clients import injection, spec
 from trouped.faults.clients.injection import NoAnswerError, checked
 from trouped.faults.listing import active
-from trouped.faults.options import NUMBERS, InvalidFaultError, check_name, check_options
-from trouped.faults.verbs import CLIENTS, EDGES, LINKS, PEERS, REPAIRS, SUPERVISOR
+from trouped.faults.options import InvalidFaultError, check_name, check_options
+from trouped.faults.stepping import step
+from trouped.faults.verbs import (
+    BREAK_SECONDS,
+    CLIENTS,
+    EDGES,
+    FROM_CLIENTS,
+    LINKS,
+    LOCAL_OPTIONS,
+    PEERS,
+    REPAIRS,
+    SUPERVISOR,
+)
 from trouped.faults.verbs import VERBS as VERBS
+from trouped.observe import peers
 from trouped.observe.member_view import MemberView, ObserveError
+from trouped.observe.pauses import election_notice
 from trouped.observe.peek import ask_actor
 from trouped.transport.local.fault_ledger import Ledger, LedgerError, new_id
 from trouped.transport.local.run_directory import KEY_FILE as KEY_FILE
@@ -29,6 +43,8 @@ INVALID: Final = "invalid fault: "
 """Marks an InvalidFaultError for the member that has relayed the fault, which gets only a text."""
 WATCHED: Final = ("freeze", "hang")
 """The faults that the watchdog may end early, by replacing the actor."""
+_DEFERRING: Final = ("at_start", "type", "from", "prefix")
+PAUSING: Final = (*WATCHED, "suspend", "break", "step")
 
 
 def key(run_dir: Path) -> str:
@@ -44,16 +60,35 @@ def validate(verb: str, target: str, options: Mapping[str, Any]) -> dict[str, An
     if verb not in VERBS:
         raise InvalidFaultError(f"verb must be one of {', '.join(VERBS)}, not {verb!r:.40}")
     check_name("target", target)
-    if verb in CLIENTS:
-        try:
-            shown = spec.parse(verb, target, options).options()
-        except spec.ClientFaultError as error:
-            raise InvalidFaultError(str(error)) from None
-    else:
-        check_options(verb, options)
-        shown = {name: options[name] for name in (*NUMBERS, "type") if name in options}
-        shown |= {"at_start": True} if options.get("at_start") else {}
+    try:
+        if verb in CLIENTS:
+            return {"verb": verb, "target": target, **spec.parse(verb, target, options).options()}
+        shown = _given(options)
+        check_options(verb, shown | ({"target": target} if target else {}))
+        if "prefix" in shown:
+            shown["prefix"] = spec.parse_prefix(shown["prefix"]).decode(errors="surrogateescape")
+    except spec.ClientFaultError as error:
+        raise InvalidFaultError(str(error)) from None
     return {"verb": verb, "target": target, **shown}
+
+
+def _given(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Leave out the options that are None, and the texts and switches that are empty."""
+    may_be_empty = ("type", "from", "prefix", *LOCAL_OPTIONS)
+    return {
+        name: value
+        for name, value in options.items()
+        if value is not None and not (name in may_be_empty and value in ("", b"", False))
+    }
+
+
+def remote_options(verb: Any, options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options of a fault that has come over the network. Raises InvalidFaultError."""
+    for name in options.keys() & LOCAL_OPTIONS:
+        raise InvalidFaultError(f"{name} needs a member on this machine")
+    # The status page of earlier releases sends a duration with every button.
+    is_instant = verb in ("kill", "resume", "mend")
+    return {name: value for name, value in options.items() if not (is_instant and name == "for")}
 
 
 def inject(view: MemberView, verb: str, target: str, **arguments: Any) -> dict[str, Any]:
@@ -69,9 +104,9 @@ def inject_from(
     origin: Origin, view: MemberView, verb: str, target: str, options: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Like `inject`, for a request that has arrived from `origin`."""
-    known = {name: value for name, value in options.items() if value is not None}
+    known = _given(options)
     fault = validate(verb, target, known)
-    if verb not in (*CLIENTS, *REPAIRS):
+    if verb not in (*CLIENTS, *REPAIRS, "step"):
         fault["id"] = known["id"] = new_id()
     work = partial(_inject, view, verb, target, known)
     is_fatal = verb in ("kill", "crash", "freeze") and target in view.shm.names
@@ -88,7 +123,7 @@ def inject_relayed(
     if not key(view.run_dir):
         raise ObserveError(f"start {view.info['name']} with --enable-faults")
     try:
-        return inject_from(audit.PEER, view, verb, target, options)
+        return inject_from(audit.PEER, view, verb, target, remote_options(verb, options))
     except InvalidFaultError as error:
         raise ObserveError(f"{INVALID}{error}") from None
 
@@ -106,8 +141,8 @@ def inject_for_clients(
 def end_fault(view: MemberView, fault_id: str) -> None:
     """End one fault of any kind, if it is in effect. Raises ObserveError."""
     fault = next((each for each in active(view) if each["id"] == fault_id), None)
-    if fault is None or (fault["verb"] == "crash" and not fault.get("at_start")):
-        return  # a crash is listed only until it happens
+    if fault is None or (fault["verb"] == "crash" and not fault.keys() & _DEFERRING):
+        return  # such a crash is listed only until it happens
     if fault["verb"] in CLIENTS:
         with suppress(InvalidFaultError):  # it has expired meanwhile
             inject(view, "clear", fault_id)
@@ -158,8 +193,23 @@ def _inject(view: MemberView, verb: str, target: str, known: dict[str, Any]) -> 
         return _inject_for_clients([view], verb, target, known)
     if verb == "heal":
         return _heal(view)
-    found = _route(view, verb, target, dict(known))
-    return found if verb in REPAIRS else found | {"id": known["id"]}
+    found = _route(view, verb, target, _for_actor(view, verb, known))
+    if verb in PAUSING and (notice := election_notice(view, target)):
+        found["notice"] = notice
+    return found | ({"id": known["id"]} if "id" in known else {})
+
+
+def _for_actor(view: MemberView, verb: str, options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options as actors take them: the prefix as bytes, and a peer by its ID."""
+    known = {"for": BREAK_SECONDS, **options} if verb == "break" else dict(options)
+    if "prefix" in known:
+        known["prefix"] = spec.parse_prefix(known["prefix"])
+    if "from" in known:
+        senders = peers.ids(view) | {name: name for name in (*view.actors(), FROM_CLIENTS)}
+        if known["from"] not in senders:
+            raise InvalidFaultError(f"no sender {known['from']!r}; there are {', '.join(senders)}")
+        known["from"] = senders[known["from"]]
+    return known
 
 
 def _route(view: MemberView, verb: str, target: str, known: dict[str, Any]) -> dict[str, Any]:
@@ -176,6 +226,9 @@ def _route(view: MemberView, verb: str, target: str, known: dict[str, Any]) -> d
         return _inject_in_actor(view, "root", verb, known | ({"actor": target} if target else {}))
     if target not in (*view.shm.names, "zygote"):
         raise _unknown_actor(view, target)
+    if verb == "step" and target in view.actors():
+        detail = Detail.VALUES if known.get("values") else Detail.KEYS
+        return step(view, target, int(known.get("count", 1)), detail)
     if verb == "resume":  # the supervisor ends a freeze; the actor ends a suspension or hang
         _inject_in_actor(view, "root", verb, known | {"actor": target})
     to = "root" if verb in SUPERVISOR or (verb == "crash" and known.get("at_start")) else target
@@ -200,7 +253,11 @@ def describe(verb: str, target: str, found: dict[str, Any]) -> str:
     text = f"{verb} {target}".rstrip()
     if "for" in found:
         text += f" for {'at most ' * (verb in WATCHED)}{found['for']:g} s"
-    details = [f"{key} {_plain(value)}" for key, value in found.items() if key not in ("for", "in")]
+    details = [
+        f"{key} {_plain(value)}"
+        for key, value in found.items()
+        if key not in ("for", "in", "notice")
+    ]
     return ", ".join([text, *details])
 
 

@@ -1,4 +1,4 @@
-"""The limits of the faults in actors, disks and links, and the check of a request against them.
+"""Checks the options of a fault in an actor, a disk or a link.
 
 A request is checked before any actor is asked, so an invalid one changes nothing, and gets the same
 answer while that actor is frozen. Client faults have their own check (clients/spec.py).
@@ -10,17 +10,18 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from trouped.faults.verbs import (
-    CLIENT_OPTIONS,
     DELAY_SECONDS_MAX,
     FLOOD_MAX,
     FOR_SECONDS_MAX,
     HOG_BYTES_MAX,
+    OPTIONS,
     SLOW_SECONDS_MAX,
+    STEPS_MAX,
 )
 from trouped.observe.member_view import ObserveError
 
-NUMBERS: Final = ("for", "ms", "p99_ms", "ratio", "count", "bytes")
 NAME_CHARACTERS_MAX: Final = 256
+_EXCLUSIVE: Final = (("ms", "p99_ms"), *(("at_start", name) for name in ("type", "from", "prefix")))
 _WHOLE: Final = ("count", "bytes")
 
 
@@ -37,11 +38,17 @@ def check_name(what: str, value: object) -> None:
 
 
 def check_options(verb: str, options: Mapping[str, Any]) -> None:
-    """Raise InvalidFaultError if an option is out of range, even one that `verb` ignores."""
-    for name in CLIENT_OPTIONS:
-        if name in options:
-            raise InvalidFaultError(f"{verb} does not take {name}; only client faults do")
-    check_name("type", options.get("type", ""))
+    """Raise InvalidFaultError if `verb` does not take an option, or if one is out of range."""
+    for name in sorted(options.keys() - OPTIONS[verb]):
+        takes = ", ".join(OPTIONS[verb]) or "no options"
+        raise InvalidFaultError(f"{verb} does not take {name:.40}; it takes {takes}")
+    for one, other in _EXCLUSIVE:
+        if one in options and other in options:
+            raise InvalidFaultError(f"{verb} takes either {one} or {other}")
+    for name in ("type", "from"):
+        check_name(name, options.get(name, ""))
+    if options.get("direction", "both") not in ("in", "out", "both"):
+        raise InvalidFaultError("direction must be in, out or both")
     for name, most in _limits(verb).items():
         if name not in options:
             continue
@@ -60,6 +67,6 @@ def _limits(verb: str) -> dict[str, float]:
         "ms": 1000 * longest,
         "p99_ms": 1000 * SLOW_SECONDS_MAX,
         "ratio": 1,
-        "count": FLOOD_MAX,
+        "count": STEPS_MAX if verb == "step" else FLOOD_MAX,
         "bytes": HOG_BYTES_MAX,
     }

@@ -1,8 +1,11 @@
-"""Reads a TCP connection's retransmissions from the kernel."""
+"""Reads a TCP connection's retransmissions and unread bytes from the kernel."""
 
 from __future__ import annotations
 
+import fcntl
 import socket
+import sys
+import termios
 from struct import Struct
 from typing import Final
 
@@ -22,3 +25,11 @@ def segments(connection: socket.socket) -> tuple[int, int]:
         return 0, 0
     resent, sent, needless = _FIELDS.unpack(info) if len(info) == _FIELDS.size else (0, 0, 0)
     return sent, max(0, resent - needless)
+
+
+def unread_bytes(connection: socket.socket) -> int:
+    """Return how many received bytes wait in the kernel; 0 if the socket is closed."""
+    try:
+        return int.from_bytes(fcntl.ioctl(connection, termios.FIONREAD, bytes(4)), sys.byteorder)
+    except (OSError, ValueError):
+        return 0

@@ -73,7 +73,7 @@ class Activity:
         what, sender = self._view.type_name(record.tag), ""
         if what == "Sync":
             actor = DISK
-        elif what == "PeerReceived":
+        elif what == "PeerReceived" or record.is_raft:
             sender = f"{record.correlation:x}"
         elif record.kind == Kind.IN:
             sender = self._view.shm.names[record.peer]

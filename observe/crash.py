@@ -5,7 +5,7 @@ the actor's incarnation (a number that increases with each restart).
 
 A report contains none of the values that clients have stored. Its list of the actor's recent
 messages comes from the flight recorder, which holds no payloads, and quoted text is removed from
-exception messages.
+exception messages. Only the messages on which the actor crashed are stored with their keys.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
+from trouped.base.detail import Detail
 from trouped.observe.member_view import MemberView, ObserveError
 
 CRASH_DIRECTORY: Final = Path("member") / "crash"
@@ -32,7 +33,7 @@ def names(directory: Path) -> list[str]:
     return sorted(path.stem for path in directory.glob(f"*{SUFFIX}"))
 
 
-def load(directory: Path, name: str) -> dict[str, Any]:
+def load(directory: Path, name: str, detail: Detail = Detail.NONE) -> dict[str, Any]:
     """Return the crash report whose name is, or starts with, `name`. Raises ObserveError.
 
     The name `last` selects the newest report.
@@ -50,19 +51,23 @@ def load(directory: Path, name: str) -> dict[str, Any]:
         report: dict[str, Any] = json.loads((directory / (chosen + SUFFIX)).read_text())
     except (OSError, ValueError) as error:
         raise ObserveError(f"cannot read the crash report {chosen}: {error}") from None
+    for message in report.get("fatal", ()):
+        with_keys = message.pop("with_keys")
+        if detail >= Detail.KEYS:
+            message["summary"] = with_keys
     return report
 
 
-def listing(view: MemberView) -> list[dict[str, Any]]:
+def listing(view: MemberView, detail: Detail = Detail.NONE) -> list[dict[str, Any]]:
     """Return a summary of each of a member's crash reports, oldest first."""
-    return reports(crash_directory(Path(view.info["data_dir"])))
+    return reports(crash_directory(Path(view.info["data_dir"])), detail)
 
 
-def reports(directory: Path) -> list[dict[str, Any]]:
+def reports(directory: Path, detail: Detail = Detail.NONE) -> list[dict[str, Any]]:
     """Return a summary of each crash report in a directory, oldest first."""
     rows = []
     for name in names(directory):
-        report = load(directory, name)
+        report = load(directory, name, detail)
         rows.append(
             {
                 "name": name,
@@ -71,6 +76,7 @@ def reports(directory: Path) -> list[dict[str, Any]]:
                 "time": report["time"],
                 "reason": report["reason"],
                 "doing": report["doing"],
+                "fatal": report.get("fatal", []),
                 "decision": report["decision"],
             }
         )

@@ -22,7 +22,7 @@ from trouped.observe.explain_records import RecordIndex
 from trouped.observe.explain_spans import UNRECORDED, Span
 from trouped.observe.explain_stages import read_stages, write_stages
 from trouped.observe.member_view import MemberView
-from trouped.observe.peek import ask_actor
+from trouped.observe.peek import TIMEOUT_SECONDS, ask_actor, ask_all
 from trouped.transport.shm.recorder import Kind, Record
 
 IN_FLIGHT_NS: Final = 250_000_000
@@ -118,9 +118,9 @@ class Explainer:
 
 
 def explain(view: MemberView, *, slower_than_ms: float = 0.0, limit: int = 5) -> dict[str, Any]:
-    """Return latency breakdowns of a member's slowest recent writes and ReadIndex requests.
+    """Return latency breakdowns of a member's slowest recent batches and calls.
 
-    Only requests that are still in their gateway's flight recorder (a ring buffer of its recent
+    Only batches that are still in their gateway's flight recorder (a ring buffer of its recent
     messages) are considered. If other actors' recorders have overwritten a request's stages, the
     gateway's capture of the request takes their place.
     """
@@ -128,6 +128,10 @@ def explain(view: MemberView, *, slower_than_ms: float = 0.0, limit: int = 5) ->
     found = [one.to_dict() for one in live]
     if not all(map(is_complete, found)):
         found = _completed(found, [one for saved in _saved(view) for one in _captured(saved)])
+    gateways = (name for name in view.actors() if name.startswith("gateway-"))
+    for answer in ask_all(view, dict.fromkeys(gateways, "slow-calls"), TIMEOUT_SECONDS).values():
+        found += [one for one in answer["calls"] if one["total_ns"] >= slower_than_ms * 1e6]
+    found.sort(key=_duration, reverse=True)
     return {"explained": len(found), "slowest": _with_timestamps(found[:limit])}
 
 

@@ -16,13 +16,15 @@ from trouped.observe.explain_spans import (
     IN_MAILBOX,
     LEADER,
     NO_LEADER,
+    QUEUED,
     QUORUM,
     RAFT_NODE,
+    READING,
     SYNCING,
     WRITING,
     Span,
 )
-from trouped.observe.member_view import FROZEN
+from trouped.observe.member_view import FROZEN, SUSPENDED
 from trouped.observe.peek import ask_actor
 from trouped.observe.units import duration
 from trouped.transport.shm.recorder import Kind
@@ -60,6 +62,8 @@ class CauseFinder:
             cause = f"{operations or current.doing}, running for {duration(running_ns(current))}"
         if end >= index.now_ns and current.state == FROZEN:
             busy, cause = span.length_ns, "a stopped process"
+        elif end >= index.now_ns and current.state == SUSPENDED:
+            busy, cause = span.length_ns, "a suspension"
         what, behind = span.what, cause if 2 * busy >= span.length_ns else ""
         if span.actor == RAFT_NODE and what == AT_WORK:
             if behind == "Flush" and 2 * index.syncing_ns(start, end) >= span.length_ns:
@@ -104,7 +108,9 @@ class CauseFinder:
         senders = [
             record.correlation
             for record in index.by_actor[RAFT_NODE]
-            if record.tag == tag and record.kind == Kind.IN and start <= record.time_ns <= end
+            if (record.tag == tag or record.is_raft)
+            and record.kind == Kind.IN
+            and start <= record.time_ns <= end
         ]
         return QUORUM, f"{senders[-1]:x} answered last" if senders else ""
 
@@ -138,7 +144,7 @@ def verdict(
         text += f" behind {longest.behind}" if longest.behind else ""
     elif longest.what == SYNCING or (longest.what == WRITING and not longest.behind):
         text = f"in {longest.actor}, {longest.what}"
-    elif longest.what in (QUORUM, LEADER, NO_LEADER, FOUND):
+    elif longest.what in (QUORUM, LEADER, NO_LEADER, FOUND, QUEUED, READING):
         text = f"in {longest.actor}, {longest.what}"
         text += f": {longest.behind}" if longest.behind else ""
     elif longest.behind:

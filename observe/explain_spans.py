@@ -20,6 +20,8 @@ QUORUM: Final = "waiting for a quorum of followers"
 LEADER: Final = "waiting for the leader"
 NO_LEADER: Final = "waiting for an election"
 FOUND: Final = "until the answer was found in the database"
+QUEUED: Final = "waiting for its turn or for other actors"
+READING: Final = "reading the database"
 UNRECORDED: Final = "in transit (records were overwritten)"
 
 

@@ -31,7 +31,7 @@ from trouped.observe.member_view import (
 from trouped.observe.peek import ask_actor
 from trouped.observe.vitals import vitals
 from trouped.transport.local.run_directory import KEY_FILE
-from trouped.transport.shm.table import Cell, State
+from trouped.transport.shm.table import Cell
 
 REUSE_SECONDS: Final = 0.4
 """How long figures are reused, which bounds their cost however many clients poll."""
@@ -234,7 +234,7 @@ def _untraced(view: MemberView, sample: Sample) -> Sample:
     """Count only a signal as a freeze. A tracer stops a process briefly at each system call."""
     if sample.state != FROZEN or _process_state(sample.pid) == "T":
         return sample
-    return replaced(sample, state=State(view.shm.get(sample.name, Cell.STATE)).name.lower())
+    return replaced(sample, state=view.state(sample.name))
 
 
 def _process_state(pid: int) -> str:

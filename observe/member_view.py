@@ -18,12 +18,16 @@ from trouped.base.records import frozen
 from trouped.transport.local.run_directory import INFO_FILE as INFO_FILE
 from trouped.transport.local.run_directory import SHM_FILE as SHM_FILE
 from trouped.transport.shm import latency
+from trouped.transport.shm.backlog import undelivered
 from trouped.transport.shm.latency import Durations, Latency
-from trouped.transport.shm.recorder import Kind, Record, records
+from trouped.transport.shm.recorder import Record, records
 from trouped.transport.shm.table import Cell, Edge, SharedTable, State
 
 FROZEN: Final = "frozen"
 """The state of an actor whose process is stopped by a signal or a debugger."""
+SUSPENDED: Final = "suspended"
+CLIENTS: Final = "clients"
+"""The other end of the edges that count a gateway's calls and responses."""
 RUN_DIRECTORY_LOST: Final = "the run directory has been deleted"
 _TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 
@@ -38,8 +42,8 @@ class Sample:
 
     `pss_bytes` is the process's proportional set size, or -1 if unknown. `expired` counts requests
     that timed out, which happens only in gateways. `oldest_seconds` is the age of the oldest
-    message in the mailbox. That age is a lower bound, because it comes from the senders' flight
-    recorders, which hold only recent messages.
+    message in the mailbox. In a long backlog that is being worked off, it is a lower bound. `call`
+    has the durations of a gateway's calls, and `reads` counts those that read keys.
     """
 
     name: str
@@ -65,6 +69,8 @@ class Sample:
     wait: Durations
     work: Durations
     flush: Durations
+    call: Durations
+    reads: int
 
 
 @frozen
@@ -143,21 +149,21 @@ class MemberView:
         """Sample one actor. With `memory`, also read its PSS, which takes about a millisecond."""
         shm = self.shm
         pid = shm.get(name, Cell.PID)
-        tag = shm.get(name, Cell.TAG)
-        direct = self._direct_edges() if name == "raft-node" else []
+        tag = 0 if shm.is_suspended(name) else shm.get(name, Cell.TAG)
+        direct = self._direct_edges() if name == "raft-node" else self._client_edges(name)
         edges = [self.edge(sender, name) for sender in shm.names if self._is_used(sender, name)]
         edges += [edge for edge in direct if edge.receiver == name]
         sent = sum(shm.slots[shm.edge(name, peer) + Edge.SENT] for peer in shm.names)
         return Sample(
             name=name,
-            state=FROZEN if is_stopped(pid) else State(shm.get(name, Cell.STATE)).name.lower(),
+            state=FROZEN if is_stopped(pid) else self.state(name),
             pid=pid,
             incarnation=shm.get(name, Cell.INCARNATION),
             restarts=shm.get(name, Cell.RESTARTS),
             last_exit=shm.get(name, Cell.LAST_EXIT),
-            depth=sum(edge.depth for edge in edges),
+            depth=sum(edge.depth for edge in edges) + shm.held(name),
             doing=self._tags.get(str(tag), f"message {tag}") if tag else "",
-            doing_seconds=doing_seconds(shm, name),
+            doing_seconds=doing_seconds(shm, name) if tag else 0.0,
             handled=sum(edge.handled for edge in edges),
             handled_items=sum(edge.handled_items for edge in edges),
             batches=shm.get(name, Cell.BATCHES),
@@ -172,7 +178,14 @@ class MemberView:
             wait=latency.read(shm, name, Latency.WAIT),
             work=latency.read(shm, name, Latency.WORK),
             flush=latency.read(shm, name, Latency.FLUSH),
+            call=Durations(tuple(latency.call_counts(shm, name)), 0),
+            reads=shm.get(name, Cell.READS),
         )
+
+    def state(self, name: str) -> str:
+        """Return an actor's state, as far as shared memory shows it."""
+        state = State(self.shm.get(name, Cell.STATE)).name.lower()
+        return SUSPENDED if self.shm.is_suspended(name) else state
 
     def raft(self, slot_name: str) -> int:
         """Return a value, such as "leader", that the raft node publishes in shared memory.
@@ -208,7 +221,7 @@ class MemberView:
     def waiting(self, name: str) -> list[Waiting]:
         """Return the messages in an actor's mailbox, oldest first.
 
-        The list is built from the senders' flight recorders, so older messages may be missing.
+        Of a long backlog, the senders have recorded only a part (transport/shm/backlog.py).
         """
         now = time.monotonic_ns()
         found = [
@@ -246,7 +259,17 @@ class MemberView:
         """Return the message counters of each sender and receiver pair that was ever used."""
         names = self.shm.names
         pairs = ((one, other) for one in names for other in names if self._is_used(one, other))
-        return [self.edge(*pair) for pair in pairs] + self._direct_edges()
+        clients = [edge for name in names for edge in self._client_edges(name)]
+        return [self.edge(*pair) for pair in pairs] + self._direct_edges() + clients
+
+    def _client_edges(self, name: str) -> list[EdgeSample]:
+        if not (calls := self.shm.get(name, Cell.CALLS)):
+            return []
+        responses = self.shm.get(name, Cell.RESPONSES)
+        return [
+            _outer_edge((CLIENTS, name), calls, calls),
+            _outer_edge((name, CLIENTS), responses, responses),
+        ]
 
     def _is_used(self, sender: str, receiver: str) -> bool:
         fields, first = self.shm.slots, self.shm.edge(sender, receiver)
@@ -279,40 +302,27 @@ class MemberView:
                 (("raft-node", peer), "sent", "sent_items", "sent_bytes", fields["dropped"]),
                 ((peer, "raft-node"), "handled", "handled_items", "received_bytes", 0),
             ):
-                found.append(
-                    EdgeSample(
-                        *ends,
-                        sent=fields[count],
-                        handled=fields[count],
-                        depth=0,
-                        dropped=dropped,
-                        lost=0,
-                        gaps=0,
-                        sent_bytes=fields[size],
-                        sent_items=fields[items],
-                        handled_items=fields[items],
-                        stream=1,
-                    )
-                )
+                found.append(_outer_edge(ends, fields[count], fields[items], fields[size], dropped))
         return found
 
 
-def undelivered(shm: SharedTable, receiver: str) -> Iterator[tuple[str, Record]]:
-    """Yield (sender, sender's record) for each message in a mailbox, newest first per sender."""
-    position = shm.position(receiver)
-    for sender in shm.names:
-        depth = shm.edge_depth(sender, receiver)
-        if not depth:
-            continue
-        sent = shm.slots[shm.edge(sender, receiver) + Edge.SENT]
-        expected = sent - 1
-        for record in reversed(records(shm, sender)):
-            if record.kind != Kind.OUT or record.peer != position:
-                continue
-            if record.sequence != expected or expected < sent - depth:
-                break
-            expected -= 1
-            yield sender, record
+def _outer_edge(
+    ends: tuple[str, str], count: int, items: int, size: int = 0, dropped: int = 0
+) -> EdgeSample:
+    """Return an edge with one end outside the member, which only the other end counts."""
+    return EdgeSample(
+        *ends,
+        sent=count,
+        handled=count,
+        depth=0,
+        dropped=dropped,
+        lost=0,
+        gaps=0,
+        sent_bytes=size,
+        sent_items=items,
+        handled_items=items,
+        stream=1,
+    )
 
 
 def doing_seconds(shm: SharedTable, name: str) -> float:

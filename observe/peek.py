@@ -1,9 +1,8 @@
 """`troupectl peek ACTOR`: an actor's current message and mailbox, even while it is stuck.
 
-Shared memory gives the current message and the number of queued messages per sender. The senders'
-flight recorders describe the queued messages. If the actor responds on its control socket, the
-output also lists the messages that the actor has already read from its mailbox socket but not yet
-handled.
+Shared memory has the number of waiting messages per sender, and each one's type and size. An actor
+that responds on its control socket also decodes those that it has read but not handled. A suspended
+actor reads its whole mailbox, up to a limit.
 """
 
 from __future__ import annotations
@@ -13,29 +12,47 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict
 from typing import Any, Final
 
-from trouped.observe.member_view import MemberView, can_answer
+from trouped.base.detail import Detail
+from trouped.observe import peers
+from trouped.observe.member_view import SUSPENDED, MemberView, can_answer
+from trouped.observe.pauses import election_notice
 from trouped.transport.local.control import ControlClient, ControlTimeoutError
-from trouped.transport.shm.table import Cell
+from trouped.transport.shm.table import BACKLOG_RECORDS, Cell
 
 TIMEOUT_SECONDS = 1.0
-WAITING_SHOWN: Final = 50
-_HISTOGRAMS: Final = ("wait", "work", "flush")
+LISTED_MAX: Final = BACKLOG_RECORDS
+_HISTOGRAMS: Final = ("wait", "work", "flush", "call")
 
 
-def peek(view: MemberView, name: str) -> dict[str, Any]:
-    """Return an actor's state and counters, its queued messages, and its own statistics.
+def peek(view: MemberView, name: str, detail: Detail = Detail.NONE) -> dict[str, Any]:
+    """Return an actor's state and counters, its waiting messages, and its own statistics.
 
-    `waiting` is the number of queued messages per sender. `messages` lists up to WAITING_SHOWN of
-    them, oldest first. `queued` and `stats` come from the actor itself, and are None if it does not
-    respond.
+    `waiting` counts the messages per sender. `messages` lists up to LISTED_MAX of them, and
+    `left_out` counts the rest. Those that the actor has read come first, in the order in which it
+    will handle them, and have a `summary`. `queued` and `stats` are None if it does not respond.
     """
-    sample = asdict(view.sample(name, memory=True))
-    edges = (view.edge(sender, name) for sender in view.shm.names)
-    queued = ask_actor(view, name, "peek")
+    queued = ask_actor(view, name, "peek", detail=int(detail))
+    own, now, names = queued or {}, view.snapshot(), peers.names(view)
+    sample = asdict(now.sample(name, memory=True))
+    edges = {sender: now.edge(sender, name) for sender in now.shm.names}
+    waiting = {sender: edge.depth for sender, edge in edges.items() if edge.depth}
+    waiting |= {names.get(one, one): count for one, count in own.get("outside", {}).items()}
+    read = [
+        one | {"age_seconds": one["age_ms"] and one["age_ms"] / 1000}
+        for one in own.get("queued", ())
+        if one["sequence"] is None or one["sequence"] >= edges[one["sender"]].handled
+    ]
+    known = {(one["sender"], one["sequence"]) for one in read}
+    unread = [asdict(one) for one in now.waiting(name) if (one.sender, one.sequence) not in known]
+    messages = peers.with_names(view, (read + unread)[:LISTED_MAX], "sender")
     return {
         "actor": {key: value for key, value in sample.items() if key not in _HISTOGRAMS},
-        "waiting": {edge.sender: edge.depth for edge in edges if edge.depth},
-        "messages": [asdict(waiting) for waiting in view.waiting(name)[:WAITING_SHOWN]],
+        "handling": peers.with_names(view, own.get("handling", []), "sender"),
+        "waiting": waiting,
+        "messages": messages,
+        "left_out": max(0, sum(waiting.values()) - len(messages)),
+        "unread_bytes": {names.get(one, one): n for one, n in own.get("unread_bytes", {}).items()},
+        "notice": election_notice(view, name) if sample["state"] == SUSPENDED else "",
         "queued": queued,
         "stats": ask_actor(view, name, "stats") if queued is not None else None,
     }
@@ -67,7 +84,9 @@ def ask_actor(
         client.close()
 
 
-def ask_all(view: MemberView, commands: dict[str, str], seconds: float) -> dict[str, Any]:
+def ask_all(
+    view: MemberView, commands: dict[str, str], seconds: float, **arguments: Any
+) -> dict[str, Any]:
     """Send each actor its control command, and return the answers that arrive in time."""
     answers = {}
     with ExitStack() as stack:
@@ -77,7 +96,7 @@ def ask_all(view: MemberView, commands: dict[str, str], seconds: float) -> dict[
             if name in view.shm.names and can_answer(view.shm.get(name, Cell.PID))
         }
         for name, client in clients.items():
-            client.tell(commands[name])
+            client.tell(commands[name], **arguments)
         until = time.monotonic() + (view.answer_seconds or seconds)
         for name, client in clients.items():
             with suppress(ControlTimeoutError):

@@ -110,3 +110,28 @@ def row(now: PeerSample, then: PeerSample, seconds: float) -> dict[str, Any]:
         "failures": now.failures,
         "disconnected": now.disconnected,
     }
+
+
+def names(view: MemberView) -> dict[str, str]:
+    """Return the peers' names by their IDs in hexadecimal. One without a name keeps its ID."""
+    return {member: one.name or member for member, one in samples(view).items()}
+
+
+def ids(view: MemberView) -> dict[str, str]:
+    """Return each peer's ID under its name and under that ID."""
+    return {alias: member for member, name in names(view).items() for alias in (name, member)}
+
+
+def with_names(view: MemberView, rows: list[dict[str, Any]], field: str) -> list[dict[str, Any]]:
+    """Replace the IDs of peers with their names, in each row's `field` and `members`."""
+    known = names(view) if rows else {}
+    for row in rows:
+        row[field] = known.get(row[field], row[field])
+        if "members" in row:
+            row["members"] = [known.get(member, member) for member in row["members"]]
+    return rows
+
+
+def label(row: dict[str, Any], field: str) -> str:
+    """Return a message's sender or receiver, with the members for which it is relayed."""
+    return f"{row[field]} ({', '.join(row['members'])})" if row.get("members") else str(row[field])

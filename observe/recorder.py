@@ -7,6 +7,7 @@ from typing import Any
 
 from trouped.kv.operations import operation_names
 from trouped.observe.member_view import MemberView
+from trouped.observe.peers import with_names
 from trouped.transport.shm.recorder import Kind, Record
 
 
@@ -14,10 +15,11 @@ def recorder(view: MemberView, name: str) -> list[dict[str, Any]]:
     """Return the entries of an actor's flight recorder as dicts, oldest first.
 
     `ts` is in seconds since the epoch. `work_ns` is None for sent messages, and for a message whose
-    handler has not returned, such as the message that the actor was handling when it died.
+    handler has not returned, such as the message that the actor was handling when it died. A Raft
+    message has a `term` and an `index`, and an unknown wait.
     """
     epoch = time.time() - time.monotonic_ns() / 1e9
-    return [row(view, record, epoch) for record in view.records(name)]
+    return with_names(view, [row(view, record, epoch) for record in view.records(name)], "peer")
 
 
 def row(view: MemberView, record: Record, epoch: float) -> dict[str, Any]:
@@ -27,7 +29,7 @@ def row(view: MemberView, record: Record, epoch: float) -> dict[str, Any]:
     """
     handled = record.kind in (Kind.IN, Kind.LOCAL)
     names = view.shm.names
-    return {
+    found = {
         "number": record.number,
         "ts": round(epoch + record.time_ns / 1e9, 6),
         "direction": Kind(record.kind).name.lower(),
@@ -43,3 +45,7 @@ def row(view: MemberView, record: Record, epoch: float) -> dict[str, Any]:
         "unfinished": record.kind == Kind.IN and not record.work_ns,
         "incarnation": record.incarnation,
     }
+    if record.is_raft:
+        found |= {"peer": f"{record.correlation:x}", "sequence": 0, "wait_ns": None}
+        found |= {"term": record.term, "index": record.sequence}
+    return found

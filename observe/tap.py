@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from trouped.observe.member_view import MemberView, ObserveError
+from trouped.observe.peers import ids, label, with_names
 from trouped.observe.units import clock, counted, duration
 from trouped.transport.local.control import ControlClient, ControlTimeoutError
 
@@ -32,6 +33,7 @@ class TapReader:
         types: Sequence[str] = (),
         peers: Sequence[str] = (),
         values: bool = False,
+        slots: bool = False,
         remote: bool = False,
     ) -> None:
         """Open a tap on the actor `name`.
@@ -44,9 +46,11 @@ class TapReader:
         self._epoch = time.time() - time.monotonic()
         self._seconds = view.answer_seconds or TIMEOUT_SECONDS
         self._client = ControlClient(view.run_dir / f"{name}.ctl")
-        arguments = {"types": list(types), "from": list(peers), "values": values, "remote": remote}
+        self._view, members = view, ids(view)
+        senders = [peer if peer in view.shm.names else members.get(peer, peer) for peer in peers]
+        arguments = {"types": list(types), "from": senders, "values": values, "slots": slots}
         try:
-            self._number = self._request("tap", **arguments)["tap"]
+            self._number = self._request("tap", remote=remote, **arguments)["tap"]
         except (ControlTimeoutError, ObserveError):
             self._client.close()
             raise
@@ -67,7 +71,7 @@ class TapReader:
             message | {"ts": round(self._epoch + message.pop("monotonic_ns") / 1e9, 6)}
             for message in answer["messages"]
         ]
-        return found, answer["more"]
+        return with_names(self._view, found, "peer"), answer["more"]
 
     def _request(self, cmd: str, **arguments: Any) -> dict[str, Any]:
         answer = self._client.ask(cmd, self._seconds, **arguments)
@@ -84,6 +88,7 @@ def tap(
     types: Sequence[str] = (),
     peers: Sequence[str] = (),
     values: bool = False,
+    slots: bool = False,
     limit: int = 0,
     seconds: float = 0.0,
     remote: bool = False,
@@ -95,9 +100,11 @@ def tap(
     ObserveError if the actor rejects the tap, or if `types` or `peers` contains an unknown name.
     """
     check_names("message type", types, view.type_names())
-    check_names("actor", peers, view.shm.names)
+    check_names("actor", peers, [*view.shm.names, *ids(view)])
     shown = 0
-    with TapReader(view, name, types=types, peers=peers, values=values, remote=remote) as reader:
+    with TapReader(
+        view, name, types=types, peers=peers, values=values, slots=slots, remote=remote
+    ) as reader:
         until = time.monotonic() + seconds if seconds else None
         while True:
             messages, more = reader.read()
@@ -121,9 +128,14 @@ def check_names(kind: str, asked: Sequence[str], known: Sequence[str]) -> None:
 
 def line(message: dict[str, Any]) -> str:
     """Format a tapped message as one line."""
-    arrow = "◀" if message["direction"] == "in" else "▶"
+    arrow, fields = {"in": "◀", "out": "▶"}.get(message["direction"], "="), message["fields"]
+    head = f"{clock(message['ts'])} {arrow} {label(message, 'peer'):<11}"
+    if message["direction"] == "slot":
+        return f"{head} {fields['slot']}: {fields['old']} → {fields['new']}"
     sizes = f"{counted(message['items'], 'item')}, {counted(message['bytes'], 'byte')}"
     if message["direction"] == "in":
-        sizes += f", waited {duration(message['wait_ns'])}"
-    head = f"{clock(message['ts'])} {arrow} {message['peer']:<11} {message['type']:<12}"
-    return f"{head} #{message['sequence']}  {sizes}  {json.dumps(message['fields'])}"
+        wait = message["wait_ns"]
+        sizes += ", wait unknown" if wait is None else f", waited {duration(wait)}"
+    if "members" in message or "from_" in fields:  # it is or carries a Raft message
+        return f"{head} {message['summary']}  {sizes}"
+    return f"{head} {message['type']:<12} #{message['sequence']}  {sizes}  {json.dumps(fields)}"

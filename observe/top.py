@@ -30,7 +30,7 @@ def rates(view: MemberView, before: dict[str, Sample], seconds: float) -> list[d
 def row(now: Sample, then: Sample, seconds: float) -> dict[str, Any]:
     """Return an actor's activity between two samples.
 
-    `handled_per_second` counts messages from other actors, including other members' raft nodes.
+    `handled_per_second` counts messages from other actors and members, and the calls of clients.
     `batch_mean` is the mean number of requests per message. A rate whose counter was reset by a
     restart is 0. `cpu` and `busy` (time inside handlers) are fractions of one core. Quantiles cover
     the interval between the samples and are None if it had no messages.
@@ -56,6 +56,8 @@ def row(now: Sample, then: Sample, seconds: float) -> dict[str, Any]:
         "work_p50_ns": work.quantile(0.5),
         "work_p99_ns": work.quantile(0.99),
         "flush_p99_ns": now.flush.since(then.flush).quantile(0.99),
+        "call_p99_ns": now.call.since(then.call).quantile(0.99),
+        "reads_per_second": round(max(0, now.reads - then.reads) / seconds),
         "busy": round(busy, 3),
         "cpu": round((now.cpu_seconds - then.cpu_seconds) / seconds, 3) if same else 0.0,
         "pss_bytes": now.pss_bytes,

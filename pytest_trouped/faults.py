@@ -8,9 +8,10 @@ is invalid, or if the member was started without --enable-faults.
 from __future__ import annotations
 
 import time
-from typing import Any, Final
+from typing import Any, Final, TypedDict, Unpack
 
 from trouped.faults.injector import inject
+from trouped.faults.verbs import BREAK_SECONDS
 from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.client_faults import (
     ClientFaults,
@@ -30,6 +31,20 @@ AGAIN_SECONDS: Final = 60.0
 POLL_SECONDS: Final = 0.005
 
 
+class Messages(TypedDict, total=False):
+    """Limits a fault to messages of one type, with a key that has a prefix, and to `count` hits."""
+
+    message: str
+    prefix: str | bytes
+    count: int
+
+
+class Received(Messages, total=False):
+    """Also limits it to the messages from one actor or member, or from "clients"."""
+
+    sender: Peer
+
+
 class Faults(ClientFaults):
     """Injects faults into one member. Actors are named as in `troupectl tree`."""
 
@@ -43,9 +58,9 @@ class Faults(ClientFaults):
         """SIGKILL an actor. The supervisor restarts it."""
         return self._inject("kill", actor)
 
-    def crash(self, actor: str) -> Fault:
-        """Raise an exception inside an actor."""
-        return self._inject("crash", actor)
+    def crash(self, actor: str, seconds: Duration = SECONDS, **only: Unpack[Received]) -> Fault:
+        """Raise an exception inside an actor: now, or on a matching message within `seconds`."""
+        return self._inject("crash", actor, seconds if only else None, **only)
 
     def crash_at_start(self, actor: str, seconds: Duration = STORM_SECONDS) -> Fault:
         """Kill an actor and make each restart crash, so that the supervisor gives up on it."""
@@ -62,21 +77,28 @@ class Faults(ClientFaults):
         """Pause an actor's message handling. The supervisor does not treat it as stuck."""
         return self._inject("suspend", actor, seconds)
 
-    def hang(self, actor: str, seconds: Duration = SECONDS, *, message: str = "") -> Fault:
-        """Make an actor get stuck in a message handler.
+    def break_before(
+        self, actor: str, seconds: Duration = BREAK_SECONDS, **only: Unpack[Received]
+    ) -> Fault:
+        """Suspend an actor before its next matching message. `member.debugger` can then step it."""
+        return self._inject("break", actor, seconds, **only)
 
-        If `message` names a message type, the actor gets stuck on the next message of that type.
+    def hang(self, actor: str, seconds: Duration = SECONDS, **only: Unpack[Received]) -> Fault:
+        """Make an actor get stuck in a handler: now, or on the next matching message.
+
         As with `freeze`, the watchdog may end this early.
         """
-        return self._inject("hang", actor, seconds, type=message)
+        return self._inject("hang", actor, seconds, **only)
 
     def resume(self, actor: str) -> None:
         """End the effect of `freeze`, `suspend`, `hang` or `flood` on an actor."""
         inject(self._view, "resume", actor)
 
-    def slow(self, actor: str, ms: Duration, seconds: Duration = SECONDS) -> Fault:
-        """Make an actor wait `ms` milliseconds before every message."""
-        return self._inject("slow", actor, seconds, ms=ms)
+    def slow(
+        self, actor: str, ms: Duration, seconds: Duration = SECONDS, **only: Unpack[Received]
+    ) -> Fault:
+        """Make an actor wait `ms` milliseconds before every matching message."""
+        return self._inject("slow", actor, seconds, ms=ms, **only)
 
     def slow_p99(self, actor: str, ms: Duration, seconds: Duration = SECONDS) -> Fault:
         """Make one message in 50 take `ms` milliseconds, which sets the actor's p99 latency."""
@@ -88,7 +110,7 @@ class Faults(ClientFaults):
 
     # --- messages ---------------------------------------------------------------------------------
     # These faults apply to messages from `sender` to `to`, or to all receivers if `to` is empty.
-    # `message` limits them to one message type, and `ratio` to a fraction of the messages.
+    # `ratio` limits them to a fraction of the matching messages.
     # Given only a peer, `drop`, `duplicate` and `delay` apply to the messages to that member.
 
     def drop(
@@ -96,24 +118,24 @@ class Faults(ClientFaults):
         sender: Peer,
         to: str = "",
         *,
-        message: str = "",
         ratio: float = 1.0,
         seconds: Duration = SECONDS,
+        **only: Unpack[Messages],
     ) -> Fault:
         """Drop messages from `sender` to `to`."""
-        return self._inject("drop", self._path(sender, to), seconds, type=message, ratio=ratio)
+        return self._inject("drop", self._path(sender, to), seconds, ratio=ratio, **only)
 
     def duplicate(
         self,
         sender: Peer,
         to: str = "",
         *,
-        message: str = "",
         ratio: float = 1.0,
         seconds: Duration = SECONDS,
+        **only: Unpack[Messages],
     ) -> Fault:
         """Deliver messages from `sender` to `to` twice."""
-        return self._inject("duplicate", self._path(sender, to), seconds, type=message, ratio=ratio)
+        return self._inject("duplicate", self._path(sender, to), seconds, ratio=ratio, **only)
 
     def delay(
         self,
@@ -121,26 +143,24 @@ class Faults(ClientFaults):
         to: str = "",
         *,
         ms: Duration = 100.0,
-        message: str = "",
         ratio: float = 1.0,
         seconds: Duration = SECONDS,
+        **only: Unpack[Messages],
     ) -> Fault:
         """Delay messages from `sender` to `to` by `ms` milliseconds."""
-        return self._inject(
-            "delay", self._path(sender, to), seconds, ms=ms, type=message, ratio=ratio
-        )
+        return self._inject("delay", self._path(sender, to), seconds, ms=ms, ratio=ratio, **only)
 
     def reorder(
         self,
         sender: str,
         to: str = "",
         *,
-        message: str = "",
         ratio: float = 1.0,
         seconds: Duration = SECONDS,
+        **only: Unpack[Messages],
     ) -> Fault:
         """Reorder messages from `sender` to `to`."""
-        return self._inject("reorder", f"{sender}:{to}", seconds, type=message, ratio=ratio)
+        return self._inject("reorder", f"{sender}:{to}", seconds, ratio=ratio, **only)
 
     def flood(self, sender: str, to: str, count: int = 1000) -> Fault:
         """Send `count` no-op messages from `sender` to `to`."""
@@ -148,9 +168,16 @@ class Faults(ClientFaults):
 
     # --- disk and peers ---------------------------------------------------------------------------
 
-    def fsync_slow(self, ms: Duration, seconds: Duration = SECONDS, *, actor: str = "") -> Fault:
+    def fsync_slow(
+        self,
+        ms: Duration,
+        seconds: Duration = SECONDS,
+        *,
+        actor: str = "",
+        count: int | None = None,
+    ) -> Fault:
         """Add `ms` milliseconds to every fsync, or only to those of `actor`."""
-        return self._inject("fsync-slow", actor, seconds, ms=ms)
+        return self._inject("fsync-slow", actor, seconds, ms=ms, count=count)
 
     def fsync_fail(self, seconds: Duration = SECONDS, *, actor: str = "") -> Fault:
         """Fail every fsync, or only those of `actor`, with EIO. The member exits with code 74.
@@ -207,6 +234,10 @@ class Faults(ClientFaults):
     def _inject(
         self, verb: str, target: str, seconds: Duration | None = None, **arguments: Any
     ) -> Fault:
+        if "message" in arguments:
+            arguments = {"type": arguments.pop("message")} | arguments
+        if "sender" in arguments:
+            arguments["from"] = name_of(arguments.pop("sender"))
         found = inject(self._view, verb, target, **parse_durations(arguments | {"for": seconds}))
         injected = Injected(found["id"], [self._view], describe(verb, target, arguments))
         if seconds is not None:  # the others happen once, and cannot miss

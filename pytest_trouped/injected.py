@@ -50,8 +50,10 @@ class Injected:
                 self._claims = os.open(rule.path, os.O_RDONLY)
                 weakref.finalize(self, os.close, self._claims)
                 return
-        records = fault_ledger.read(view.run_dir)
-        self._entries = [fault_ledger.Entry(each.path) for each in records if each.id == self.id]
+        records = [each for each in fault_ledger.read(view.run_dir) if each.id == self.id]
+        self._entries = [fault_ledger.Entry(each.path) for each in records]
+        if records and records[0].verb not in ("break", "suspend"):  # a pause needs the fault
+            self._count = records[0].options.get("count", 0)
 
     @property
     def hits(self) -> int:
@@ -87,9 +89,9 @@ class Injected:
 
     def _has_finished(self) -> bool:
         """Whether the fault has fully affected `count` calls, so its end changes nothing."""
-        if self._claims is None or not 0 < self._count <= self.hits:
+        if not 0 < self._count <= self.hits:
             return False
-        return os.fstat(self._claims).st_mtime <= self._full_delay_until
+        return self._claims is None or os.fstat(self._claims).st_mtime <= self._full_delay_until
 
     def _living(self) -> list[MemberView]:
         return [view for view in self._views if is_living(view.run_dir)]

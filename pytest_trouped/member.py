@@ -14,6 +14,7 @@ from pathlib import Path
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
 from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.debugger import Debugger
 from trouped.pytest_trouped.fault_check import CHECK
 from trouped.pytest_trouped.faults import Faults
 from trouped.supervisor.local.member import (
@@ -62,6 +63,11 @@ class Member(LocalMember):
     def faults(self) -> Faults:
         """The member's fault injector. The member must have been started with --enable-faults."""
         return Faults(self.view)
+
+    @property
+    def debugger(self) -> Debugger:
+        """Reads, steps and traces the member's messages."""
+        return Debugger(self.view)
 
     def kill(self) -> float:
         """Note which faults have run out, and SIGKILL the member; see LocalMember."""

@@ -34,6 +34,7 @@ CALLS_IN_FLIGHT: Final = 200
 DATABASE_BYTES_MAX: Final = 64 << 20
 HEALABLE: Final = (
     *CLIENTS, "cut", "drop", "duplicate", "freeze", "fsync-slow", "hang", "hog", "slow", "suspend",
+    "break",
 )  # fmt: skip
 """After any other fault, a process may be about to exit, or a held message may still arrive."""
 IDLE_STREAMS: Final = frozenset({"Watch", "LeaseKeepAlive"})

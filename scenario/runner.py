@@ -167,7 +167,7 @@ class Runner:
             **step.options,
             **({"for": step.seconds} if step.seconds else {}),
         }
-        if "prefix" in spec.OPTIONS.get(step.verb, ()):  # not the keys of other clients
+        if "prefix" in (*options, *spec.OPTIONS.get(step.verb, ())):  # not other clients' keys
             options["prefix"] = self._history.prefix.decode() + options.get("prefix", "")
         try:
             if step.target in ("leader", "follower"):

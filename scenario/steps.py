@@ -6,7 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from trouped.actors.wire import NEIGHBOURS, WIRE, kind
+from trouped.actors.runtime.matching import TYPES
+from trouped.actors.wire import NEIGHBOURS, kind
 from trouped.faults import verbs
 from trouped.faults.clients import spec
 from trouped.net.go_syntax import MILLISECOND
@@ -14,31 +15,14 @@ from trouped.scenario.plan import MEMBER_VERBS, Load, Step
 from trouped.scenario.values import Value
 from trouped.supervisor.faults.injection import SYNCING
 
-_EDGE: Final = ("target", "for", "type", "ratio")
-_ACTOR_OPTIONS: Final = {
-    "kill": ("target",),
-    "crash": ("target",),
-    "freeze": ("target", "for"),
-    "suspend": ("target", "for"),
-    "hang": ("target", "for", "type"),
-    "slow": ("target", "for", "ms"),
-    "hog": ("target", "for", "bytes"),
-}
-OPTIONS: Final[dict[str, tuple[str, ...]]] = {
-    **dict.fromkeys(MEMBER_VERBS, ("for",)),
-    **_ACTOR_OPTIONS,
-    **dict.fromkeys(("drop", "duplicate", "reorder"), _EDGE),
-    "delay": (*_EDGE, "ms"),
-    "flood": ("target", "count"),
-    "fsync-slow": ("target", "for", "ms"),
-    "fsync-fail": ("target", "for"),
-    "disk-full": ("for",),
-    **dict.fromkeys(("cut", "pause"), ("target", "for")),
-    **{
-        verb: options
-        for verb, options in spec.OPTIONS.items()
-        if verb not in ("list", "clear", "expire-lease")  # the load holds no leases
-    },
+_ON_ACTORS: Final = ("kill", "crash", "freeze", "suspend", "hang", "slow", "hog")
+_OMITTED_VERBS: Final = (*verbs.REPAIRS, "list", "break", "step", "expire-lease")
+"""A scenario's faults end by themselves, nobody watches it, and its load holds no leases."""
+_OMITTED_OPTIONS: Final = (*verbs.LOCAL_OPTIONS, "p99_ms")
+OPTIONS: Final[dict[str, tuple[str, ...]]] = dict.fromkeys(MEMBER_VERBS, ("for",)) | {
+    verb: tuple(name for name in options if name not in _OMITTED_OPTIONS)
+    for verb, options in verbs.OPTIONS.items()
+    if verb not in _OMITTED_VERBS
 }
 """The faults of a scenario, with the keys that each takes besides `at`, `fault` and `member`."""
 _ON_ALL: Final = (
@@ -111,7 +95,8 @@ def _times(verb: str, given: dict[str, Value], duration: float) -> tuple[float, 
     if at >= duration:
         raise given["at"].error(f"the fault begins at {at:g} s, but {ends}")
     if "for" not in given:
-        return at, duration - at if "for" in OPTIONS[verb] else 0.0
+        is_instant = verb in ("crash", "flood") and not given.keys() & {"type", "from", "prefix"}
+        return at, duration - at if "for" in OPTIONS[verb] and not is_instant else 0.0
     seconds = given["for"].seconds(0.001, verbs.FOR_SECONDS_MAX)
     if at + seconds > duration + 1e-9:
         raise given["for"].error(f"the fault lasts until {at + seconds:g} s, but {ends}")
@@ -130,12 +115,12 @@ def _member(value: Value, setting: Setting, *more: str) -> str:
 
 def _target(verb: str, target: Value | None, step: Value, setting: Setting) -> str:
     if target is None:
-        if verb in _ACTOR_OPTIONS:
+        if verb in _ON_ACTORS:
             raise step.error(f"{verb} needs an actor as its target, such as raft-node")
         if verb in verbs.EDGES:
             raise step.error(f"{verb} needs a target, such as raft-node:applier")
         return ""
-    if verb in _ACTOR_OPTIONS:
+    if verb in _ON_ACTORS:
         return _actor(target.word(), target, setting)
     if verb.startswith("fsync"):
         return target.choice(tuple(SYNCING))
@@ -167,12 +152,13 @@ def _readers(verb: str) -> dict[str, Callable[[Value], Any]]:
         "type": _message_type,
         "method": lambda value: [item.text() for item in value.items()],
         "prefix": Value.text,
+        "from": Value.text,
         "error": Value.text,
     }
 
 
 def _message_type(value: Value) -> str:
-    names = {message.__name__.lower(): message.__name__ for message in WIRE.values()}
+    names = {name.lower(): name for name in sorted(TYPES)}
     return names[value.choice(tuple(names))]
 
 

@@ -131,7 +131,7 @@ class Gateway(LoopActor):
         if serving is not None and self._timers is not None:
             self._refresh(serving)
             self._timers.tick(now)
-            self._flush_turn()
+            self.flush_now()
             if serving.local.proposals.open:
                 pause = max(TICK_SECONDS, self._timers.rest_seconds(now))
                 self._is_resting = pause > TICK_SECONDS
@@ -306,9 +306,11 @@ class Gateway(LoopActor):
     # --- the control mailbox ----------------------------------------------------------------------
 
     def control_verbs(self) -> dict[str, Handler]:
-        """Add the control commands `slow`, `hot`, `vitals` and `client-fault`."""
+        """Add the control commands about clients and their requests."""
         return {
             "slow": lambda _: dict(self._resources.slow_requests.to_list()),
+            "slow-calls": lambda _: self._resources.slow_requests.recent_calls(),
+            "traces": lambda _: self._serving.traces.listing() if self._serving else {},
             "hot": self._hot,
             "vitals": lambda _: self._serving.vitals.read(env.monotonic()) if self._serving else {},
             "client-fault": self._order_client_fault,
@@ -322,7 +324,9 @@ class Gateway(LoopActor):
         if self._serving is None:
             return {}  # the caller asks again
         faults = self._serving.client_faults
-        return {"error": REFUSED} if faults is None else faults.order(request)
+        if faults is None or not self.context.config.enable_faults:
+            return {"error": REFUSED}
+        return faults.order(request)
 
     def stats(self) -> dict[str, Any]:
         """Summarise the session and, once the gateway serves, its requests and watchers."""
@@ -339,6 +343,7 @@ class Gateway(LoopActor):
             **identity,
             "connections": self._listeners.clients.connections,
             "calls": serving.call_counts.open(),
+            "responses": serving.calls.responses(),
             "watch_streams": self.shm.get(self.name, Cell.METRICS + GatewayMetric.WATCH_STREAMS),
             "watchers": {
                 "all": len(hub),

@@ -146,6 +146,8 @@ class Timers:
         resources.listeners.tick(now, leaderless=resources.timeouts.is_leaderless(now))
         self._components.call_counts.publish()
         resources.slow_requests.poll(now)
+        for call in self._components.calls.publish():
+            resources.slow_requests.add_call(call, now)
 
     def _tick_watches(self, now: float) -> None:
         self._components.watches.tick(now)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from trouped.actors.gateway.admin.passwords import Passwords
 from trouped.actors.gateway.admin.token_upkeep import AgesFile, TokenUpkeep
 from trouped.actors.gateway.backend import GatewayBackend
+from trouped.actors.gateway.client_calls import ClientCalls
 from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.http.debug_access import DebugAccess
 from trouped.actors.gateway.http.endpoints import MemberEndpoints
@@ -20,6 +21,7 @@ from trouped.actors.gateway.kv.hot_sampler import HotSampler
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.session import Session
 from trouped.actors.gateway.startup import Startup
+from trouped.actors.gateway.traced_calls import TracedCalls
 from trouped.actors.gateway.vitals import GatewayVitals
 from trouped.actors.gateway.watch.commit_subscription import CommitSubscription
 from trouped.actors.gateway.watch.hub import WatchHub
@@ -41,6 +43,7 @@ from trouped.api.v3.maintenance import MaintenanceService
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
 from trouped.environment import env
+from trouped.faults.verbs import ALARM_MARKER
 from trouped.net.grpc.connection import Method
 from trouped.net.grpc.interceptors import HeaderCheck
 from trouped.net.grpc.router import Interceptor, build_router
@@ -71,6 +74,8 @@ class Components:
     subscription: CommitSubscription
     token_upkeep: TokenUpkeep | None
     call_counts: CallCounts
+    calls: ClientCalls
+    traces: TracedCalls
     hot: HotSampler
     vitals: GatewayVitals
     client_faults: ClientFaults | None
@@ -136,6 +141,8 @@ def wire(resources: Resources, reader: Reader) -> Components:
         subscription=subscription,
         token_upkeep=_token_upkeep(resources, backend, has_run=is_published),
         call_counts=CallCounts(actor.shm, actor.name, counted),
+        calls=ClientCalls(actor.shm, actor.name, counted),
+        traces=TracedCalls(actor, router),
         client_faults=faults,
         hot=hot,
         vitals=GatewayVitals(
@@ -226,6 +233,7 @@ def _router(
         # Counts requests as they arrive, whether or not they succeed.
         hot.intercept,
         # Before anything takes effect, here or at a migration's source.
+        faults.breakpoints if faults else None,
         faults.calls.intercept if faults else None,
         # Before the root check, which would admit every client until the users are copied.
         migrate,
@@ -238,7 +246,9 @@ def _router(
 def _client_faults(
     resources: Resources, backend: GatewayBackend, watches: WatchServices
 ) -> ClientFaults | None:
-    if not resources.actor.context.config.enable_faults:
+    context = resources.actor.context
+    # An alarm that an earlier run has injected must be disarmed in any case.
+    if not (context.config.enable_faults or any(context.data_dir.glob(f"member/{ALARM_MARKER}*"))):
         return None
     from trouped.actors.gateway.faults.injector import ClientFaults
 
@@ -334,6 +344,7 @@ def _add_v2(resources: Resources, components: Components, endpoints: MemberEndpo
     routes = V2Routes(
         backend, backend.reader, status, stats, actor.count, resources.memory, unguarded=unguarded
     )
+    components.calls.v2_requests = routes.key_requests
     routes.egress_gate = resources.gate
     subscription = components.subscription
     subscription.v2 = routes

@@ -19,7 +19,8 @@ from prometheus_client.core import (
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.instrumentation import MESSAGE_NAMES
 from trouped.environment import env
-from trouped.observe.member_view import cpu_seconds, doing_seconds, is_stopped, undelivered
+from trouped.observe.member_view import cpu_seconds, doing_seconds, is_stopped
+from trouped.transport.shm.backlog import undelivered
 from trouped.transport.shm.latency import Durations, Latency, busy_ns, read
 from trouped.transport.shm.table import Cell, Edge, SharedTable
 
@@ -87,6 +88,11 @@ _COUNTERS: Final[tuple[tuple[str, str, _Value], ...]] = (
         _in(Edge.HANDLED, Edge.HANDLED_ENDED),
     ),
     (
+        "trouped_actor_client_requests",
+        "Requests received from clients (gateways only).",
+        lambda shm, actor: shm.get(actor, Cell.CALLS),
+    ),
+    (
         "trouped_actor_received_requests",
         "Requests in the messages received from other actors.",
         _in(Edge.HANDLED_ITEMS),
@@ -132,6 +138,11 @@ _GAUGES: Final[tuple[tuple[str, str, _Value], ...]] = (
         "trouped_actor_frozen",
         "Whether the actor's process is stopped by a signal or a debugger.",
         lambda shm, actor: is_stopped(shm.get(actor, Cell.PID)),
+    ),
+    (
+        "trouped_actor_suspended",
+        "Whether a fault or a breakpoint has suspended the actor.",
+        SharedTable.is_suspended,
     ),
     (
         "trouped_actor_incarnation",

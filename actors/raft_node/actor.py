@@ -305,6 +305,17 @@ class RaftNode(Actor):
         if campaign_at is not None:
             self.actor_inbox.wake_at(campaign_at)
 
+    def read_input(self) -> None:
+        """Read the peers' messages too."""
+        super().read_input()
+        if self._sender.connections is not None:
+            self._sender.connections.read_all()
+
+    def unread_bytes(self) -> dict[str, int]:
+        """Return the bytes that wait on the direct connections."""
+        connections = self._sender.connections
+        return {} if connections is None else connections.unread_bytes()
+
     def _send_snapshot(self, request: SendSnapshot) -> bool:
         if not self._egress.allows(Outlet.RAFT_SNAPSHOT):
             return False

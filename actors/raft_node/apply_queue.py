@@ -27,6 +27,8 @@ from trouped.raft.ready import Ready
 from trouped.raft.roles import LEADER
 
 APPLY_BYTES_MAX: Final = 16 << 20
+APPLY_MESSAGES_MAX: Final = 4096
+"""Small messages would otherwise fill the queue of an applier that is suspended or stuck."""
 
 
 class ApplyQueue:
@@ -105,13 +107,17 @@ class ApplyQueue:
         if self.sent_index < log.compacted_index:
             self._install()
         sent_index = self.sent_index
-        while sent_index < last and self.outstanding_bytes < APPLY_BYTES_MAX:
+        while (
+            sent_index < last
+            and self.outstanding_bytes < APPLY_BYTES_MAX
+            and len(self._sizes) < APPLY_MESSAGES_MAX
+        ):
             first = sent_index + 1
             terms, kinds, datas = columns(log.entries(first, last, APPLY_BYTES_MAX))
             count, size = len(datas), sum(map(len, datas))
             self.sent_index = sent_index = sent_index + count
             sent = self._send(Apply(sent_index, first, terms, kinds, datas), count)
-            assert sent, "the edge to the applier is full, though its bytes are bounded"
+            assert sent, "the edge to the applier is full, though its messages are bounded"
             self._last_indexes.append(sent_index)
             self._sizes.append(size)
             self.outstanding_bytes += size

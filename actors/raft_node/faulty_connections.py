@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from trouped.actors.raft_node.peer_connections import Owner, PeerConnections
+from trouped.actors.runtime.matching import matches_payload
 from trouped.environment import env
 from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.peers.faults import Fault, Faults
@@ -40,7 +41,7 @@ class FaultyConnections(PeerConnections):
         security: Callable[[], Security],
     ) -> None:
         super().__init__(owner, poll, shm, run_dir, identity, timing, security)
-        self._faults = Faults(Ledger(run_dir))
+        self._faults = Faults(Ledger(run_dir), matches_payload)
         self._wait_seconds_max = timing.election_seconds
         self._held: dict[tuple[int, int], Outbox] = {}
         """The delayed and paused messages, by peer and lane."""
@@ -48,7 +49,7 @@ class FaultyConnections(PeerConnections):
 
     def send(self, member: int, lane: int, payload: bytes) -> bool:
         """Send, hold or drop a payload. Return False if there is no direct connection for it."""
-        fault = self._fault(member)
+        fault = self._fault(member, lane, payload)
         if fault is None and not self._held:
             return super().send(member, lane, payload)
         if self._lanes[member][lane].outbound is None:
@@ -69,6 +70,7 @@ class FaultyConnections(PeerConnections):
             fault = self._fault(member)
             if fault is not None and fault.paused:
                 continue
+            held.hasten(now + self._faults.longest_delay(member, now))
             while payloads := held.head(now, CHANNELS[lane].frame_bytes)[1]:
                 held.remove(payloads)
                 for payload in payloads:
@@ -90,6 +92,8 @@ class FaultyConnections(PeerConnections):
             inbound.take_traffic()
         super()._count_received(inbound)
 
-    def _fault(self, member: int) -> Fault | None:
+    def _fault(self, member: int, lane: int = 0, payload: bytes = b"") -> Fault | None:
         self._faults.refresh()
-        return self._faults.of(member, env.monotonic()) if self._faults.table else None
+        return (
+            self._faults.of(member, env.monotonic(), lane, payload) if self._faults.table else None
+        )

@@ -7,9 +7,7 @@ There is one connection per direction and *lane*, or class of traffic: one lane 
 a second lane carries control messages such as heartbeats. The wire protocol is in
 transport/peers/tcp/connection.py.
 
-Messages go through the transport if there is no direct connection. Whichever path an incoming
-message took, the raft node and its debugging tools (the flight recorder and message taps) see it as
-a message from the transport.
+Messages go through the transport if there is no direct connection.
 """
 
 from __future__ import annotations
@@ -280,6 +278,20 @@ class PeerConnections:
             self._watch(member, outbound, _CLOSED)
 
     # ---- receiving ----
+
+    def read_all(self) -> None:
+        """Read from every inbound connection, without waiting for the poller."""
+        for inbound in list(self._inbound):
+            if inbound in self._inbound:  # reading one may close another
+                self._inbound_ready(inbound)
+
+    def unread_bytes(self) -> dict[str, int]:
+        """Return the bytes that wait in the kernel, by the peer's ID. Any thread may call this."""
+        unread: dict[str, int] = defaultdict(int)
+        for inbound in list(self._inbound):
+            if inbound.sender and (size := tcp_info.unread_bytes(inbound.socket)):
+                unread[f"{inbound.sender:x}"] += size
+        return dict(unread)
 
     def _accept_handed_over(self) -> None:
         """Accept the inbound connections that the transport has handed over."""

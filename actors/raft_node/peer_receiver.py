@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import partial
+from typing import Final
 
 from trouped.actors.messages import PeerReceived
 from trouped.actors.peering.admission import Admission
@@ -16,8 +16,17 @@ from trouped.actors.raft_node.reject_log import RejectLog
 from trouped.actors.runtime.base import Actor
 from trouped.environment import env
 from trouped.raft.errors import InvariantError, StepPeerNotFoundError
-from trouped.raft.messages import MsgApp, MsgAppResp, MsgHeartbeatResp, MsgProp, MsgReadIndex
+from trouped.raft.messages import (
+    MsgApp,
+    MsgAppResp,
+    MsgHeartbeatResp,
+    MsgProp,
+    MsgReadIndex,
+    PeerMessage,
+)
 from trouped.raft.raw_node import RawNode
+
+INVALID: Final = "not a Raft message, or wrong sender or receiver"
 
 
 class PeerReceiver:
@@ -48,43 +57,52 @@ class PeerReceiver:
         """Set while this member has no memory for more entries."""
         self.refuses_catch_up = False
         """Set while old entries, for which no client waits, arrive faster than they are applied."""
-        self.direct = partial(actor.observer.peer_received, self._receive)
-        """Handles and records (sender, lane, payloads, size) from a direct connection."""
+        is_debugged = actor.context.config.enable_faults
+        self._observed = actor.debugger.on_raft if is_debugged else actor.observer.peer_received
 
-    def relayed(self, message: PeerReceived) -> None:
-        """Handle payloads that the transport has received."""
-        for sender, payload in zip(message.senders, message.payloads, strict=True):
-            self._receive(sender, [payload])
-
-    def _receive(self, sender: int, payloads: list[bytes]) -> None:
+    def direct(self, sender: int, lane: int, payloads: list[bytes], size: int) -> None:
+        """Handle and record payloads from a direct connection."""
         if self._admission.is_pending and not self._admission.granted():
             return
         for payload in payloads:
-            message = read_peer(sender, self._own_id, payload)
-            if message is None:
-                self._reject_log.note(sender, "not a Raft message, or wrong sender or receiver")
-            elif refusal := self._origins.refusal(sender, message, payload):
-                self._reject_log.note(sender, refusal)
-            elif type(message) is MsgProp:
-                self._proposals.add_other(message)
-            elif type(message) is MsgReadIndex:
-                self._replicator.has_readers(message.from_, env.monotonic())
-                self._reads.add_forwarded(message)
-            elif not (
-                type(message) is MsgApp
-                and (self.refuses_entries or (self.refuses_catch_up and _is_catch_up(message)))
-            ):
-                try:
-                    self._node.step(message)
-                except StepPeerNotFoundError:  # it was removed, or its addition is not applied yet
-                    self._reject_log.note(sender, "not in the configuration")
-                except InvariantError:
-                    check_not_rolled_back(self._context, message, self._node.raft.log.last_index)
-                    raise
-                if type(message) is MsgAppResp:
-                    self._replicator.acknowledged(sender, env.monotonic())
-                elif type(message) is MsgHeartbeatResp:
-                    self._replicator.confirmed(sender, env.monotonic())
+            if message := read_peer(sender, self._own_id, payload):
+                self._observed(self._receive, sender, message, payload)
+            else:
+                self._reject_log.note(sender, INVALID)
+
+    def relayed(self, batch: PeerReceived) -> None:
+        """Handle payloads that the transport has received."""
+        if self._admission.is_pending and not self._admission.granted():
+            return
+        for sender, payload in zip(batch.senders, batch.payloads, strict=True):
+            if message := read_peer(sender, self._own_id, payload):
+                self._receive(sender, message, payload)
+            else:
+                self._reject_log.note(sender, INVALID)
+
+    def _receive(self, sender: int, message: PeerMessage, payload: bytes) -> None:
+        if refusal := self._origins.refusal(sender, message, payload):
+            self._reject_log.note(sender, refusal)
+        elif type(message) is MsgProp:
+            self._proposals.add_other(message)
+        elif type(message) is MsgReadIndex:
+            self._replicator.has_readers(message.from_, env.monotonic())
+            self._reads.add_forwarded(message)
+        elif not (
+            type(message) is MsgApp
+            and (self.refuses_entries or (self.refuses_catch_up and _is_catch_up(message)))
+        ):
+            try:
+                self._node.step(message)
+            except StepPeerNotFoundError:  # it was removed, or its addition is not applied yet
+                self._reject_log.note(sender, "not in the configuration")
+            except InvariantError:
+                check_not_rolled_back(self._context, message, self._node.raft.log.last_index)
+                raise
+            if type(message) is MsgAppResp:
+                self._replicator.acknowledged(sender, env.monotonic())
+            elif type(message) is MsgHeartbeatResp:
+                self._replicator.confirmed(sender, env.monotonic())
 
 
 def _is_catch_up(message: MsgApp) -> bool:

@@ -13,6 +13,7 @@ from trouped.actors.raft_node.peer_receiver import PeerReceiver
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor
 from trouped.base.actor_config import ActorConfig
+from trouped.environment import env
 from trouped.raft.messages import MsgApp, MsgHeartbeat, PeerMessage
 from trouped.raft.raw_node import RawNode
 from trouped.transport.local.log import Logger
@@ -46,7 +47,7 @@ class PeerSender:
         self._node = node
         self._identity = identity
         self._origins = origins
-        self._connections: PeerConnections | None = None
+        self.connections: PeerConnections | None = None
         """The direct connections. None until the transport has sent the peers' addresses."""
         self.faulty: FaultyConnections | None = None
         """The same connections, with --enable-faults."""
@@ -59,11 +60,12 @@ class PeerSender:
         if self._faults_enabled:
             leads = any(type(message) in _LEADER_MESSAGES for message in messages)
             failpoints.hit("raftBeforeLeaderSend" if leads else "raftBeforeFollowerSend")
-        connections, stamp, rest = self._connections, self._origins.stamp, []
+        connections, stamp, rest = self.connections, self._origins.stamp, []
         for message in messages:
             member, lane, payload = message.to, LANES[type(message)], encode_peer(message, stamp)
+            now_ns = env.monotonic_ns()  # first, so that no message seems to arrive before it left
             if connections is not None and connections.send(member, lane, payload):
-                self._actor.observer.peer_sent(member, lane, payload)
+                self._actor.observer.peer_sent(message, payload, now_ns)
             else:
                 rest.append((member, lane, payload))
         if rest:
@@ -77,7 +79,7 @@ class PeerSender:
 
     def transport_failed(self, member: int) -> None:
         """Report a peer to Raft as unreachable, unless direct connections still reach it."""
-        if self._connections is None or not self._connections.reaches(member):
+        if self.connections is None or not self.connections.reaches(member):
             self.broken(member)
 
     def membership_changed(self, index: int) -> None:
@@ -92,10 +94,10 @@ class PeerSender:
 
     def set_places(self, places: PeerPlaces, now: float) -> None:
         """Update the addresses at which peers can be dialled directly."""
-        if self._connections is None:
-            self._connections = self._new_connections()
+        if self.connections is None:
+            self.connections = self._new_connections()
         columns = (places.members, places.hosts, places.addresses, places.ports, places.are_secure)
-        self._connections.set_addresses(map(PeerAddress, *columns), now)
+        self.connections.set_addresses(map(PeerAddress, *columns), now)
 
     def _new_connections(self) -> PeerConnections:
         # Imported late, because a single-member cluster never needs them.
@@ -114,8 +116,8 @@ class PeerSender:
 
     def tick(self, now: float) -> None:
         """Dial missing connections and drop expired messages. Call once per heartbeat interval."""
-        if self._connections is not None:
-            self._connections.tick(now)
+        if self.connections is not None:
+            self.connections.tick(now)
 
     def broken(self, member: int) -> None:
         """Report to the core that messages for a peer were lost."""

@@ -19,13 +19,15 @@ from pykka._envelope import Envelope
 
 from trouped.actors.contracts import CONTRACTS, Contract
 from trouped.actors.messages import Noise
-from trouped.actors.runtime import failpoints
+from trouped.actors.metrics.slot_values import read_slots
+from trouped.actors.runtime import failpoints, fatal_messages
+from trouped.actors.runtime.call_tracer import CallTracers
+from trouped.actors.runtime.debugger import Debugger, Suspend
 from trouped.actors.runtime.faults import ActorFaults, Fault
 from trouped.actors.runtime.garbage import GarbageCollector
 from trouped.actors.runtime.instrumentation import CORRELATIONS, LOCAL_TAG, Observer
 from trouped.actors.runtime.instrumentation import FLUSH_TAG as FLUSH_TAG
 from trouped.actors.runtime.instrumentation import TICK_TAG as TICK_TAG
-from trouped.actors.runtime.tap import described
 from trouped.actors.wire import codec_for, kind, neighbours
 from trouped.environment import env
 from trouped.transport.local.address import recording_socket
@@ -40,7 +42,6 @@ from trouped.transport.shm.table import BLOCK_SLOTS, Cell, SharedTable, State
 
 H = TypeVar("H", bound=Callable[..., Any])
 NANOSECONDS: Final = 1_000_000_000
-QUEUED_SHOWN: Final = 50
 RESTART_EXIT_CODE: Final = 75  # EX_TEMPFAIL
 """An actor that exits with this code is started again, and has not crashed."""
 
@@ -107,14 +108,18 @@ class Actor(pykka.ThreadingActor):
         """Sends (receiver, message, items=1) without blocking; returns False if it was dropped."""
         self._bound = {cls: getattr(self, name) for cls, name in self._handlers.items()}
         by_tag = {tag: self._bound.get(cls, self._reject) for cls, tag in codec.tags.items()}
-        self.observer = Observer(self.links, self.shm, context.name, by_tag)
+        slots = partial(read_slots, self.shm, context.name, contract.reads_slots)
+        self.observer = Observer(self.links, self.shm, context.name, by_tag, slots)
+        self.debugger = Debugger(self)
         failpoints.arm(context.run_dir, self.note_progress)
         ledger = Ledger(context.run_dir) if context.config.enable_faults else None
-        self.faults = ActorFaults(self, context.name, ledger)
+        self.faults = ActorFaults(self, context.name, ledger, contract)
         super().__init__()
 
     def _create_actor_inbox(self) -> Mailbox:  # type: ignore[override]
-        return Mailbox(self.links, self.observer.handle_frame, tick_seconds=self.tick_seconds)
+        is_debugged = self.context.config.enable_faults
+        deliver = self.debugger.on_frame if is_debugged else self.observer.handle_frame
+        return Mailbox(self.links, deliver, tick_seconds=self.tick_seconds)
 
     def have(self, sender: str) -> int:
         """Return this actor's position in the stream from `sender`, such as an applied index.
@@ -141,6 +146,9 @@ class Actor(pykka.ThreadingActor):
 
     def on_receive(self, message: Any) -> Any:
         """Handle a local message. Those from other actors go straight to their handlers."""
+        if type(message) is Suspend:
+            self.debugger.wait()
+            return
         tag = TICK_TAG if type(message) is Tick else LOCAL_TAG
         self.observer.handle_local(self._bound.get(type(message), self._reject), message, tag)
         if tag == TICK_TAG:
@@ -195,21 +203,27 @@ class Actor(pykka.ThreadingActor):
         """Return this actor's extra control commands. Their handlers run on the control thread."""
         return {}
 
-    def queued(self) -> list[dict[str, Any]]:
-        """Return up to QUEUED_SHOWN messages that were received but not handled, oldest first."""
-        frames, now = self.actor_inbox.peek()[:QUEUED_SHOWN], env.monotonic_ns()
-        return [
-            {
-                "sender": sender,
-                "type": type(body).__name__,
-                "sequence": sequence,
-                "items": items,
-                "bytes": size,
-                "age_ms": round((now - sent_ns) / 1e6, 3),
-                "fields": described(body),
-            }
-            for sender, body, items, sent_ns, sequence, size in map(self.links.inspect, frames)
-        ]
+    def read_input(self) -> None:
+        """Read the waiting messages, which the debugger holds. Override to add other sources."""
+        self.actor_inbox.read()
+
+    def unread_bytes(self) -> dict[str, int]:
+        """Return the bytes that wait in sockets other than the mailbox, by sender. Thread-safe."""
+        return {}
+
+    def flush_now(self) -> None:
+        """End the current batch."""
+        self.observer.handle_flush(self._bound[Flush])
+
+    def _fail(self, error: BaseException | None) -> None:
+        """Record why the actor crashes, and on which messages."""
+        is_first, self.failure = self.failure is None, error
+        if is_first and (messages := self.observer.in_progress()):
+            context = self.context
+            try:
+                fatal_messages.save(context.run_dir, self.name, context.incarnation, messages)
+            except Exception as other:  # noqa: BLE001 - it must not replace the real failure
+                self.log.warning("cannot describe the fatal message", error=type(other).__name__)
 
     def _handle_failure(
         self,
@@ -217,7 +231,7 @@ class Actor(pykka.ThreadingActor):
         exception_value: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self.failure = exception_value
+        self._fail(exception_value)
         super()._handle_failure(exception_type, exception_value, traceback)
 
     def _start_actor_loop(self) -> None:
@@ -247,16 +261,20 @@ class Actor(pykka.ThreadingActor):
         return not self.actor_stopped.is_set()
 
     def _actor_loop(self) -> None:
+        tracers = CallTracers(self.observer.taps)
         control = ControlServer(
             self.context.run_dir / f"{self.name}.ctl",
             {
                 "stats": lambda _: self.stats(),
-                "peek": lambda _: {"queued": self.queued()},
+                "peek": self.debugger.peek,
+                "steps": self.debugger.poll_steps,
+                "trace-start": tracers.start,
+                "trace-end": tracers.end,
                 "tap": self.observer.taps.start,
                 "tap-read": self.observer.taps.read,
                 "tap-stop": self.observer.taps.stop,
                 "fault": self.faults.order,
-                "stop": lambda _: self._ask_stop(),
+                "stop": self._order_stop,
                 "record": lambda _: self._restart_for_recording(),
                 **self.control_verbs(),
             },
@@ -281,6 +299,10 @@ class Actor(pykka.ThreadingActor):
         if recording_socket(self.context.run_dir, self.name).exists():  # or else it has begun
             self.restart()
         return {}
+
+    def _order_stop(self, _: dict[str, Any]) -> dict[str, Any]:
+        self.debugger.detach()
+        return self._ask_stop()
 
     def _ask_stop(self) -> dict[str, Any]:
         """Handle the control command `stop`. Subclasses override this to stop gracefully."""

@@ -1,8 +1,8 @@
 """The actor's side of `troupectl fault`, for members started with --enable-faults.
 
 Fault requests arrive on the control socket. A fault that must run on the actor's own thread is
-queued in its mailbox as a Fault message. Faults that affect the messages between two actors are
-implemented in transport.local.edge_faults.
+queued in its mailbox as a Fault message. Faults that wait for a message are in
+handler_faults.py, suspensions in debugger.py, and faults of edges in transport.local.edge_faults.
 
 Every fault expires. Its duration is the request's `for` field, in seconds and at most
 FOR_SECONDS_MAX, or FOR_SECONDS by default. It ends early if the actor's process does. Its hits are
@@ -15,11 +15,17 @@ import ctypes
 import mmap
 import os
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final, Protocol
 
+from trouped.actors.contracts import Contract
 from trouped.actors.messages import Noise
-from trouped.actors.runtime.instrumentation import FLUSH_TAG, Observer
-from trouped.actors.wire import WIRE
+from trouped.actors.runtime.debugger import Debugger
+from trouped.actors.runtime.handler_faults import HandlerFault, HandlerFaults, strike
+from trouped.actors.runtime.handler_faults import InjectedFaultError as InjectedFaultError
+from trouped.actors.runtime.instrumentation import Observer
+from trouped.actors.runtime.matching import TYPES, Match, received_types
+from trouped.base.detail import Detail
 from trouped.base.records import message
 from trouped.environment import Event, env
 from trouped.faults.verbs import (
@@ -28,14 +34,14 @@ from trouped.faults.verbs import (
     FOR_SECONDS_MAX,
     HOG_BYTES_MAX,
     SLOW_SECONDS_MAX,
+    STEPS_MAX,
 )
 from trouped.transport.local.edge_faults import VERBS, EdgeFaults, Rule
-from trouped.transport.local.fault_ledger import REPLACED, Entry, Ledger, LedgerError
+from trouped.transport.local.fault_ledger import Entry, Ledger, LedgerError
 from trouped.transport.local.streams import Links
 
 FOR_SECONDS: Final = 10.0
 CRASH_SECONDS: Final = 0.05
-SUSPEND_POLL_SECONDS: Final = 0.005
 FLOOD_COUNT: Final = 1000
 HOG_BYTES: Final = 256 << 20
 HOG_STEP_BYTES: Final = 4 << 20
@@ -49,7 +55,6 @@ Only messages from other actors count, because the histogram of handler times ex
 Tick.
 """
 REFUSED: Final = "start the member with --enable-faults"
-_TAGS: Final = {cls.__name__: tag for tag, cls in WIRE.items()}
 
 
 class BadFaultError(ValueError):
@@ -78,15 +83,17 @@ def number_of(request: Mapping[str, Any], name: str, default: float, most: float
     return number
 
 
-def _tag_of(request: Mapping[str, Any]) -> int:
-    kind = request.get("type") or ""
-    if kind and kind not in _TAGS:
-        raise BadFaultError(f"no such message: {kind!r}")
-    return _TAGS[kind] if kind else 0
+def match_of(request: Mapping[str, Any]) -> Match:
+    """Return the messages that a request selects. Raises BadFaultError."""
+    match = Match.of(request)
+    if match.type and match.type not in TYPES:
+        raise BadFaultError(f"no such message: {match.type!r}")
+    return match
 
 
-class InjectedFaultError(Exception):
-    """Raised in an actor by the `crash` fault."""
+def count_of(request: Mapping[str, Any]) -> int:
+    """Return how many hits a fault may have; 0 is no limit. Raises BadFaultError."""
+    return 0 if request.get("count") is None else int(number_of(request, "count", 1, FLOOD_MAX))
 
 
 @message
@@ -108,6 +115,7 @@ class FaultTarget(Protocol):
 
     links: Links
     observer: Observer
+    debugger: Debugger
 
     def inject(self, message: Any) -> None:
         """Queue a local message. Thread-safe."""
@@ -141,30 +149,25 @@ def hold_memory(size: int, until: float, release: Event) -> None:
             area.close()
 
 
-def _spin(entry: Entry) -> None:
-    while env.monotonic() < entry.until:
-        pass
-
-
 class ActorFaults:
     """Accepts fault requests for one actor and tracks its active faults."""
 
-    def __init__(self, actor: FaultTarget, name: str, ledger: Ledger | None) -> None:
+    def __init__(
+        self, actor: FaultTarget, name: str, ledger: Ledger | None, contract: Contract | None = None
+    ) -> None:
         """Without a ledger, every request is refused."""
         self._actor = actor
         self._name = name
         self._ledger = ledger
         self._hogs: dict[Entry, Event] = {}  # setting the event frees the memory
         self._rules: dict[Entry, Rule] = {}
-        self._hang_entry: Entry | None = None  # of a hang that waits for its message
-        self._hang_tag = 0
-        self._slow_entry: Entry | None = None
-        self._slow_seconds = 0.0
-        self._slow_one_in = 1
-        self._slow_seen = 0
+        self._contract = contract or Contract()
+        self._in_handlers = HandlerFaults(actor.observer)
         self._verbs: dict[str, Callable[[dict[str, Any], float], dict[str, Any]]] = {
             "crash": self._crash,
-            "suspend": self._queue_fault,
+            "suspend": self._suspend,
+            "break": self._suspend,
+            "step": self._step,
             "hang": self._hang,
             "resume": self._resume,
             "slow": self._slow,
@@ -199,42 +202,18 @@ class ActorFaults:
             self._send_noise(fault)
             return
         entry.hit()
-        if fault.verb == "crash":
-            raise InjectedFaultError("told to crash")
-        if fault.verb == "hang":
-            _spin(entry)
-        while env.monotonic() < entry.until:
-            env.sleep(SUSPEND_POLL_SECONDS)
-            self._actor.note_progress()
+        strike(fault.verb, entry)
 
     def _send_noise(self, fault: Fault) -> None:
         noise = Noise(b"\0" * NOISE_BYTES)
         for number in range(fault.count):
             if number % FLOOD_STEP == 0:
-                if fault.entry.has_ended_early:
+                if env.monotonic() >= fault.entry.until:
                     break
                 self._actor.note_progress()
             self._actor.links.send(fault.to, noise)
             fault.entry.hit()
         fault.entry.last_until(env.monotonic())
-
-    def before(self, tag: int) -> None:
-        """Apply an active `hang` or `slow` fault before a message with this tag is handled."""
-        now = env.monotonic()
-        hang, slow = (
-            entry if entry is not None and now < entry.until else None
-            for entry in (self._hang_entry, self._slow_entry)
-        )
-        if hang is None and slow is None:
-            self._actor.observer.fault = None
-        if hang is not None and tag == self._hang_tag:
-            hang.hit()
-            _spin(hang)
-        if slow is not None and (tag < FLUSH_TAG or self._slow_one_in == 1):
-            if self._slow_seen % self._slow_one_in == 0:
-                slow.hit()
-                env.sleep(self._slow_seconds)
-            self._slow_seen += 1
 
     # --- fault requests ---------------------------------------------------------------------------
 
@@ -243,6 +222,9 @@ class ActorFaults:
     ) -> Entry:
         assert self._ledger is not None
         description = request.get("id", ""), request["verb"], self._name + suffix
+        options |= match_of(request).options()
+        if count := count_of(request):
+            options["count"] = count
         return self._ledger.add(*description, seconds, options, pid=os.getpid())
 
     def _end(self, *verbs: str) -> None:
@@ -250,12 +232,43 @@ class ActorFaults:
         assert self._ledger is not None
         self._ledger.end(lambda found: found.pid == os.getpid() and found.verb in verbs)
 
-    def _queue_fault(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
-        self._actor.inject(Fault(request["verb"], self._record(request, seconds), seconds))
+    def _await_message(
+        self, request: dict[str, Any], seconds: float, **options: float
+    ) -> dict[str, Any]:
+        """Add a fault that strikes the matching messages. `options` has the delay of `slow`."""
+        match, entry = match_of(request), self._record(request, seconds, "", **options)
+        delay, one_in = sum(options.values()) / 1000, SLOW_ONE_IN if "p99_ms" in options else 1
+        self._in_handlers.add(
+            HandlerFault(request["verb"], entry, match, delay, count_of(request), one_in)
+        )
+        return {"for": seconds, **({"type": match.type} if match.type else {}), **options}
+
+    def _suspend(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
+        """Suspend the actor now, or set a breakpoint."""
+        match, count = match_of(request), count_of(request)
+        types = sorted(received_types(self._name, self._contract))
+        if match.type and match.type not in types:
+            raise BadFaultError(f"{self._name} receives no {match.type}, only {', '.join(types)}")
+        entry = self._record(request, seconds)
+        if match or count or request["verb"] == "break":
+            self._actor.debugger.add_breakpoint(entry, match, count or 1)
+        else:
+            entry.hit()
+            self._actor.debugger.suspend(entry)
         return {"for": seconds}
 
-    def _crash(self, request: dict[str, Any], _: float) -> dict[str, Any]:
-        """Crash after a short delay, so that the response to this request is sent first."""
+    def _step(self, request: dict[str, Any], _: float) -> dict[str, Any]:
+        if not self._actor.debugger.is_suspended:
+            raise BadFaultError(
+                f"{self._name} is not suspended; suspend it, or let it reach a breakpoint"
+            )
+        count = int(number_of(request, "count", 1, STEPS_MAX))
+        return {"job": self._actor.debugger.order_steps(count, Detail(request["detail"]))}
+
+    def _crash(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
+        """Crash on a matching message, or else as soon as this request has been answered."""
+        if match_of(request):
+            return self._await_message(request, seconds)
         fault = Fault("crash", self._record(request, FOR_SECONDS_MAX))
 
         def crash() -> None:
@@ -266,41 +279,30 @@ class ActorFaults:
         return {"in": CRASH_SECONDS}
 
     def _hang(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
-        """Make the actor busy-loop, either now or when a message of the requested type arrives."""
-        tag = _tag_of(request)
-        if not tag:
-            return self._queue_fault(request, seconds)
-        entry = self._record(request, seconds, type=request["type"])
-        if self._hang_entry is not None:
-            self._hang_entry.end(REPLACED)
-        self._hang_tag, self._hang_entry = tag, entry
-        self._actor.observer.fault = self.before
-        return {"for": seconds, "type": request["type"]}
+        """Make the actor busy-loop, either now or on a matching message."""
+        if match_of(request):
+            return self._await_message(request, seconds)
+        self._actor.inject(Fault("hang", self._record(request, seconds), seconds))
+        return {"for": seconds}
 
     def _resume(self, _: dict[str, Any], __: float) -> dict[str, Any]:
-        self._end("suspend", "hang", "flood")
+        self._end("hang", "flood")
+        self._actor.debugger.resume()
         return {}
 
     def _slow(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         name = "ms" if request.get("p99_ms") is None else "p99_ms"
         wait = number_of(request, name, 10.0, SLOW_SECONDS_MAX * 1000)
-        entry = self._record(request, seconds, "", **{name: wait})
-        if self._slow_entry is not None:
-            self._slow_entry.end(REPLACED)
-        self._slow_entry = entry
-        self._slow_one_in = 1 if name == "ms" else SLOW_ONE_IN
-        self._slow_seen = 0
-        self._slow_seconds = wait / 1000
-        self._actor.observer.fault = self.before
-        return {"for": seconds, name: wait}
+        return self._await_message(request, seconds, **{name: wait})
 
-    def _flood(self, request: dict[str, Any], _: float) -> dict[str, Any]:
+    def _flood(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         to = self._neighbour(request)
         if not to:
             raise BadFaultError("a flood needs a receiver: FROM:TO")
         count = int(number_of(request, "count", FLOOD_COUNT, FLOOD_MAX))
-        entry = self._record(request, FOR_SECONDS_MAX, f":{to}", count=count)
-        self._actor.inject(Fault("flood", entry, FOR_SECONDS_MAX, to, count))
+        seconds = seconds if request.get("for") else FOR_SECONDS_MAX
+        entry = self._record(request, seconds, f":{to}", count=count)
+        self._actor.inject(Fault("flood", entry, seconds, to, count))
         return {"count": count}
 
     def _hog(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
@@ -329,19 +331,23 @@ class ActorFaults:
         now = env.monotonic()
         for entry in [entry for entry in self._hogs if entry.until <= now]:
             self._hogs.pop(entry).set()
+        ended = [entry for entry in self._rules if entry.until <= now]
         self._rules = {entry: rule for entry, rule in self._rules.items() if entry.until > now}
         faults = self._actor.links.faults
         if faults is not None:
             faults.rules = tuple(self._rules.values())
+            if ended:  # any local message makes the actor send what they have held back
+                self._actor.inject(Fault("release", ended[0]))
 
     def _edge(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         links = self._actor.links
-        receiver, tag = self._neighbour(request), _tag_of(request)
+        receiver, match = self._neighbour(request), match_of(request)
         ratio = number_of(request, "ratio", 1.0, 1.0)
         ms = number_of(request, "ms", 100.0, DELAY_SECONDS_MAX * 1000)
-        options = {name: request[name] for name in ("type", "ratio", "ms") if request.get(name)}
+        options = {name: request[name] for name in ("ratio", "ms") if request.get(name)}
         entry = self._record(request, seconds, f":{receiver}", **options)
-        rule = Rule(request["verb"], receiver, tag, entry.until, ratio, ms / 1000, entry.hit)
+        matches, claim = partial(match.matches, self._name), partial(entry.claim, count_of(request))
+        rule = Rule(request["verb"], receiver, matches, entry.until, ratio, ms / 1000, claim)
         faults = links.faults or EdgeFaults(env.monotonic, env.random().random)
         self._drop_ended()
         self._rules[entry] = rule

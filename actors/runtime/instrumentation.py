@@ -16,14 +16,17 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from trouped.actors import messages
-from trouped.actors.runtime.tap import Taps
+from trouped.actors.runtime.decoding import ClientCall
+from trouped.actors.runtime.tap import ReadSlots, Taps
 from trouped.actors.wire import WIRE, codec
 from trouped.environment import env
+from trouped.faults.verbs import FROM_CLIENTS
+from trouped.raft.messages import PEER_MESSAGES, MsgHeartbeat, PeerMessage
 from trouped.transport.local.mailbox import Flush
 from trouped.transport.local.streams import Correlations, Links
 from trouped.transport.shm import latency
 from trouped.transport.shm.latency import Latency
-from trouped.transport.shm.recorder import Kind, event_header
+from trouped.transport.shm.recorder import HEADER, RAFT_TAGS, Kind, event_header
 from trouped.transport.shm.table import Cell, SharedTable
 
 FLUSH_TAG: Final = 250
@@ -32,7 +35,17 @@ LOCAL_TAG: Final = 252
 """The tag of any other message that never leaves its process."""
 SYNC_TAG: Final = 249
 """The tag of a sync of the Raft log, which is not a message."""
-MESSAGE_NAMES: Final = {tag: cls.__name__ for tag, cls in WIRE.items()} | {
+SUSPENSION_TAG: Final = 248
+CALL_TAG: Final = 253
+_RAFT_CLASSES: Final = dict(
+    zip(RAFT_TAGS, sorted(PEER_MESSAGES, key=lambda cls: cls.__name__), strict=False)
+)
+_RAFT: Final = {
+    cls: (tag, "commit" if cls is MsgHeartbeat else "index") for tag, cls in _RAFT_CLASSES.items()
+}
+"""For each class of Raft message, its tag and the field that is recorded as its index."""
+MESSAGE_NAMES: Final = {tag: cls.__name__ for tag, cls in (WIRE | _RAFT_CLASSES).items()} | {
+    SUSPENSION_TAG: "Suspension",
     FLUSH_TAG: "Flush",
     TICK_TAG: "Tick",
     LOCAL_TAG: "local message",
@@ -42,10 +55,10 @@ MESSAGE_NAMES: Final = {tag: cls.__name__ for tag, cls in WIRE.items()} | {
 NOTED_NS: Final = 1_000_000
 """A Tick, or a Flush without messages, is recorded only if it takes at least this long."""
 PUBLISH_NS: Final = 50_000_000
+IN_PROGRESS_MAX: Final = 20
 _FLUSH: Final = Flush()
 _APPLIED: Final = codec.tags[messages.Applied]
 _PEER_RECEIVED: Final = codec.tags[messages.PeerReceived]
-_PEER_MESSAGES: Final = codec.tags[messages.PeerMessages]
 
 
 def _sender(message: messages.PeerReceived) -> int:
@@ -83,6 +96,7 @@ class Observer:
         shm: SharedTable,
         name: str,
         handlers: Mapping[int, Callable[[Any], None]],
+        slots: ReadSlots = dict,
     ) -> None:
         self._links = links
         self._handlers = handlers
@@ -98,10 +112,11 @@ class Observer:
         self._position = own = shm.position(name)
         self._transport = shm.position("transport") if "transport" in shm.names else own
         self._recorder = links.recorder
-        self._has_batch = False  # whether a message has been handled since the last Flush
-        self.taps = Taps(links, own)
-        self.fault: Callable[[int], None] | None = None
-        """While a fault is injected into the handlers, it is called with each message's tag."""
+        self._batch: list[tuple[int, Any]] = []
+        """The messages since the last Flush, each with its sender's position or member ID."""
+        self.taps = Taps(links, slots)
+        self.fault: Callable[..., None] | None = None
+        """While a fault is injected into the handlers, it gets (tag, sender, message)."""
 
     def handle_frame(self, frame: bytes) -> None:
         """Handle a frame from another actor."""
@@ -114,66 +129,74 @@ class Observer:
         cells[Cell.TAG] = tag
         record = self._recorder.add(Kind.IN, frame, began)
         self._waits.append(began - sent_ns)
+        self._batch.append((frame[1], message))
         if self.taps.open:
             sender, _, items, _, sequence, size = self._links.inspect(frame)
             self.taps.received(sender, message, items, began, sequence, size, began - sent_ns)
         if self.fault is not None:
-            self.fault(tag)
+            self.fault(tag, self._shm.names[frame[1]], message)
         self._handlers[tag](message)
         ended = env.monotonic_ns()
         self._recorder.finish(record, ended)
         self._works.append(ended - began)
-        self._has_batch = True
         cells[Cell.TAG] = 0
 
     def peer_received(
         self,
-        handler: Callable[[int, list[bytes]], None],
+        handler: Callable[[int, PeerMessage, bytes], None],
         sender: int,
-        lane: int,
-        payloads: list[bytes],
-        size: int,
+        message: PeerMessage,
+        payload: bytes,
     ) -> None:
-        """Call `handler(sender, payloads)` for what was read from a direct connection to a peer.
-
-        Tools show it as the PeerReceived that the transport would have sent instead. It has not
-        waited in the mailbox, so it has no waiting time.
-        """
+        """Call the handler of a Raft message that was read from a direct connection to a peer."""
         cells = self._cells
         cells[Cell.SINCE_NS] = began = env.monotonic_ns()
         cells[Cell.TAG] = _PEER_RECEIVED
-        count = len(payloads)
-        header = event_header(
-            _PEER_RECEIVED,
-            self._transport,
-            self._position,
-            correlation=sender,
-            items=count,
-            size=size,
-        )
-        record = self._recorder.add(Kind.IN, header, began)
+        record = self._recorder.add(Kind.IN, self._raft_header(sender, message, payload), began)
+        self._batch.append((sender, message))
         if self.taps.open:
-            message = messages.PeerReceived([sender] * count, [lane] * count, payloads)
-            self.taps.received("transport", message, count, began, 0, size, 0)
+            self.taps.received(f"{sender:x}", message, 1, began, 0, len(payload), None)
         if self.fault is not None:
-            self.fault(_PEER_RECEIVED)
-        handler(sender, payloads)
+            self.fault(_PEER_RECEIVED, f"{sender:x}", message)
+        handler(sender, message, payload)
         ended = env.monotonic_ns()
         self._recorder.finish(record, ended)
         self._works.append(ended - began)
-        self._has_batch = True
         cells[Cell.TAG] = 0
 
-    def peer_sent(self, member: int, lane: int, payload: bytes) -> None:
-        """Record a payload that was sent on a direct connection. Tools show a PeerMessages."""
-        own, size = self._position, len(payload)
-        header = event_header(
-            _PEER_MESSAGES, own, self._transport, correlation=member, items=1, size=size
-        )
-        self._recorder.add(Kind.OUT, header, env.monotonic_ns())
+    def peer_sent(self, message: PeerMessage, payload: bytes, now_ns: int) -> None:
+        """Record a Raft message that was sent on a direct connection."""
+        self._recorder.add(Kind.OUT, self._raft_header(message.to, message, payload), now_ns)
         if self.taps.open:
-            message = messages.PeerMessages([member], [lane], [payload])
-            self.taps.sent("transport", message, 1, env.monotonic_ns(), 0, size)
+            self.taps.sent(f"{message.to:x}", message, 1, now_ns, 0, len(payload))
+
+    def _raft_header(self, member: int, message: PeerMessage, payload: bytes) -> bytes:
+        tag, field = _RAFT[type(message)]
+        index, peer = getattr(message, field, 0), self._transport
+        return HEADER.pack(tag, peer, peer, member, 1, len(payload), 0, message.term, index)
+
+    def before_call(self, call: ClientCall) -> None:
+        """Apply the injected faults to a client's call."""
+        if self.fault is not None:
+            self._batch.append((0, call))
+            self.fault(CALL_TAG, FROM_CLIENTS, call)
+            self._batch.pop()
+
+    def in_progress(self) -> list[tuple[str, Any]]:
+        """Return (sender, message) for the message in its handler, or the batch being flushed.
+
+        Any thread may call this.
+        """
+        tag, batch = self._cells[Cell.TAG], self._batch[-IN_PROGRESS_MAX:]
+        if tag in (TICK_TAG, LOCAL_TAG, SUSPENSION_TAG):
+            return []
+        chosen = batch if tag in (0, FLUSH_TAG) else batch[-1:]
+        return [(self._sender_name(sender, body), body) for sender, body in chosen]
+
+    def _sender_name(self, sender: int, body: object) -> str:
+        if isinstance(body, ClientCall):
+            return FROM_CLIENTS
+        return f"{sender:x}" if type(body) in _RAFT else self._shm.names[sender]
 
     def handle_local(self, handler: Callable[[Any], None], message: Any, tag: int) -> None:
         """Handle a message that did not come from another actor, such as a Tick."""
@@ -206,8 +229,10 @@ class Observer:
         ended = env.monotonic_ns()
         cells = self._cells
         cells[Cell.BATCHES] += 1
-        if self._has_batch:
-            self._has_batch = False
+        if self.taps.open:
+            self.taps.flushed(ended)
+        if self._batch:
+            self._batch = []
             self._flushes.append(ended - began)
             self.note(FLUSH_TAG, began, ended - began)
         else:

@@ -53,7 +53,7 @@ class LoopActor(Actor):
         """Schedule one call of `flush_iteration`, after this iteration's other callbacks."""
         if not self._flush_scheduled:
             self._flush_scheduled = True
-            self.loop.call_soon(self._flush_turn)
+            self.loop.call_soon(self.flush_now)
 
     def run_timers_within(self, seconds: float) -> None:
         """Bring the next call of `run_timers` forward, unless it is due that soon."""
@@ -89,13 +89,13 @@ class LoopActor(Actor):
     def _loop_failed(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Crash the actor because a callback raised, as an exception in any handler does."""
         error = context.get("exception")
-        self.failure = error if error is not None else RuntimeError(str(context.get("message")))
+        self._fail(error if error is not None else RuntimeError(str(context.get("message"))))
         loop.stop()
 
     def _readable(self, deliver: Callable[[], None]) -> None:
         """Handle a batch of messages, and flush without waiting for the end of the iteration."""
         deliver()
-        self._flush_turn()
+        self.flush_now()
 
     def _on_timer(self) -> None:
         """Run the timers: stream handshakes, garbage collection and the actor's own."""
@@ -111,7 +111,8 @@ class LoopActor(Actor):
         self._timer_at = env.monotonic() + seconds
         self._timer = self.loop.call_later(seconds, self._on_timer)
 
-    def _flush_turn(self) -> None:
+    def flush_now(self) -> None:
+        """End the current batch."""
         self._flush_scheduled = False
         began = env.monotonic_ns()
         pause = self.flush_iteration()
@@ -133,4 +134,4 @@ class LoopActor(Actor):
 
     def _flush_timer_expired(self) -> None:
         self._flush_timer = None
-        self._flush_turn()
+        self.flush_now()

@@ -8,17 +8,24 @@ To protect values, passwords and tokens, bytes and strings are shown only as the
 user asks for values, a tap shows the client requests in a batch, but only those kinds of request
 that cannot hold credentials. The output then also has a `message` field with the whole message as
 JSON, which can be replayed into an isolated actor.
+
+A tap can also show the shared slots that the actor reads. It compares them before each message and
+after each flush, so it misses a value that lasts less than one turn of the actor's loop.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from math import inf
+from typing import Any, Final, NamedTuple, Protocol
 
 from trouped.actors import messages
 from trouped.actors.json_form import SHOWN, replayable, to_json
-from trouped.base.records import field_names
+from trouped.actors.runtime.decoding import outline, relayed, type_name
+from trouped.actors.runtime.matching import RAFT_TYPES
+from trouped.base.detail import Detail
+from trouped.base.records import field_names, message
 from trouped.environment import env
 from trouped.kv.batch import BatchDecodeError, Op, decode_batch
 
@@ -33,12 +40,47 @@ UNREAD_SECONDS: Final = 3.0
 READ_MAX: Final = 100
 LIST_MAX: Final = 8
 TEXT_MAX: Final = 300
-NAMES: Final = ("gateway", "sender", "to_actor")
-"""Fields whose text is the name of an actor."""
+NAMES: Final = ("gateway", "sender", "to_actor", "slot")
+"""Fields whose text is the name of an actor or a slot."""
 REPLAY_BYTES_MAX: Final = 64 << 10
 """Larger messages are not shown in full, because formatting them would take too long."""
 
-Seen = tuple[str, str, Any, int, int, int, int, int]
+ReadSlots = Callable[[], dict[tuple[str, str], int]]
+"""Returns the values of the slots that an actor reads, by (owner, name)."""
+
+
+class Seen(NamedTuple):
+    """A message that an actor has received ("in") or sent ("out"). None is an unknown wait."""
+
+    direction: str
+    peer: str
+    body: Any
+    items: int
+    time_ns: int
+    sequence: int
+    size: int
+    wait_ns: int | None
+
+
+@message
+class Slot:
+    """The change of a shared slot, which a tap shows like a message from the slot's owner."""
+
+    slot: str
+    old: int
+    new: int
+
+
+class Listener:
+    """Is shown an actor's messages, on the actor's thread, up to the time `until`."""
+
+    until = inf
+
+    def offer(self, seen: Seen) -> None:
+        """Take note of a message."""
+
+    def flushed(self, now_ns: int) -> None:
+        """Take note of the end of a batch."""
 
 
 class Tapped(Protocol):
@@ -47,10 +89,12 @@ class Tapped(Protocol):
     on_sent: Callable[[str, Any, int, int, int, int], None] | None
 
 
-class Tap:
+class Tap(Listener):
     """One reader's message buffer, filled by the actor's thread and read on the control thread."""
 
-    def __init__(self, *, types: set[str], peers: set[str], values: bool, remote: bool) -> None:
+    def __init__(
+        self, *, types: set[str], peers: set[str], values: bool, remote: bool, slots: ReadSlots
+    ) -> None:
         """`types` and `peers` filter the messages; an empty set matches all."""
         self._types = types
         self._peers = peers
@@ -59,8 +103,10 @@ class Tap:
         self._seen: deque[Seen] = deque()
         self._bytes_in = 0
         self._bytes_out = 0
+        self._read_slots = slots
+        self._slots = slots()
         self.dropped = 0
-        self.read_at = env.monotonic()
+        self.until = env.monotonic() + UNREAD_SECONDS
 
     def __len__(self) -> int:
         """Return the number of unread messages."""
@@ -68,24 +114,50 @@ class Tap:
 
     def offer(self, seen: Seen) -> None:
         """Buffer a message if it matches the filters and fits."""
-        if self._types and type(seen[2]).__name__ not in self._types:
-            return
-        if self._peers and seen[1] not in self._peers:
+        self._compare_slots(seen.time_ns)
+        self._buffer(seen)
+
+    def flushed(self, now_ns: int) -> None:
+        """Buffer the changes of slots."""
+        self._compare_slots(now_ns)
+
+    def _compare_slots(self, now_ns: int) -> None:
+        before, self._slots = self._slots, self._read_slots()
+        for (owner, name), value in self._slots.items():
+            if value != before[owner, name]:
+                change = Slot(name, before[owner, name], value)
+                self._buffer(Seen("slot", owner, change, 0, now_ns, 0, 0, None))
+
+    def _wants(self, seen: Seen) -> bool:
+        if not (self._types or self._peers):
+            return True
+        types, peers = {type_name(seen.body)}, {seen.peer}
+        if types <= RAFT_TYPES:  # the filters by which earlier releases selected these
+            types.add("PeerReceived" if seen.direction == "in" else "PeerMessages")
+            peers.add("transport")
+        for member, _, body in relayed(seen.body):
+            types.add(type_name(body))
+            peers.add(f"{member:x}")
+        has_type = not self._types or seen.direction == "slot" or bool(types & self._types)
+        return has_type and (not self._peers or bool(peers & self._peers))
+
+    def _buffer(self, seen: Seen) -> None:
+        if not self._wants(seen):
             return
         held = self._bytes_in - self._bytes_out
-        if len(self._seen) >= TAP_MESSAGES or held + seen[6] > TAP_BYTES:
+        if len(self._seen) >= TAP_MESSAGES or held + seen.size > TAP_BYTES:
             self.dropped += 1
             return
-        self._bytes_in += seen[6]
+        self._bytes_in += seen.size
         self._seen.append(seen)
 
     def read(self) -> list[dict[str, Any]]:
         """Remove and format the oldest messages, at most READ_MAX."""
-        self.read_at = env.monotonic()
+        self.until = env.monotonic() + UNREAD_SECONDS
         found = []
         for _ in range(min(READ_MAX, len(self._seen))):
             seen = self._seen.popleft()
-            self._bytes_out += seen[6]
+            self._bytes_out += seen.size
             direction, peer, body, items, when, sequence, size, wait = seen
             shown: dict[str, Any] = {}
             if self._values and size <= REPLAY_BYTES_MAX and replayable(body):
@@ -94,7 +166,7 @@ class Tap:
                 {
                     "direction": direction,
                     "peer": peer,
-                    "type": type(body).__name__,
+                    **outline(body, Detail.VALUES if self._values else Detail.NONE),
                     "monotonic_ns": when,
                     "sequence": sequence,
                     "items": items,
@@ -113,44 +185,70 @@ class Taps:
     While no tap is open, handling a message costs only a check of the `open` attribute.
     """
 
-    def __init__(self, links: Tapped, position: int) -> None:
+    def __init__(self, links: Tapped, slots: ReadSlots = dict) -> None:
         self._links = links
-        self._position = position
+        self._slots = slots
+        self._listeners: dict[Listener, None] = {}
         self._taps: dict[int, Tap] = {}
         self._number = 0
         self.open = False
 
     def received(
-        self, peer: str, body: Any, items: int, when: int, sequence: int, size: int, wait: int
+        self,
+        peer: str,
+        body: Any,
+        items: int,
+        when: int,
+        sequence: int,
+        size: int,
+        wait: int | None,
     ) -> None:
         """Pass the taps a message that the actor is about to handle."""
-        self._offer(("in", peer, body, items, when, sequence, size, wait))
+        self._offer(Seen("in", peer, body, items, when, sequence, size, wait))
 
     def sent(self, peer: str, body: Any, items: int, when: int, sequence: int, size: int) -> None:
         """Pass the taps a message that the actor has sent."""
-        self._offer(("out", peer, body, items, when, sequence, size, 0))
+        self._offer(Seen("out", peer, body, items, when, sequence, size, 0))
+
+    def flushed(self, now_ns: int) -> None:
+        """Tell the taps that a batch has ended."""
+        for listener in self._drop_abandoned():
+            listener.flushed(now_ns)
+
+    def attach(self, listener: Listener) -> None:
+        """Show the messages to a listener. Any thread may call this."""
+        self._listeners[listener] = None
+        self._update_hook()
+
+    def detach(self, listener: Listener) -> None:
+        """Undo `attach`."""
+        self._listeners.pop(listener, None)
+        for number, tap in tuple(self._taps.items()):
+            if tap is listener:
+                self._taps.pop(number, None)
+        self._update_hook()
 
     def _offer(self, seen: Seen) -> None:
-        for tap in self._drop_abandoned():
-            tap.offer(seen)
+        for listener in self._drop_abandoned():
+            listener.offer(seen)
 
-    def _drop_abandoned(self) -> list[Tap]:
-        """Close the taps that are no longer read; return the others."""
+    def _drop_abandoned(self) -> list[Listener]:
+        """Detach the listeners that have expired; return the others."""
         now = env.monotonic()
-        for number, tap in tuple(self._taps.items()):
-            if now - tap.read_at > UNREAD_SECONDS:
-                self._taps.pop(number, None)
-                self._update_hook()
-        return list(self._taps.values())
+        for listener in list(self._listeners):
+            if now > listener.until:
+                self.detach(listener)
+        return list(self._listeners)
 
     def _update_hook(self) -> None:
-        self.open = len(self._taps) > 0
+        self.open = len(self._listeners) > 0
         self._links.on_sent = self.sent if self.open else None
 
     def start(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Handle the control command `tap`: {types, from, values, remote} -> {tap: its number}."""
+        """Handle the control command `tap`: {types, from, values, slots, remote} -> {tap}."""
         remote = bool(request.get("remote"))
-        if sum(tap.remote == remote for tap in self._drop_abandoned()) >= TAPS_MAX:
+        self._drop_abandoned()
+        if sum(tap.remote == remote for tap in list(self._taps.values())) >= TAPS_MAX:
             return {"error": f"{TAPS_MAX} taps are open already"}
         self._number += 1
         self._taps[self._number] = Tap(
@@ -158,8 +256,9 @@ class Taps:
             peers=set(request.get("from", ())),
             values=bool(request.get("values")),
             remote=remote,
+            slots=self._slots if request.get("slots") else dict,
         )
-        self._update_hook()
+        self.attach(self._taps[self._number])
         return {"tap": self._number}
 
     def read(self, request: dict[str, Any]) -> dict[str, Any]:
@@ -171,8 +270,8 @@ class Taps:
 
     def stop(self, request: dict[str, Any]) -> dict[str, Any]:
         """Handle the control command `tap-stop`: {tap} -> {}."""
-        self._taps.pop(request["tap"], None)
-        self._update_hook()
+        if (tap := self._taps.get(request["tap"])) is not None:
+            self.detach(tap)
         return {}
 
 

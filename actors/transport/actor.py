@@ -47,6 +47,7 @@ from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, is_
 from trouped.actors.runtime.base import Actor, handles
 from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.runtime.main import run
+from trouped.actors.runtime.matching import matches_payload
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import DirectStatus
 from trouped.actors.shared.raft_state import RaftState
@@ -478,7 +479,8 @@ class Transport(Actor):
             settings = self._settings(member_id, cluster_id, sockets)
             if config.speaks_peer_tls:
                 settings = self._with_tls(settings)
-            faults = Faults(Ledger(self.context.run_dir)) if config.enable_faults else None
+            ledger = Ledger(self.context.run_dir) if config.enable_faults else None
+            faults = Faults(ledger, matches_payload)
             self._peers = Peers(settings, self.actor_inbox, self.log, faults)
             self._peers.token_key_check = config.token_key_check
             self._peers.heard_directly = self._raft.heard_seconds

@@ -17,8 +17,10 @@ from functools import cached_property
 from typing import Any, Final
 
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.base.detail import Detail
 from trouped.base.redaction import redact_bytes
 from trouped.environment import env
+from trouped.faults.clients.injection import watch_alarm
 from trouped.faults.injector import inject_relayed
 from trouped.observe.cluster.queries import KEEP, MemberQueries, Privilege
 from trouped.observe.member_view import MemberView, ObserveError
@@ -46,7 +48,8 @@ class DebugService:
 
     @cached_property
     def _queries(self) -> MemberQueries:
-        return MemberQueries(MemberView(self._context.run_dir, self._shm), fault=inject_relayed)
+        view = MemberView(self._context.run_dir, self._shm)
+        return MemberQueries(view, fault=inject_relayed, watch_alarm=watch_alarm)
 
     def serve(self, body: bytes, reply: Reply) -> None:
         """Start to answer one query. Runs on the actor's thread, and does not block."""
@@ -56,9 +59,11 @@ class DebugService:
             if query == KEEP:  # at once, before the records are overwritten
                 self._queries.activity.keep(**arguments)
                 return
-            if request["privilege"] < (required := self._required_privilege()):
+            is_admitted = request["privilege"] >= (required := self._required_privilege())
+            if not (is_admitted or self._context.config.unsafe_debug_on_metrics_urls):
                 raise ObserveError(_REFUSALS[required])
-            self._start(self._queries, query, arguments, reply)
+            detail = Detail.KEYS if is_admitted and request.get("detail") else Detail.NONE
+            self._start(self._queries, query, arguments, detail, reply)
         except ObserveError as error:
             reply(_encode(error=str(error)))
         except (ValueError, TypeError, LookupError, ArithmeticError, RecursionError):
@@ -67,8 +72,6 @@ class DebugService:
     def _required_privilege(self) -> Privilege:
         """Return the least privilege with which one of this member's own URLs serves /debug."""
         config = self._context.config
-        if config.unsafe_debug_on_metrics_urls:
-            return Privilege.NONE
         auth = self._applier.auth
         if auth & 1 or not auth:  # 0 until the applier has read the database
             return Privilege.ROOT
@@ -84,10 +87,15 @@ class DebugService:
             raise ObserveError(str(error)) from None
 
     def _answer(
-        self, queries: MemberQueries, query: str, arguments: dict[str, Any], reply: Reply
+        self,
+        queries: MemberQueries,
+        query: str,
+        arguments: dict[str, Any],
+        detail: Detail,
+        reply: Reply,
     ) -> None:
         try:
-            reply(_encode(found=queries.answer(query, arguments)))
+            reply(_encode(found=queries.answer(query, arguments, detail)))
         except ObserveError as error:
             reply(_encode(error=str(error)))
         except Exception as error:  # noqa: BLE001 - see the module's docstring

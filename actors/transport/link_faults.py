@@ -10,7 +10,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from trouped.actors.runtime.faults import REFUSED, BadFaultError, number_of, seconds_of
+from trouped.actors.runtime.faults import REFUSED, BadFaultError, count_of, number_of, seconds_of
+from trouped.actors.runtime.matching import RAFT_TYPES, Match
 from trouped.faults.verbs import DELAY_SECONDS_MAX
 from trouped.transport.local.control import Handler
 from trouped.transport.local.fault_ledger import LedgerError, new_id
@@ -49,13 +50,21 @@ def _carry_out(peers: Peers | None, verb: str, request: dict[str, Any]) -> list[
         for peer in chosen:
             peers.faults.mend(peer, ("pause",) if verb == "resume" else VERBS)
         return chosen
-    seconds, options = seconds_of(request), _options(verb, request)
+    seconds, options = seconds_of(request), _options(verb, request) | _selection(request)
     if not chosen:
         raise BadFaultError("this member has no peers")
     fault_id = request.get("id") or new_id()
     for peer in chosen:
         peers.faults.add(fault_id, verb, (peer, links[peer].member.name), seconds, **options)
     return chosen
+
+
+def _selection(request: dict[str, Any]) -> dict[str, Any]:
+    match, count = Match.of(request), count_of(request)
+    if match.type and match.type not in RAFT_TYPES:
+        known = ", ".join(sorted(RAFT_TYPES))
+        raise BadFaultError(f"no such message between members: {match.type!r}; there are {known}")
+    return match.options() | ({"count": count} if count else {})
 
 
 def _options(verb: str, request: dict[str, Any]) -> dict[str, Any]:

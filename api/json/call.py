@@ -207,6 +207,9 @@ class JsonCall(Call):
         method.sent += 1
         if method.on_reply is not None:
             method.on_reply(self, message)
+        method.times.append((env.monotonic() - self.began, self.began, self.read_at))
+        if self.on_end is not None:
+            self.on_end(message, "")
         self._release()
         kind = self._response_type
         if not isinstance(message, bytes) and kind in DIVISIBLE:

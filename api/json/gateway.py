@@ -21,7 +21,7 @@ from trouped.api.json.codec import MalformedError, to_message, values_in
 from trouped.kv.errors import STOPPED, TOO_MANY_OPS, Code
 from trouped.net.backlog import Backlog
 from trouped.net.containment import fail_request
-from trouped.net.grpc.call import Call, Method
+from trouped.net.grpc.call import TRACE_HEADER, TRACE_ID_BYTES_MAX, Call, Method
 from trouped.net.grpc.connection import Identify, Intercept, unknown_method
 from trouped.net.grpc.frames import parse_timeout
 from trouped.net.grpc.rpcs import RPCS, Rpc
@@ -158,8 +158,9 @@ class JsonGateway:
         fields = {
             name.removeprefix(_METADATA).encode("latin-1"): value.encode("latin-1")
             for name, value in request.headers.items()
-            if name.startswith(_METADATA) or name == "authorization"
+            if name.startswith(_METADATA) or name in ("authorization", TRACE_HEADER.decode())
         }
+        call.trace_id = fields.get(TRACE_HEADER, b"")[:TRACE_ID_BYTES_MAX]
         if self._identify is not None:
             call.identity = self._identify(fields)
         status = self._intercept(call.path, fields) if self._intercept is not None else None
@@ -216,8 +217,7 @@ class _WebSocketStream:
 def _dispatch(call: Call, method: Method, messages: list[bytes]) -> None:
     """Pass a call's request messages to its handler. Raises EtcdError."""
     if method.message is not None:
-        method.received += 1
-        method.message(call, messages[0])
+        call.dispatch(messages[0])
         return
     assert method.opened is not None
     handler = call.handler = method.opened(call)

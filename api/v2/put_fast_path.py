@@ -64,6 +64,7 @@ class PutFastPath:
         self._service = service
         self._heads = routes.heads.known
         self._observe = routes.observe
+        self.taken = 0
 
     def take(self, connection: Http1Connection, data: bytes) -> bool:
         """Propose the put in `data`. If it is not a simple put, do nothing and return False."""
@@ -89,6 +90,7 @@ class PutFastPath:
         if self._observe is not None:
             put.raw_path = data[len(b"PUT ") : line_end]
             self._observe(put)
+        self.taken += 1
         connection.take(put)
         self._service.propose(path, body[len(_VALUE) :], put)
         return True

@@ -10,6 +10,7 @@ from typing import Final
 
 from google.protobuf.message import Message
 
+from trouped.base.records import replaced
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.client import with_client
 from trouped.cli.etcdctl.config import client_config
@@ -18,7 +19,9 @@ from trouped.cli.etcdctl.key_ranges import key_range
 from trouped.cli.etcdctl.printers import Printer, Response
 from trouped.cli.output import warn
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.client.config import ClientConfig
 from trouped.net.go_syntax import quote
+from trouped.net.grpc.call import TRACE_HEADER
 
 RANGE_DELETE_DELAY_SECONDS: Final = 2
 SORT_ORDERS: Final = {
@@ -42,12 +45,25 @@ def _send(
     arguments: Arguments, method: str, request: Message, response_type: type[Response]
 ) -> None:
     """Send `request` to the cluster and print the response."""
-    printer = Printer(arguments)
-    response: Response = with_client(
-        client_config(arguments),
-        lambda client: client.request(method, request, response_type),
-    )
+    printer, config = Printer(arguments), client_config(arguments)
+    if trace_id := os.urandom(6).hex() if arguments.flags["trace"] else "":
+        config = replaced(config, headers=((TRACE_HEADER, trace_id.encode()),))
+    try:
+        response: Response = with_client(
+            config, lambda client: client.request(method, request, response_type)
+        )
+    except CommandError:  # the trace shows where it has failed
+        _print_trace(arguments, config, trace_id)
+        raise
     printer.print(response)
+    _print_trace(arguments, config, trace_id)
+
+
+def _print_trace(arguments: Arguments, config: ClientConfig, trace_id: str) -> None:
+    if trace_id:
+        from trouped.cli.etcdctl.tracing import print_trace  # imported late: it draws tables
+
+        print_trace(arguments, config, trace_id)
 
 
 def put(arguments: Arguments) -> None:

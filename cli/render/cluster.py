@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Any, Final
+from urllib.parse import quote
 
 from rich.console import Group, RenderableType
-from rich.live import Live
 from rich.text import Text
 
 from trouped.base.redaction import map_strings, printable
-from trouped.cli.etcdctl.errors import CommandError
-from trouped.cli.render import top
-from trouped.cli.render.console import console
+from trouped.cli.render import live, top
 from trouped.cli.render.findings import STYLES, header
-from trouped.cli.render.keyboard import quits
-from trouped.cli.render.screen import fitted
+from trouped.cli.render.live import Selection
 from trouped.cli.render.table import Column, table
 from trouped.observe.health.model import judged
 
@@ -33,14 +29,19 @@ COLUMNS: Final = (
 )
 
 
-def render(overview: dict[str, Any], width: int) -> RenderableType:
+def render(
+    overview: dict[str, Any], width: int, selected: Selection | None = None
+) -> RenderableType:
     """Render the leader, the verdict, a table of the members, and one of all their actors."""
     if "verdict" not in overview:  # from a member of release 0.3
         overview = judged(overview)
     members = overview["members"]
     leader = next((one["name"] for one in members if one["id"] == overview["leader"]), "")
     actors = [
-        (member["name"] if position == 0 else "", *top.cells(actor))
+        (
+            member["name"] if position == 0 else "",
+            *top.cells(actor, is_selected=(member["name"], actor["name"]) == selected),
+        )
         for member in members
         for position, actor in enumerate(member.get("actors", ()))
     ]
@@ -53,22 +54,35 @@ def render(overview: dict[str, Any], width: int) -> RenderableType:
     )
 
 
-def show_live(overview: dict[str, Any], fetch: Callable[[], dict[str, Any]]) -> None:
-    """Redraw every second until the user quits. While `fetch` fails, the last figures remain."""
-    output = console()
-    live = Live(console=output, auto_refresh=False, vertical_overflow="crop")
-    status = Text()
-    with quits() as wait_for_quit, live:
-        while True:
-            head = Text.assemble(time.strftime("%H:%M:%S  "), ("q: quit  ", "dim"), status)
-            tables = render(map_strings(printable, overview), output.width)
-            live.update(fitted(Group(head, tables), output), refresh=True)
-            if wait_for_quit(top.SECOND):
-                return
-            try:
-                overview, status = fetch(), Text()
-            except CommandError as error:
-                status = Text(printable(str(error)), "red")
+class _Cluster:
+    """The cluster behind a member's debug routes, as the source of a live view."""
+
+    def __init__(self, overview: dict[str, Any], fetch: Callable[[str], Any]) -> None:
+        self._overview = overview
+        self._fetch = fetch
+
+    def refresh(self) -> bool:
+        self._overview = self._fetch("cluster.json")
+        return True
+
+    def title(self) -> str:
+        return ""
+
+    def actors(self) -> list[Selection]:
+        members = self._overview["members"]
+        return [(one["name"], actor["name"]) for one in members for actor in one.get("actors", ())]
+
+    def tables(self, width: int, selected: Selection | None) -> RenderableType:
+        return render(map_strings(printable, self._overview), width, selected)
+
+    def peek(self, selected: Selection) -> dict[str, Any]:
+        member, actor = map(quote, selected)
+        return dict(self._fetch(f"peek/{actor}.json?member={member}"))
+
+
+def show_live(overview: dict[str, Any], fetch: Callable[[str], Any]) -> None:
+    """Show a cluster until the user quits. `fetch` returns the JSON at a debug route."""
+    live.show(_Cluster(overview, fetch))
 
 
 def _lag(member: dict[str, Any], members: list[dict[str, Any]]) -> str:

@@ -7,7 +7,7 @@ from typing import Final
 from rich.text import Text
 
 COLOURS: Final = {"": "", "running": "green"} | dict.fromkeys(
-    ("starting", "backoff", "stopping", "frozen"), "yellow"
+    ("starting", "backoff", "stopping", "frozen", "suspended"), "yellow"
 )
 
 

@@ -11,6 +11,7 @@ from rich.text import Text
 
 from trouped.cli.render import recorder
 from trouped.cli.render.table import Column, table
+from trouped.observe.peers import label
 from trouped.observe.units import counted, day_and_clock, seconds
 
 LAST_SHOWN: Final = 20
@@ -63,6 +64,8 @@ def report(found: dict[str, Any], width: int, traceback: Sequence[str] = ()) -> 
     }
     parts: list[RenderableType] = [head]
     parts += [Text(f"{name + ':':<10}{fact}") for name, fact in facts.items()]
+    for one in found.get("fatal", ()):  # several, if it crashed while flushing their batch
+        parts.append(Text(f"{'message:':<10}{one['summary']}, from {label(one, 'sender')}"))
     if traceback:
         parts += [Text(), *map(Text, traceback)]
     last = found["recorder"][-LAST_SHOWN:]

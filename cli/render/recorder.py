@@ -32,16 +32,22 @@ def render(rows: Sequence[dict[str, Any]], width: int, title: str = "") -> Rende
     return table(COLUMNS, [_cells(row) for row in rows], width, title)
 
 
+def _raft_type(row: dict[str, Any]) -> str:
+    numbers = ", ".join(f"{name} {row[name]}" for name in ("term", "index") if row[name])
+    return f"{row['type']} ({numbers})" if numbers else str(row["type"])
+
+
 def _cells(row: dict[str, Any]) -> tuple[str, ...]:
     is_remote = row["direction"] != "local"
+    is_raft = "term" in row
     return (
         clock(row["ts"]),
         ARROWS[row["direction"]],
         row["peer"],
-        row["type"],
+        _raft_type(row) if is_raft else row["type"],
         str(row["items"]) if is_remote else "",
-        duration(row["wait_ns"]),
+        "unknown" if is_raft and row["direction"] == "in" else duration(row["wait_ns"]),
         "unfinished" if row["unfinished"] else duration(row["work_ns"]),
-        str(row["sequence"]) if is_remote else "",
+        str(row["sequence"]) if is_remote and not is_raft else "",
         str(row["bytes"]) if is_remote else "",
     )

@@ -8,6 +8,7 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from trouped.cli.render.table import Column, table
+from trouped.observe.state import leaves
 
 COLUMNS: Final = (Column(""), Column("", wraps=True, min_width=16))
 SILENT: Final = "is not responding: it is frozen, dead or still starting"
@@ -27,23 +28,11 @@ def summary(state: dict[str, Any], width: int) -> RenderableType:
     return table(COLUMNS, rows, width) if rows else Text("no state reported")
 
 
-def flat(value: Any, prefix: str = "") -> list[tuple[str, str]]:
-    """Flatten nested maps and lists into (dotted name, text) pairs.
-
-    A list item is identified by its name or id if it has one, otherwise by its position.
-    """
-    if isinstance(value, dict):
-        pairs = [(str(key), one) for key, one in value.items()]
-    elif isinstance(value, list):
-        pairs = [(_named(one) or str(position), one) for position, one in enumerate(value)]
-    else:
-        text = LITERALS[value] if value is None or isinstance(value, bool) else str(value) or "-"
-        return [(prefix, text)]
-    found: list[tuple[str, str]] = []
-    for key, one in pairs:
-        found += flat(one, f"{prefix}.{key}" if prefix else key)
-    return found
+def flat(state: Any) -> list[tuple[str, str]]:
+    """Return a row for each value in a nested state, under its dotted name."""
+    return [(name, value_text(value)) for name, value in leaves(state)]
 
 
-def _named(value: Any) -> str:
-    return str(value.get("name") or value.get("id") or "") if isinstance(value, dict) else ""
+def value_text(value: Any) -> str:
+    """Format one value of a state."""
+    return LITERALS[value] if value is None or isinstance(value, bool) else str(value) or "-"

@@ -8,25 +8,23 @@ from functools import partial
 from typing import Any, Final
 
 from rich.console import Group, RenderableType
-from rich.live import Live
 from rich.text import Text
 
+from trouped.base.detail import Detail
 from trouped.base.redaction import map_strings, printable
+from trouped.cli.render import live
 from trouped.cli.render.colors import coloured
-from trouped.cli.render.console import console
 from trouped.cli.render.findings import header
-from trouped.cli.render.keyboard import quits
+from trouped.cli.render.live import Selection
 from trouped.cli.render.peers import below
-from trouped.cli.render.screen import fitted
 from trouped.cli.render.table import Column, table
 from trouped.observe import top
 from trouped.observe.cluster.members import can_diagnose, local_members
 from trouped.observe.cluster.overview import overview
 from trouped.observe.member_view import SHM_FILE, MemberView
+from trouped.observe.peek import peek
 from trouped.observe.peers import PeerRates, samples
 from trouped.observe.units import duration, seconds
-
-SECOND: Final = 1.0
 
 # Columns with higher ranks are omitted first. Ranks below 5 fit into 80 characters; 120 characters
 # also fit the wait and work times.
@@ -46,6 +44,7 @@ COLUMNS: Final = (
     Column("work p50", right=True, rank=11),
     Column("work p99", right=True, rank=5),
     Column("flush p99", right=True, rank=7),
+    Column("call p99", right=True, rank=14),
     Column("busy %", right=True, rank=6),
     Column("cpu %", right=True),
     Column("PSS MiB", right=True, rank=2),
@@ -62,12 +61,14 @@ def render(
     title: str = "",
     links: Sequence[dict[str, Any]] = (),
     report: dict[str, Any] | None = None,
+    selected: str = "",
 ) -> RenderableType:
     """Render the verdict in `report`, a table of the actors, and one of the links to peers.
 
     Columns that do not fit into `width` are omitted.
     """
-    actors = table(COLUMNS, [cells(row) for row in rows], width, "" if report else title)
+    lines = [cells(row, is_selected=row["name"] == selected) for row in rows]
+    actors = table(COLUMNS, lines, width, "" if report else title)
     heading = [Text(title, "bold")] if title else []
     return below(Group(*heading, header(report), actors) if report else actors, links, width)
 
@@ -79,23 +80,44 @@ def diagnoser(view: MemberView) -> Callable[[], dict[str, Any] | None]:
     return partial(overview, local_members(view))
 
 
-def show_live(view: MemberView) -> None:
-    """Redraw `troupectl top` every second, until the member exits or the user quits.
+class _Member:
+    """A local member, as the source of a live view."""
 
-    The user quits with q or Ctrl-C.
-    """
-    output = console()
-    live = Live(console=output, auto_refresh=False, vertical_overflow="crop")
-    links, diagnose = PeerRates(view), diagnoser(view)
-    before, began, pause = top.samples(view), time.monotonic(), top.INTERVAL_SECONDS
-    with quits() as wait_for_quit, live:
-        while (view.run_dir / SHM_FILE).exists() and not wait_for_quit(pause):
-            now, at = top.samples(view, memory=True), time.monotonic()
-            rows = [top.row(now[name], before[name], at - began) for name in now]
-            rows, peers, report = map_strings(printable, (rows, links.rows(), diagnose()))
-            tables = render(rows, output.width, links=peers, report=report)
-            live.update(fitted(Group(_head(view), tables), output), refresh=True)
-            before, began, pause = now, at, SECOND
+    def __init__(self, view: MemberView) -> None:
+        self._view = view
+        self._links, self._diagnose = PeerRates(view), diagnoser(view)
+        self._before, self._began = top.samples(view), time.monotonic()
+        self._figures: list[Any] = []
+
+    def refresh(self) -> bool:
+        if not (self._view.run_dir / SHM_FILE).exists():
+            return False
+        now, at = top.samples(self._view, memory=True), time.monotonic()
+        rows = [top.row(now[name], self._before[name], at - self._began) for name in now]
+        self._figures = map_strings(printable, (rows, self._links.rows(), self._diagnose()))
+        self._before, self._began = now, at
+        return True
+
+    def title(self) -> str:
+        return f"{printable(member_title(self._view))}  "
+
+    def actors(self) -> list[Selection]:
+        return [("", name) for name in self._view.actors()]
+
+    def tables(self, width: int, selected: Selection | None) -> RenderableType:
+        rows, links, report = self._figures
+        return render(rows, width, "", links, report, selected[1] if selected else "")
+
+    def peek(self, selected: Selection) -> dict[str, Any]:
+        return peek(self._view, selected[1], Detail.KEYS)
+
+
+def show_live(view: MemberView) -> None:
+    """Show a local member until it exits or the user quits."""
+    member = _Member(view)
+    time.sleep(top.INTERVAL_SECONDS)
+    if member.refresh():
+        live.show(member)
 
 
 def leadership(leader: str, term: int, revision: int) -> str:
@@ -116,16 +138,10 @@ def member_title(view: MemberView) -> str:
     return f"{name}: {status}"
 
 
-def _head(view: MemberView) -> Text:
-    head = Text.assemble((printable(member_title(view)), "bold"), time.strftime("  %H:%M:%S  "))
-    head.append("q: quit", "dim")
-    return head
-
-
-def cells(row: dict[str, Any]) -> tuple[str | Text, ...]:
+def cells(row: dict[str, Any], *, is_selected: bool = False) -> tuple[str | Text, ...]:
     """Format one actor's statistics as table cells, in the order of COLUMNS."""
     return (
-        row["name"],
+        Text(row["name"], "reverse" if is_selected else ""),
         coloured(row["state"]),
         str(row["pid"] or "-"),
         str(row["incarnation"]),
@@ -140,6 +156,7 @@ def cells(row: dict[str, Any]) -> tuple[str | Text, ...]:
         duration(row["work_p50_ns"]) or "-",
         duration(row["work_p99_ns"]) or "-",
         duration(row["flush_p99_ns"]) or "-",
+        duration(row.get("call_p99_ns")) or "-",
         f"{row['busy'] * 100:.0f}",
         f"{row['cpu'] * 100:.0f}",
         f"{row['pss_bytes'] / 2**20:.1f}" if row["pss_bytes"] >= 0 else "-",

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any, Final
 
 from trouped.faults.clients.rules import Rule, Rules
 from trouped.faults.clients.spec import ClientFault
 from trouped.faults.listing import listing
 from trouped.faults.options import InvalidFaultError
-from trouped.faults.verbs import CLIENTS
+from trouped.faults.verbs import ALARM_MARKER, CLIENTS
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.peek import ask_actor
 from trouped.transport.local.run_directory import KEY_FILE
@@ -24,6 +25,7 @@ QUOTA_GATEWAY: Final = "gateway-0"
 """The one gateway that raises and disarms the alarm of `fill-quota`."""
 ANSWER_SECONDS: Final = 5.0
 ACTION_SECONDS: Final = 30.0
+WATCH_SECONDS: Final = 1.0
 POLL_SECONDS: Final = 0.005
 
 
@@ -93,7 +95,27 @@ def _fill_quota(view: MemberView, fault: ClientFault) -> dict[str, Any]:
         rules.remove(rule)
         raise
     rule.claim()  # its one hit is the alarm
-    return {"id": rule.id, **fault.options()}
+    until = max(one.until for one in (rule, *rules.active()) if one.fault.verb == fault.verb)
+    return {"id": rule.id, **fault.options(), **_have_alarm_watched(view, until)}
+
+
+def _have_alarm_watched(view: MemberView, until: float) -> dict[str, str]:
+    """Ask the peers to disarm a member's alarm, should that member be down when it expires."""
+    from trouped.observe.cluster.members import local_members  # imported late: rarely needed
+
+    members = local_members(view)
+    arguments = {"member": view.raft("member"), "seconds": until - time.monotonic()}
+    others = members.names.keys() - {members.local_id}
+    answers = members.ask("watch_alarm", arguments, others, WATCH_SECONDS)
+    if not answers or not all(one.problem for one in answers):
+        return {}
+    why = "; ".join(f"{one.name}: {one.problem}" for one in answers)
+    return {"notice": f"If this member stops, the alarm stays until it is back ({why})."}
+
+
+def watch_alarm(view: MemberView, member: int, seconds: float) -> dict[str, Any]:
+    """Answer a peer's `_have_alarm_watched`. Raises ObserveError."""
+    return _run(view, QUOTA_GATEWAY, "watch-alarm", member=member, seconds=seconds)
 
 
 def _clear(views: Sequence[MemberView], wanted: str) -> dict[str, Any]:
@@ -106,6 +128,8 @@ def _clear(views: Sequence[MemberView], wanted: str) -> dict[str, Any]:
             rules.end(rule)
         if any(rule.fault.verb == "fill-quota" for rule in chosen):
             _run(view, QUOTA_GATEWAY, "disarm-alarm")
+        if not wanted and any(Path(view.info["data_dir"]).glob(f"member/{ALARM_MARKER}-*")):
+            _run(view, QUOTA_GATEWAY, "disarm-alarm", heals=True)
         cleared += chosen
     if wanted and not cleared:
         raise InvalidFaultError(f"no active client fault has the ID {wanted!r:.40}")

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from trouped.base.records import frozen
+from trouped.faults import verbs
 from trouped.faults.verbs import FOR_SECONDS_MAX
 from trouped.kv import errors
 from trouped.kv.errors import Code, Status
@@ -21,22 +22,8 @@ DELAY_MS: Final = 100.0
 COUNT_MAX: Final = 1_000_000
 PREFIX_BYTES_MAX: Final = 4096
 
-_CALL_OPTIONS: Final = ("for", "method", "prefix", "ms", "ratio", "count")
-OPTIONS: Final = {
-    "lose-response": (*_CALL_OPTIONS, "error"),
-    "fail-calls": (*_CALL_OPTIONS, "error"),
-    "delay-calls": _CALL_OPTIONS,
-    "stall-watch": ("for", "prefix"),
-    "no-leader": ("for",),
-    "fill-quota": ("for",),
-    "cancel-watch": ("prefix",),
-    "compact": ("prefix",),
-    "expire-lease": ("target", "prefix"),
-    "change-leader": ("target",),
-    "list": (),
-    "clear": ("target",),
-}
-"""The options that each verb takes. The verbs that take `for` are rules."""
+OPTIONS: Final = {verb: verbs.OPTIONS[verb] for verb in verbs.CLIENTS}
+"""The verbs that take `for` are rules."""
 
 METHODS: Final = {rpc.method: rpc for rpc in RPCS.values() if rpc.faults}
 """The RPCs that a rule may name. A rule that names none affects those that concern data."""
@@ -119,7 +106,7 @@ def parse(verb: str, target: str, options: Mapping[str, Any]) -> ClientFault:
     for name in sorted(given.keys() - OPTIONS[verb]):
         takes = ", ".join(OPTIONS[verb]) or "no options"
         raise ClientFaultError(name, f"{verb} does not take {name:.40}; it takes {takes}")
-    prefix = _prefix(given["prefix"]) if "prefix" in given else None
+    prefix = parse_prefix(given["prefix"]) if "prefix" in given else None
     if verb == "expire-lease":
         _check_lease(target, prefix)
     count = _number(given, "count", 0, COUNT_MAX)
@@ -148,7 +135,8 @@ def _number(given: Mapping[str, Any], name: str, default: float, most: float) ->
     return float(value)
 
 
-def _prefix(given: object) -> bytes:
+def parse_prefix(given: object) -> bytes:
+    """Return a key prefix as bytes. Raises ClientFaultError."""
     try:
         prefix = given.encode(errors="surrogateescape") if isinstance(given, str) else given
     except UnicodeEncodeError:

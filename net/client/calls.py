@@ -53,6 +53,10 @@ class Responses:
     def __len__(self) -> int:
         return len(self._messages)
 
+    def send(self, data: bytes) -> None:
+        """Send a further request on a stream."""
+        self._call.send(data)
+
     def on_message(self, message: bytes) -> None:
         """Queue a response."""
         self._messages.append(message)

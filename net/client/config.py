@@ -89,6 +89,8 @@ class ClientConfig:
     password: str | Callable[[], str] = field(default="", repr=False)
     """A function is called for each login, and may raise CallError."""
     token: str = field(default="", repr=False)
+    headers: tuple[tuple[bytes, bytes], ...] = ()
+    """Further headers of unary calls."""
     dial_seconds: float = 5.0
     command_seconds: float = 5.0
     keepalive_seconds: float = KEEPALIVE_SECONDS_MIN

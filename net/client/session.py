@@ -42,15 +42,16 @@ class Session:
     async def call(self, method: str, request: Message, kind: type[M]) -> M:
         """Make a unary call. If it is refused for its token, log in and send it once more."""
         data, logins, credentials = self._encode(request), self._logins, self._credentials()
+        more = self._config.headers
         try:
-            return parse(kind, await unary(self.connection, method, data, credentials))
+            return parse(kind, await unary(self.connection, method, data, credentials + more))
         except CallError as error:
             # Without a token, the server may have taken the certificate's name for the user.
             as_other_user = not credentials and error.text == errors.PERMISSION_DENIED.text
             if not (self._config.logs_in and (error.text in _NEEDS_LOGIN or as_other_user)):
                 raise
         await self.log_in(after=logins)
-        return parse(kind, await unary(self.connection, method, data, self._credentials()))
+        return parse(kind, await unary(self.connection, method, data, self._credentials() + more))
 
     def open(
         self, method: str, request: Message, headers: Sequence[Header], limit: int = BUFFER_BYTES

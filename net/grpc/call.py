@@ -21,6 +21,7 @@ from contextlib import suppress
 from enum import Enum
 from typing import Final, Protocol
 
+from trouped.environment import env
 from trouped.kv.errors import TIMEOUTS, Code, Status
 from trouped.net.containment import INTERNAL_ERROR, contain, fail_request
 from trouped.net.grpc.frames import FrameReader, percent_encode
@@ -32,6 +33,9 @@ Header = tuple[bytes, bytes]
 PREFIX: Final = struct.Struct(">BI")  # the message prefix: compressed flag, length
 CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
 RESPONSE_HEADERS: Final = ((b":status", b"200"), CONTENT_TYPE)
+TRACE_HEADER: Final = b"trouped-trace"
+TRACE_ID_BYTES_MAX: Final = 64
+_NOT_TIMED: Final[deque[tuple[float, float, float]]] = deque(maxlen=0)
 _TRAILERS_OK: Final = ((b"grpc-status", b"0"), (b"grpc-message", b""))
 _STATUSES: Final[dict[tuple[int, str], tuple[Header, ...]]] = {}
 _STATUS_CACHE_MAX: Final = 512
@@ -81,6 +85,9 @@ class Method:
 
     An observer, such as the audit log, may set two callbacks. One of them is called when a call
     ends: `on_reply(call, response)` for a unary response, and else `on_finish(call, code, text)`.
+
+    `times` has (seconds, began, read_at) for the calls that have ended, if its owner has made room
+    in it. `traced`, if set, takes the place of the handler for calls with TRACE_HEADER.
     """
 
     __slots__ = (
@@ -97,6 +104,8 @@ class Method:
         "received",
         "sent",
         "started",
+        "times",
+        "traced",
     )
 
     def __init__(
@@ -114,6 +123,8 @@ class Method:
         self.opened = opened
         self.on_reply: Callable[[Call, Payload], None] | None = None
         self.on_finish: Callable[[Call, int, str], None] | None = None
+        self.traced: Callable[[Call, bytes], None] | None = None
+        self.times: deque[tuple[float, float, float]] = _NOT_TIMED
         self.operation = 0
         self.started = 0
         self.expired = 0
@@ -194,6 +205,11 @@ class Call:
     on_drain: Callable[[], None] | None = None
     handler: StreamHandler | None = None
     half_closed = False
+    trace_id = b""
+    on_end: Callable[[Payload, str], None] | None = None
+    """Gets the response or the error of a traced call."""
+    read_at = 0.0
+    """When the call began to scan the database."""
     _headers_sent = False
 
     def __init__(
@@ -203,6 +219,7 @@ class Call:
         self.stream_id = stream_id
         self.method = method
         self.path = path
+        self.began = env.monotonic()
         self.closed = False
         self.reader: FrameReader | None = None
 
@@ -239,6 +256,9 @@ class Call:
         method.sent += 1
         if method.on_reply is not None:
             method.on_reply(self, message)
+        method.times.append((env.monotonic() - self.began, self.began, self.read_at))
+        if self.on_end is not None:
+            self.on_end(message, "")
         connection = self._connection
         http2 = connection.http2
         http2.sent = True
@@ -377,6 +397,17 @@ class Call:
         method.handled[code] += 1
         if method.on_finish is not None:
             method.on_finish(self, code, text)
+        method.times.append((env.monotonic() - self.began, self.began, self.read_at))
+        if self.on_end is not None:
+            self.on_end(b"", text or Code(code).name)
+
+    def dispatch(self, message: bytes) -> None:
+        """Pass the call's only request to its handler."""
+        method = self.method
+        handler = method.traced if self.trace_id and method.traced else method.message
+        assert handler is not None
+        method.received += 1
+        handler(self, message)
 
     def cut_off(self, status: Status) -> None:
         """End the call with an etcd error from outside its handler, and notify the handler."""

@@ -24,6 +24,8 @@ from trouped.net.containment import fail_request
 from trouped.net.grpc.call import (
     CONTENT_TYPE,
     PREFIX,
+    TRACE_HEADER,
+    TRACE_ID_BYTES_MAX,
     Call,
     Kind,
     Method,
@@ -239,6 +241,9 @@ class GrpcConnection:
         method.started += 1
         if b"grpc-encoding" in fields:
             call.encoding = fields[b"grpc-encoding"][:_ENCODING_BYTES_MAX]
+        if TRACE_HEADER in fields:
+            call.trace_id = fields[TRACE_HEADER][:TRACE_ID_BYTES_MAX]
+            call.reader = FrameReader(self.limits.message_bytes_max)  # avoids the fast path
         if self.certificate_name:
             call.is_proxied = b"grpcgateway-accept" in fields
         if b"token" in fields or b"authorization" in fields:
@@ -416,10 +421,7 @@ class GrpcConnection:
             self._assembled -= reader.size
             message = reader.whole.pop()
             call.reader = None
-            handler = call.method.message
-            assert handler is not None
-            call.method.received += 1
-            handler(call, message)
+            call.dispatch(message)
         except Exception as error:  # noqa: BLE001
             fail_request(call, error)
 

@@ -139,6 +139,7 @@ class Request:
     offers_websocket = False  # set only if the parser has stopped after it, ready for `switch`
     is_secure = False  # whether it arrived over TLS
     privilege = 0  # what its client has proved, if a route has checked its credentials
+    may_see_keys = False  # whether a debug route may name keys in its response
     user = ""  # the user that those credentials have proved
     closed = False
     begun = False

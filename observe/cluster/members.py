@@ -12,6 +12,7 @@ from collections.abc import Collection
 from contextlib import closing
 from typing import Any, Final
 
+from trouped.base.detail import Detail
 from trouped.base.records import frozen
 from trouped.observe import peers
 from trouped.observe.cluster.queries import MemberQueries, Privilege
@@ -45,9 +46,12 @@ class MemberAnswer:
     clock_error_ns: int = 0
 
 
-def encode_query(query: str, privilege: Privilege, arguments: dict[str, Any]) -> bytes:
+def encode_query(
+    query: str, privilege: Privilege, arguments: dict[str, Any], detail: Detail = Detail.NONE
+) -> bytes:
     """Serialise a query for a peer. Raises ObserveError if it is too long."""
-    body = json.dumps({"query": query, "privilege": privilege, "arguments": arguments}).encode()
+    request = {"query": query, "privilege": privilege, "arguments": arguments, "detail": detail}
+    body = json.dumps(request).encode()
     if len(body) > QUERY_BYTES_MAX:
         raise ObserveError(f"a request to another member may have at most {QUERY_BYTES_MAX} bytes")
     return body
@@ -56,10 +60,17 @@ def encode_query(query: str, privilege: Privilege, arguments: dict[str, Any]) ->
 class Members:
     """The members of a cluster, as reached through the local one on behalf of one client."""
 
-    def __init__(self, view: MemberView, local: MemberQueries, privilege: Privilege) -> None:
+    def __init__(
+        self,
+        view: MemberView,
+        local: MemberQueries,
+        privilege: Privilege,
+        detail: Detail = Detail.NONE,
+    ) -> None:
         self._view = view
         self._local = local
         self._privilege = privilege
+        self._detail = detail
         self.local_id = ""
         self.names: dict[str, str] = {}
         """The members' names by ID, sorted by name."""
@@ -105,7 +116,8 @@ class Members:
                 else self._decode(one, missing)
                 for one in ids
             ]
-        body, until = encode_query(query, self._privilege, arguments), time.monotonic() + seconds
+        body = encode_query(query, self._privilege, arguments, self._detail)
+        until = time.monotonic() + seconds
         with closing(DebugClient(self._view.run_dir)) as client:
             for member in remote:
                 client.tell(member, body, seconds)
@@ -132,7 +144,7 @@ class Members:
     def _ask_local(self, query: str, arguments: dict[str, Any]) -> MemberAnswer:
         own, name = self.local_id, self.names[self.local_id]
         try:
-            return MemberAnswer(own, name, self._local.answer(query, arguments))
+            return MemberAnswer(own, name, self._local.answer(query, arguments, self._detail))
         except ObserveError as error:
             return MemberAnswer(own, name, None, str(error))
 
@@ -150,7 +162,7 @@ class Members:
 
 def local_members(view: MemberView) -> Members:
     """Return the cluster as the owner of a member's run directory sees it, without credentials."""
-    return Members(view, MemberQueries(view), Privilege.ROOT)
+    return Members(view, MemberQueries(view), Privilege.ROOT, Detail.KEYS)
 
 
 def can_diagnose(view: MemberView) -> bool:

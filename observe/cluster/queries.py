@@ -7,7 +7,8 @@ from enum import IntEnum
 from functools import partial
 from typing import Any, Final
 
-from trouped.observe import bundle, crash, explain, peek, recorder, state, tap
+from trouped.base.detail import Detail
+from trouped.observe import bundle, call_traces, crash, explain, peek, recorder, state, tap
 from trouped.observe.activity import Activity
 from trouped.observe.figures import Figures
 from trouped.observe.member_view import MemberView, ObserveError
@@ -39,22 +40,27 @@ class MemberQueries:
             "history": self._history,
             "slowest": lambda: explain.slowest(view),
             "activity": self.activity.during,
-            "crashes": lambda: crash.listing(view),
+            "trace-start": partial(call_traces.ask_tracers, view, "trace-start"),
+            "trace-end": partial(call_traces.ask_tracers, view, "trace-end"),
             "details": lambda: bundle.details(view),
             **{name: partial(command, view) for name, command in commands.items()},
         }
 
-    def answer(self, query: str, arguments: dict[str, Any]) -> Any:
+    def answer(self, query: str, arguments: dict[str, Any], detail: Detail = Detail.NONE) -> Any:
         """Return the answer to a query as JSON-compatible data. Raises ObserveError."""
         self._view.check_run_directory()
         try:
             if query in self._of_member:
                 return self._of_member[query](**arguments)
+            if query == "traced":
+                return call_traces.traced(self._view, detail)
+            if query == "crashes":
+                return crash.listing(self._view, detail)
             if query not in OF_ACTOR:
                 raise ObserveError(f"unknown query {query!r}")
             if arguments.get("actor") not in self._view.shm.names:
                 raise ObserveError(f"no actor {arguments.get('actor')!r}")
-            return OF_ACTOR[query](self._view, arguments["actor"])
+            return OF_ACTOR[query](self._view, arguments["actor"], detail)
         except ControlTimeoutError as error:
             raise ObserveError(f"no answer to {error}") from None
 
@@ -65,16 +71,16 @@ class MemberQueries:
         return answer
 
 
-def _tap(view: MemberView, name: str) -> list[dict[str, Any]]:
+def _tap(view: MemberView, name: str, _: Detail) -> list[dict[str, Any]]:
     """Return the messages that an actor handles within one second, omitting stored values."""
     seen: list[dict[str, Any]] = []
     tap.tap(view, name, seen.append, limit=TAP_MESSAGES, seconds=TAP_SECONDS, remote=True)
     return seen
 
 
-OF_ACTOR: Final[dict[str, Callable[[MemberView, str], Any]]] = {
-    "recorder": recorder.recorder,
-    "state": state.state,
+OF_ACTOR: Final[dict[str, Callable[[MemberView, str, Detail], Any]]] = {
+    "recorder": lambda view, name, _: recorder.recorder(view, name),
+    "state": lambda view, name, _: state.state(view, name),
     "peek": peek.peek,
     "tap": _tap,
 }

@@ -33,6 +33,16 @@ def traces(
     return [_trace(members, one, silent) for one in chosen[:limit]]
 
 
+def traced(members: Members, trace_id: str = "") -> dict[str, Any]:
+    """Return the `traces` that clients have asked for, newest first, and the `pending` IDs."""
+    answers = [answer.found for answer in members.ask("traced", {}) if answer.found]
+    found = [one for answer in answers for one in answer["traces"] if trace_id in ("", one["id"])]
+    return {
+        "traces": sorted(found, key=lambda one: -one["ts"]),
+        "pending": [one for answer in answers for one in answer["pending"]],
+    }
+
+
 def _requests(answers: list[MemberAnswer]) -> list[dict[str, Any]]:
     """Merge the members' requests. `began_ns` is converted to the local member's clock."""
     names = {answer.id: answer.name for answer in answers}

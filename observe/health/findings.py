@@ -58,6 +58,7 @@ class Kind(Enum):
     OUT_OF_MEMORY = "out-of-memory", "operate/deployment.md#running-in-a-container", Role.FAULT
     CRASH_LOOP = "crash-loop", "operate/troubleshooting.md#exit-codes", Role.FAULT
     RUN_DIRECTORY_LOST = "run-directory-lost", "observe/diagnosis.md#findings", Role.FAULT
+    ACTOR_SUSPENDED = "actor-suspended", "observe/debugger.md#breakpoints", Role.FAULT
     ACTOR_FROZEN = "actor-frozen", "observe/isolation.md#what-clients-notice", Role.FAULT
     ACTOR_STUCK = "actor-stuck", "observe/isolation.md#what-clients-notice", Role.FAULT
     MEMBER_ISOLATED = "member-isolated", "observe/diagnosis.md#links", Role.FAULT

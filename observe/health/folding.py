@@ -48,7 +48,8 @@ def _explains_locally(cause: Finding, other: Finding) -> bool:
     if cause.kind is Kind.CONNECTIONS_REJECTED:  # which slows nothing down
         return other.kind in (Kind.REQUESTS_FAILING, Kind.PROBE_FAILS, Kind.ENDPOINT_FAILS)
     if (
-        other.kind in (Kind.ACTOR_FROZEN, Kind.ACTOR_STUCK, Kind.MEMBER_STARTING)
+        other.kind
+        in (Kind.ACTOR_SUSPENDED, Kind.ACTOR_FROZEN, Kind.ACTOR_STUCK, Kind.MEMBER_STARTING)
         or other.is_misconfiguration
     ):
         return cause.disables

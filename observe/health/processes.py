@@ -59,7 +59,8 @@ def check(member: Member) -> Iterator[Finding]:
 def _of_actor(member: Member, actor: ActorFigures) -> Iterator[Finding]:
     name = actor["name"]
     # On a busy host these actors yield to the others, which the finding about the CPU covers.
-    is_yielding = name in _BACKGROUND and member.is_starved and actor["state"] != "frozen"
+    is_halted = actor["state"] in ("frozen", "suspended")
+    is_yielding = name in _BACKGROUND and member.is_starved and not is_halted
     if actor["used"] and not (is_yielding and _watchdog_kill(member, name)):
         yield _restarts(member, actor)
     if is_yielding:
@@ -119,6 +120,10 @@ def _stall(member: Member, actor: ActorFigures) -> Finding | None:
         cause = f"{member.name}'s {name} (pid {actor['pid']}) is frozen by a signal"
         remedy = f"Run `kill -CONT {actor['pid']}` there, or wait for the watchdog to restart it."
         return _outage(member, name, Kind.ACTOR_FROZEN, f"{name} frozen", cause, remedy)
+    if actor["state"] == "suspended":
+        cause = f"{member.name}'s {name} is suspended by a fault or a breakpoint"
+        remedy = f"Run `troupectl fault resume {name}` there, or wait until the suspension expires."
+        return _outage(member, name, Kind.ACTOR_SUSPENDED, f"{name} suspended", cause, remedy)
     # The start of a sync stays in shared memory until the next raft node has replayed its log.
     is_current = actor["state"] == "running" or _watchdog_kill(member, name) is not None
     if name == "raft-node" and is_current and member.raft.get("sync_seconds", 0) >= HUNG_SECONDS:
@@ -147,11 +152,16 @@ def _not_back(member: Member, actor: ActorFigures) -> Finding | None:
 def _stuck(member: Member, actor: ActorFigures) -> Finding | None:
     """Check whether an actor is caught in one message, or takes none from its mailbox."""
     name, waited = actor["name"], actor["oldest_seconds"]
-    if name == "applier":  # under load, the senders' recorders soon lose the oldest message
+    if name == "applier":  # the oldest message of a long backlog may have no record
         waited = max(waited, member.vitals.get("behind_seconds", 0))
     if member.is_starved and actor.get("process_state") == "R":  # it only waits for a core
         return None
-    is_idle = actor["mailbox_depth"] and not (actor["handled_per_second"] or actor["doing"])
+    calls = sum(
+        edge["handled_per_second"]
+        for edge in member.figures.get("edges", ())
+        if (edge["sender"], edge["receiver"]) == ("clients", name)
+    )
+    is_idle = actor["mailbox_depth"] and not (actor["handled_per_second"] > calls or actor["doing"])
     blocked = [one for one, shares in member.pace["actors"].items() if shares["blocked"] > 0.5]
     if blocked and name not in blocked:  # its messages may not have left their sender
         is_idle = False

@@ -45,6 +45,7 @@ class EdgeFigures(TypedDict):
     sender: str
     receiver: str
     depth: int
+    handled_per_second: int
 
 
 class SupervisorEvent(TypedDict):

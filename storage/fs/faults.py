@@ -9,6 +9,7 @@ object; an absent or empty file means a healthy disk:
     {"growth_errno": 28}      every write that extends a file fails, as on a full disk
     {"actor": "snapshotter"}  combined with the others: only this actor is affected
     {"hits": "PATH"}          combined with the others: this file's first 8 bytes count the hits
+    {"count": 3}              combined with "hits": only this many syncs take longer
 
 As on a real full disk, allocated space can still be written, and removing a file frees its space.
 This lets the applier's ballast file work. Here the freed space is available only to the process
@@ -39,6 +40,7 @@ from trouped.storage.fs.files import ACTOR_VARIABLE, OsFiles
 
 BLOCK_BYTES: Final = 512
 """The unit of st_blocks."""
+POLL_SECONDS: Final = 0.1
 _HITS: Final = struct.Struct("Q")
 
 
@@ -56,9 +58,12 @@ class FaultyDisk:
     def wait(self) -> None:
         """Sleep for the injected sync delay, if there is one."""
         faults = self._faults()
-        if seconds := faults.get("sync_seconds"):
-            _hit(faults)
-            env.sleep(float(seconds))
+        seconds = float(faults.get("sync_seconds") or 0)
+        if not (seconds and _hit(faults)):
+            return
+        while seconds > 0 and self._faults().get("sync_seconds"):  # the fault may end meanwhile
+            env.sleep(min(seconds, POLL_SECONDS))
+            seconds -= POLL_SECONDS
 
     def fail(self, fault: str) -> None:
         """Raise OSError if the control file sets an errno for this fault."""
@@ -102,11 +107,15 @@ class FaultyDisk:
         return faults
 
 
-def _hit(faults: dict[str, Any]) -> None:
+def _hit(faults: dict[str, Any]) -> bool:
+    """Count a hit, or return False if the fault has had all its hits."""
     if "hits" in faults:
         with suppress(FileNotFoundError), open(faults["hits"], "r+b", buffering=0) as file:
             (hits,) = _HITS.unpack(file.read(_HITS.size))
+            if 0 < faults.get("count", 0) <= hits:
+                return False
             os.pwrite(file.fileno(), _HITS.pack(hits + 1), 0)
+    return True
 
 
 @cache

@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from trouped.actors.runtime.faults import REFUSED, BadFaultError, number_of, seconds_of
+from trouped.actors.runtime.faults import REFUSED, BadFaultError, count_of, number_of, seconds_of
 from trouped.faults.verbs import FOR_SECONDS_MAX
 from trouped.supervisor.faults import pidfd
 from trouped.transport.local.fault_ledger import (
@@ -104,7 +104,9 @@ class SupervisorFaults:
         if verb not in disk_faults:
             raise BadFaultError(f"no such fault: {verb!r}")
         order = disk_faults[verb] | self._actor_filter(verb, actor)
-        self._break_disk(order, record(seconds, {"ms": ms} if verb == "fsync-slow" else {}))
+        limit = {"count": count} if (count := count_of(request)) else {}
+        options = {"ms": ms, **limit} if verb == "fsync-slow" else {}
+        self._break_disk(order | limit, record(seconds, options))
         return {"for": seconds}
 
     def _heal(self) -> None:

@@ -74,7 +74,7 @@ class LocalMember(Running):
         self.process: subprocess.Popen[bytes] | None = None
         self.dies_with_parent = False
         """Whether the kernel kills the member when the thread that spawned it exits."""
-        self._environ = environ or {}
+        self.environ = environ or {}
         folder.mkdir(parents=True, exist_ok=True)
 
     @property
@@ -138,7 +138,7 @@ class LocalMember(Running):
                 stdout=log,
                 stderr=log,
                 cwd=self.folder,
-                env=environ | self._environ,
+                env=environ | self.environ,
                 preexec_fn=partial(die_with, os.getpid()) if self.dies_with_parent else None,
             )
         return self.process

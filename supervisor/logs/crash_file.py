@@ -14,9 +14,10 @@ from typing import Any
 
 from trouped.observe.crash import SUFFIX, crash_directory, names
 from trouped.observe.member_view import MemberView, ObserveError
+from trouped.observe.peers import with_names
 from trouped.observe.recorder import recorder
 from trouped.supervisor.logs.crash_record import REPORTS_MAX, ExitRecord, describe_decision
-from trouped.supervisor.logs.tracebacks import take_trace
+from trouped.supervisor.logs.tracebacks import fatal_messages, take_trace
 from trouped.transport.shm.table import Cell, SharedTable
 
 
@@ -28,9 +29,12 @@ def write(
     This is best effort: if the report cannot be written, no error is raised.
     """
     try:
-        found = build_report(MemberView(run_dir, shm), ended, now)
+        view = MemberView(run_dir, shm)
+        found = build_report(view, ended, now)
     except ObserveError:
         return  # the run directory is being removed
+    fatal = fatal_messages(run_dir, ended.spec.name, ended.incarnation)
+    found["fatal"] = with_names(view, fatal, "sender")
     found["traceback"] = take_trace(run_dir, ended.spec.name, ended.incarnation)
     try:
         _store(crash_directory(data_dir), name, found)

@@ -12,6 +12,7 @@ strings are removed from exception messages, and stacks show only code.
 from __future__ import annotations
 
 import faulthandler
+import json
 import os
 import re
 import resource
@@ -19,9 +20,10 @@ import signal
 import traceback
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from trouped.base.redaction import redact_urls
+from trouped.transport.local.address import fatal_messages_file
 from trouped.transport.local.exit_notice import FILE_SIZE_LIMIT
 
 TRACE_SIGNAL: Final = signal.SIGUSR1
@@ -87,10 +89,19 @@ def last_error(run_dir: Path, name: str, incarnation: int) -> str:
     return "" if line.startswith(" ") else line  # an indented line ends a dump of the stacks
 
 
+def fatal_messages(run_dir: Path, name: str, incarnation: int) -> list[dict[str, Any]]:
+    """Return the messages on which a child has crashed, if it could describe them."""
+    try:
+        return list(json.loads(fatal_messages_file(run_dir, name, incarnation).read_text()))
+    except (OSError, ValueError):
+        return []
+
+
 def take_trace(run_dir: Path, name: str, incarnation: int) -> str:
-    """Read and delete the trace file of a child that has exited. Called by the supervisor."""
+    """Read the trace file of a child that has exited, and delete the files about its crash."""
     path = trace_path(run_dir, name, incarnation)
     try:
+        fatal_messages_file(run_dir, name, incarnation).unlink(missing_ok=True)
         text = path.read_bytes()[-TRACE_BYTES_MAX:].decode("utf-8", "replace")
         path.unlink()
     except OSError:

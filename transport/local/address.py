@@ -26,3 +26,8 @@ def mailbox_address(run_dir: Path, name: str, incarnation: int) -> str:
 def recording_socket(run_dir: Path, name: str) -> Path:
     """Return the socket on which `troupectl record` awaits an actor's next incarnation."""
     return run_dir / f"{name}.rec"
+
+
+def fatal_messages_file(run_dir: Path, name: str, incarnation: int) -> Path:
+    """Return the file in which a crashing actor describes the messages that it was handling."""
+    return run_dir / f"{name}.{incarnation}.fatal"

@@ -27,18 +27,18 @@ Transmit = Callable[[bytes], None]
 class Rule:
     """One injected fault: which messages between actors it affects, how, and until when.
 
-    The rule matches messages to `receiver` ("" for all) with type `tag` (0 for all). It applies
-    `verb` to the fraction `ratio` of those messages, and a delay lasts `seconds`. The rule expires
-    at `until` (CLOCK_MONOTONIC, in seconds). `hit` counts a message that it has affected.
+    The rule applies `verb` to the fraction `ratio` of the messages to `receiver` ("" for all) that
+    `matches` accepts, and a delay lasts `seconds`. The rule expires at `until` (CLOCK_MONOTONIC, in
+    seconds). `claim` counts a hit, and returns False once the fault has had all its hits.
     """
 
     verb: Verb
     receiver: str
-    tag: int
+    matches: Callable[[object], bool]
     until: float
     ratio: float = 1.0
     seconds: float = 0.0
-    hit: Callable[[], None] = lambda: None
+    claim: Callable[[], bool] = lambda: True
 
 
 @slotted
@@ -75,32 +75,30 @@ class EdgeFaults:
         """The time at which the next delayed frame must be sent, or None if there is none."""
         return min((held[0].due for held in self._held.values()), default=None)
 
-    def send(self, receiver: str, tag: int, stream: int, frame: bytes, transmit: Transmit) -> None:
+    def send(
+        self, receiver: str, body: object, stream: int, frame: bytes, transmit: Transmit
+    ) -> None:
         """Send a frame through `transmit`, subject to the first fault rule that matches it."""
         now = self._clock()
         self.release(now, {receiver: stream})
-        rule = self._rule(receiver, tag, now)
-        if rule is None:
-            if receiver in self._held:
-                self._hold(receiver, _Held(now, stream, frame, transmit))
-            else:
-                transmit(frame)
+        waiting = self._held.get(receiver)
+        if waiting and waiting[0].rule is not None and waiting[0].rule.verb == "reorder":
+            transmit(frame)  # the next message overtakes the held one, whether or not it matches
+            for held in self._held.pop(receiver):
+                held.transmit(held.frame)
             return
-        rule.hit()
-        if rule.verb == "delay":
-            self._hold(receiver, _Held(now + rule.seconds, stream, frame, transmit, rule))
-        elif rule.verb == "duplicate":
-            transmit(frame)
-            transmit(frame)
+        rule = self._rule(receiver, body, now)
+        if rule is None or rule.verb == "duplicate":
+            for _ in range(2 if rule else 1):
+                if receiver in self._held:
+                    self._hold(receiver, _Held(now, stream, frame, transmit))
+                else:
+                    transmit(frame)
+        elif rule.verb == "delay":
+            due = min(now + rule.seconds, rule.until)
+            self._hold(receiver, _Held(due, stream, frame, transmit, rule))
         elif rule.verb == "reorder":
-            waiting = self._held.pop(receiver, None)
-            if waiting is None:
-                self._hold(receiver, _Held(rule.until, stream, frame, transmit, rule))
-                return
-            transmit(frame)
-            for held in waiting:
-                if held.stream == stream:
-                    held.transmit(held.frame)
+            self._hold(receiver, _Held(rule.until, stream, frame, transmit, rule))
 
     def release(self, now: float, streams: dict[str, int]) -> None:
         """Send the delayed frames that are due, or whose fault rule has been removed.
@@ -122,13 +120,14 @@ class EdgeFaults:
         if len(waiting) < HELD_MAX:
             waiting.append(held)
 
-    def _rule(self, receiver: str, tag: int, now: float) -> Rule | None:
+    def _rule(self, receiver: str, body: object, now: float) -> Rule | None:
         for rule in self.rules:
             if (
                 now < rule.until
                 and rule.receiver in ("", receiver)
-                and rule.tag in (0, tag)
+                and rule.matches(body)
                 and (rule.ratio >= 1.0 or self._chance() < rule.ratio)
+                and rule.claim()
             ):
                 return rule
         return None

@@ -2,8 +2,8 @@
 
 A *hit* is one occasion on which a fault had an effect, such as a dropped message or a slowed sync.
 The process that accepts a fault adds an entry, and the processes that suffer it count the hits.
-Reading needs no answer from any of them, so it works while they are frozen. Nothing is locked:
-if two processes count a hit in the same instant, one of the two may be lost.
+Reading needs no answer from any of them, so it works while they are frozen. Unless a fault has a
+`count`, nothing is locked, so one of two hits in the same instant may be lost.
 
     faults/NAME      an entry: _STATE, which is updated in place, then its description as JSON
     faults/changed   eight random bytes, rewritten whenever an entry is added
@@ -13,6 +13,7 @@ Times are seconds of CLOCK_MONOTONIC.
 
 from __future__ import annotations
 
+import fcntl
 import json
 import mmap
 import os
@@ -92,6 +93,20 @@ class Entry:
     def hit(self, count: int = 1) -> None:
         """Count hits."""
         self._hits[0] += count
+
+    def claim(self, count: int) -> bool:
+        """Count a hit and return True, unless there have been `count` already. 0 is no limit."""
+        if not count:
+            self.hit()
+            return True
+        if self.hits < count:
+            # It does not wait for the lock, whose holder may be frozen.
+            with suppress(FileNotFoundError, BlockingIOError), self.path.open("rb") as file:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                if self.hits < count:
+                    self.hit()
+                    return True
+        return False
 
     def last_until(self, until: float) -> None:
         """Move the end of a fault that took effect late, or has finished its work."""

@@ -82,7 +82,7 @@ class Mailbox:
         weakref.finalize(self, os.close, self._wake).atexit = False
         self.callbacks: dict[int, Callable[[], None]] = {}
         """The function to call when each descriptor is ready."""
-        self.watch(self._socket, self._read)
+        self.watch(self._socket, self.read)
         self.watch(self._wake, self._woken)
         self._continue_later(self._socket)
         links.needs_tick = self._interrupt_at
@@ -155,7 +155,7 @@ class Mailbox:
 
     # --- the steps of a turn ----------------------------------------------------------------------
 
-    def _read(self) -> None:
+    def read(self) -> None:
         """Deliver the frames that are waiting. All are read first, so that `peek` can show them."""
         frames = self._frames
         try:

@@ -10,8 +10,8 @@ of an actor's process, and is numbered. The protocol is:
    and a number that tells the sender where to resume.
 2. The sender connects to the incarnation named in the Hello, and sends a Welcome message as message
    0 of the new stream. The sender sends nothing before it has received a Hello.
-3. The receiver drops messages that do not carry the current stream id. On a gap in the sequence,
-   the receiver opens a new stream that resumes from what it has received, so it never skips a
+3. The receiver drops duplicates, and messages without the current stream id. On a gap in the
+   sequence, it opens a new stream that resumes from what it has received, so it never skips a
    message. Messages that an ended stream did not deliver are counted as lost (`SharedTable.lost`).
 4. An actor that receives a Hello from a new incarnation of a neighbour replies with its own Hello,
    so that the stream in the opposite direction is reopened too.
@@ -44,8 +44,16 @@ from trouped.environment import env
 from trouped.transport.local.address import mailbox_address
 from trouped.transport.local.codec import Codec
 from trouped.transport.local.edge_faults import EdgeFaults
+from trouped.transport.shm.backlog import SENT
 from trouped.transport.shm.recorder import HEADER, Kind, Recorder
-from trouped.transport.shm.table import EDGE_SLOTS, Cell, Edge, SharedTable
+from trouped.transport.shm.table import (
+    BACKLOG_RECORD_BYTES,
+    BACKLOG_RECORDS,
+    EDGE_SLOTS,
+    Cell,
+    Edge,
+    SharedTable,
+)
 
 Correlations = Mapping[type, Callable[[Any], int]]
 _HEADER: Final = Struct(HEADER.format + "Q")
@@ -111,8 +119,9 @@ class _Outgoing:
     transmit: Callable[[bytes], object]
     """Sends a frame on `socket`, or raises zmq.Again."""
 
-    def __init__(self, counters: memoryview, position: int) -> None:
+    def __init__(self, counters: memoryview, backlog: memoryview, position: int) -> None:
         self.counters = counters
+        self.backlog = backlog
         self.position = position
         self.stream = 0
         self.incarnation = 0
@@ -198,7 +207,7 @@ class Links:
         self._position = shm.position(name)
         self._incoming = {peer: _Incoming(_counters(shm, peer, name)) for peer in neighbours}
         self._outgoing = {
-            peer: _Outgoing(_counters(shm, name, peer), shm.position(peer))
+            peer: _Outgoing(_counters(shm, name, peer), shm.backlog(name, peer), shm.position(peer))
             for peer in self._incoming
         }
         self._by_position = {shm.position(peer): state for peer, state in self._incoming.items()}
@@ -277,13 +286,16 @@ class Links:
             if self.faults is None:
                 out.transmit(header + data)
             else:
-                self._send_faulty(self.faults, receiver, tag, header + data)
+                self._send_faulty(self.faults, receiver, body, header + data)
         except zmq.Again:
             out.dropped += 1
             counters[Edge.DROPPED] += 1
             self.recorder.add(Kind.DROPPED, header, now)
             return False
         self.recorder.add(Kind.OUT, header, now)
+        if sequence - counters[Edge.HANDLED] < BACKLOG_RECORDS:
+            offset = sequence % BACKLOG_RECORDS * BACKLOG_RECORD_BYTES
+            SENT.pack_into(out.backlog, offset, sequence, now, tag, items, size)
         counters[Edge.SENT] = sent
         counters[Edge.SENT_BYTES] += size
         counters[Edge.SENT_ITEMS] += items
@@ -291,13 +303,13 @@ class Links:
             self.on_sent(receiver, body, items, now, sequence, size)
         return True
 
-    def _send_faulty(self, faults: EdgeFaults, receiver: str, tag: int, frame: bytes) -> None:
+    def _send_faulty(self, faults: EdgeFaults, receiver: str, body: object, frame: bytes) -> None:
         out = self._outgoing[receiver]
         socket = out.socket
         assert socket is not None
         faults.send(
             receiver,
-            tag,
+            body,
             out.stream,
             frame,
             lambda held: None if socket.closed else socket.send(held, zmq.NOBLOCK),
@@ -309,7 +321,7 @@ class Links:
         """Count a received frame as handled, and return its message, tag and send time in ns.
 
         Returns None for a Hello (a request to open a stream), which is handled here, and for a
-        frame that does not belong to the sender's current stream. A frame that is out of sequence
+        frame that is a duplicate or not of the sender's current stream. A frame that follows a gap
         also yields None, and makes this actor request a new stream.
         """
         tag, sender, items, sent_ns, sequence, stream = _ROUTING.unpack_from(frame)
@@ -323,8 +335,9 @@ class Links:
             return None
         counters = state.counters
         if sequence != counters[Edge.HANDLED]:
-            counters[Edge.GAPS] += 1
-            self._open_incoming(self._shm.names[sender])
+            if sequence > counters[Edge.HANDLED]:
+                counters[Edge.GAPS] += 1
+                self._open_incoming(self._shm.names[sender])
             return None
         if not sequence:  # the Welcome
             state.answered = True
@@ -332,6 +345,14 @@ class Links:
         counters[Edge.HANDLED] = sequence + 1
         counters[Edge.HANDLED_ITEMS] += items
         return body, tag, sent_ns
+
+    def is_awaited(self, frame: bytes) -> bool:
+        """Return whether a frame is an unhandled message of its sender's current stream."""
+        _, sender, _, _, sequence, stream = _ROUTING.unpack_from(frame)
+        state = self._by_position[sender]
+        return bool(
+            _DATAGRAM != stream == state.stream and sequence >= state.counters[Edge.HANDLED]
+        )
 
     def inspect(self, frame: bytes) -> tuple[str, Any, int, int, int, int]:
         """Return a frame's sender, message, item count, send time, sequence number and size.
@@ -431,6 +452,7 @@ class Links:
         sent = out.sequence - out.dropped if out.sequence else counters[Edge.SENT]
         out.stream = hello.stream
         out.sequence = out.dropped = 0
+        out.backlog[:] = bytes(len(out.backlog))
         counters[Edge.SENT_ENDED] += sent
         counters[Edge.SENT] = 0
         counters[Edge.SENT_STREAM] = hello.stream

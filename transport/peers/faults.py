@@ -12,15 +12,28 @@ outlast a restart of either. Without faults, the only overhead is a check that t
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from trouped.base.records import frozen
 from trouped.environment import env
 from trouped.transport.local.fault_ledger import REPLACED, Entry, Ledger, Record, open_entry
 
 VERBS: Final = ("cut", "pause", "delay", "drop", "duplicate")
+SELECTING: Final = ("type", "prefix")
+Matches = Callable[[Mapping[str, Any], int, bytes], bool]
+"""Returns whether a fault with these options applies to a payload on this lane."""
+
+
+class _Injected(NamedTuple):
+    """One entry of the ledger. `selection` has those of its options that are SELECTING."""
+
+    verb: str
+    fields: dict[str, Any]
+    entry: Entry
+    selection: dict[str, Any]
+    hits_max: int
 
 
 @frozen
@@ -33,7 +46,7 @@ class Fault:
     delay_seconds: float = 0.0
     drop_ratio: float = 0.0
     duplicate_ratio: float = 0.0
-    entries: Mapping[str, Entry] = MappingProxyType({})
+    entries: Mapping[str, _Injected] = MappingProxyType({})
 
     def copies_to_send(self) -> int:
         """Return how often to send the next message: 0, 1 or 2 times. Counts the hits."""
@@ -46,14 +59,13 @@ class Fault:
     def admits(self, messages: int) -> bool:
         """Return whether incoming messages get through. Counts the hits."""
         if self.cut_in:
-            self.entries["cut_in"].hit(messages)
+            self.entries["cut_in"].entry.hit(messages)
         return not self.cut_in
 
     def _hits(self, field: str, chance: float) -> bool:
-        is_hit = env.random().random() < chance
-        if is_hit:
-            self.entries[field].hit()
-        return is_hit
+        if env.random().random() >= chance:
+            return False
+        return self.entries[field].entry.claim(self.entries[field].hits_max)
 
 
 def _fields(record: Record) -> dict[str, Any]:
@@ -76,38 +88,55 @@ class Faults:
     One thread may change them while others read, because `table` is replaced in one assignment.
     """
 
-    def __init__(self, ledger: Ledger | None = None) -> None:
+    def __init__(self, ledger: Ledger | None = None, matches: Matches = lambda *_: False) -> None:
         """Without a ledger, there are no faults and none can be added."""
-        self.table: Mapping[int, list[tuple[str, dict[str, Any], Entry]]] = {}
-        """By member id, the verb, fields and entry of each fault. Some may have ended."""
+        self.table: Mapping[int, list[_Injected]] = {}
+        """The faults by member id. Some may have ended."""
         self._ledger = ledger
+        self._matches = matches
         self._version = b""
         self.refresh()
 
-    def of(self, peer: int, now: float) -> Fault | None:
-        """Return the faults on the link to a peer, or None if none is active."""
+    def of(self, peer: int, now: float, lane: int = 0, payload: bytes = b"") -> Fault | None:
+        """Return the faults on the link to a peer that apply to a payload, or None."""
         values: dict[str, Any] = {}
-        entries: dict[str, Entry] = {}
-        for _, fields, entry in self.table.get(peer, ()):
-            if now < entry.until:
-                values |= fields
-                entries |= dict.fromkeys(fields, entry)
+        entries: dict[str, _Injected] = {}
+        for one in self._active(peer, now):
+            if 0 < one.hits_max <= one.entry.hits:
+                continue
+            if not one.selection or (payload and self._matches(one.selection, lane, payload)):
+                values |= one.fields
+                entries |= dict.fromkeys(one.fields, one)
         return Fault(**values, entries=entries) if values else None
+
+    def longest_delay(self, peer: int, now: float) -> float:
+        """Return the seconds for which a message to a peer may still be held."""
+        return max(
+            (one.fields.get("delay_seconds", 0) for one in self._active(peer, now)), default=0
+        )
 
     def verbs(self, peer: int, now: float) -> list[str]:
         """Return the verbs of the faults that are active on the link to a peer."""
-        return sorted({verb for verb, _, entry in self.table.get(peer, ()) if now < entry.until})
+        return sorted({one.verb for one in self._active(peer, now)})
+
+    def _active(self, peer: int, now: float) -> list[_Injected]:
+        return [one for one in self.table.get(peer, ()) if now < one.entry.until]
 
     def refresh(self) -> None:
         """Read the ledger again if a fault has been added to it."""
         if self._ledger is None or self._ledger.version == self._version:
             return
         self._version = self._ledger.version
-        table: dict[int, list[tuple[str, dict[str, Any], Entry]]] = {}
+        table: dict[int, list[_Injected]] = {}
         for record in self._ledger.active():
             if "peer" in record.options and (entry := open_entry(record.path)):
                 peer = int(record.options["peer"], 16)
-                table.setdefault(peer, []).append((record.verb, _fields(record), entry))
+                selection = {
+                    name: record.options[name] for name in record.options.keys() & SELECTING
+                }
+                count = record.options.get("count", 0)
+                injected = _Injected(record.verb, _fields(record), entry, selection, count)
+                table.setdefault(peer, []).append(injected)
         self.table = table
 
     def add(
@@ -115,20 +144,21 @@ class Faults:
     ) -> None:
         """Inject a fault into the link to a peer (id, name). Raises LedgerError.
 
-        It replaces an earlier fault of the same kind on that link.
+        It replaces an earlier fault of the same kind that selects the same messages.
         """
         assert self._ledger is not None
         options["peer"] = hexadecimal = f"{peer[0]:x}"
         added = self._ledger.add(fault_id, verb, peer[1] or hexadecimal, seconds, options)
         self.refresh()
         faults = self.table.get(peer[0], [])
-        new = next((fields for _, fields, entry in faults if entry.path == added.path), {})
-        for _, fields, entry in faults:
-            if entry.path != added.path and fields.keys() <= new.keys():
-                entry.end(REPLACED)
+        for new in (one for one in faults if one.entry.path == added.path):
+            for old in faults:
+                is_alike = old.selection == new.selection and old.fields.keys() <= new.fields.keys()
+                if old is not new and is_alike:
+                    old.entry.end(REPLACED)
 
     def mend(self, peer: int, verbs: tuple[str, ...] = VERBS) -> None:
         """End the faults on the link to a peer."""
-        for verb, _, entry in self.table.get(peer, ()):
-            if verb in verbs:
-                entry.end()
+        for one in self.table.get(peer, ()):
+            if one.verb in verbs:
+                one.entry.end()

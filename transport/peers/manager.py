@@ -353,7 +353,7 @@ class Peers:
             ):
                 self._note_dropped(link, [lane])
                 continue
-            fault = self.faults.of(member_id, now) if table else None
+            fault = self.faults.of(member_id, now, lane, payload) if table else None
             connection = self._put(link, now, lane, payload, fault)
             if connection is not None:
                 touched[connection] = None
@@ -696,9 +696,11 @@ class Peers:
                     self._note_dropped(link, dropped)
                 fault = self.faults.of(member_id, now) if self.faults.table else None
                 if fault is None or not fault.paused:
+                    if connection.outbox:
+                        connection.outbox.hasten(now + self.faults.longest_delay(member_id, now))
                     connection.flush(now)
                     due = connection.outbox.next_due()
-                    if fault is not None and due is not None and due > now:
+                    if self.faults.table and due is not None and due > now:
                         self._poll.wake_at(due)
             if link.active_since is not None and now - link.answered > timeout:
                 link.forget()

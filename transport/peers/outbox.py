@@ -53,6 +53,11 @@ class Outbox:
             dropped.append(self._drop())
         return dropped
 
+    def hasten(self, latest: float) -> None:
+        """Make the payloads due by `latest`, because the fault that delayed them has ended."""
+        if self._entries and self._entries[0][0] > latest:
+            self._entries = deque((min(at, latest), lane, data) for at, lane, data in self._entries)
+
     def clear(self) -> list[int]:
         """Drop all queued entries, and return their lanes (traffic classes)."""
         dropped = [lane for _, lane, _ in self._entries]

@@ -36,6 +36,8 @@ class Latency(IntConstants):
     WORK_NS = 3 * BUCKETS + 1
     FLUSH_NS = 3 * BUCKETS + 2
     TICK_NS = 3 * BUCKETS + 3
+    CALL = 3 * BUCKETS + 4
+    """A gateway's time from the start of a client's call to its end, in the remaining slots."""
 
 
 assert Latency.TICK_NS < LATENCY_SLOTS
@@ -82,6 +84,12 @@ def read(shm: SharedTable, name: str, which: Latency) -> Durations:
     counts = tuple(shm.slots[first + which : first + which + BUCKETS])
     total = Latency.WAIT_NS + which // BUCKETS
     return Durations(counts, shm.slots[first + total])
+
+
+def call_counts(shm: SharedTable, name: str) -> memoryview:
+    """Return the buckets of a gateway's CALL histogram. The last one ends at 18 years."""
+    first = shm.latency(name)
+    return shm.slots[first + Latency.CALL : first + LATENCY_SLOTS]
 
 
 def busy_ns(shm: SharedTable, name: str) -> int:

@@ -28,6 +28,12 @@ from trouped.transport.shm.table import RECORD_BYTES, RECORDER_SLOTS, RECORDS, S
 
 HEADER: Final = Struct("<BBBQIIHQQ")
 """A message's tag, sender, receiver, correlation, items, size, operations, send time, sequence."""
+RAFT_TAGS: Final = range(220, 240)
+"""The tags of Raft messages on direct connections to peers.
+
+Such a header has the peer's ID as its correlation, the term in place of the send time, and the log
+index in place of the sequence.
+"""
 _RECORD: Final = Struct("<QHB BBBQIIHQQ QQ")
 """A record's number, incarnation and kind; a header; and the times of the beginning and the end."""
 _NUMBER, _KIND, _TAG, _BEGAN, _ENDED = 0, 2, 3, -2, -1
@@ -76,6 +82,12 @@ class Record:
     kind: int
     incarnation: int
     operations: int = 0
+    term: int = 0
+
+    @property
+    def is_raft(self) -> bool:
+        """Whether it describes a Raft message (RAFT_TAGS), whose wait is unknown."""
+        return self.tag in RAFT_TAGS
 
 
 class Recorder:
@@ -176,8 +188,9 @@ def _fields(stored: tuple[int, ...]) -> tuple[int, ...]:
     """Derive the fields of a Record from a raw record."""
     number, incarnation, kind, tag, sender, receiver, correlation, items, size = stored[:9]
     operations, sent, sequence, began, ended = stored[9:]
+    term, sent = (sent, 0) if tag in RAFT_TAGS else (0, sent)
     wait = max(0, began - sent) if sent else 0
     work = max(1, ended - began) if ended else 0
     peer = sender if kind == Kind.IN else receiver
     message = sequence, correlation, items, size, tag, peer
-    return number, began, wait, work, *message, kind, incarnation, operations
+    return number, began, wait, work, *message, kind, incarnation, operations, term

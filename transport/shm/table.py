@@ -12,7 +12,7 @@ depth of an edge is the number of messages sent but not yet handled on its curre
 
 Layout, in 8-byte slots: HEADER_SLOTS with the actor names as JSON, then BLOCK_SLOTS for each actor,
 then EDGE_SLOTS for each ordered pair of actors, then LATENCY_SLOTS for each actor (latency.py),
-then RECORDER_SLOTS for each actor (recorder.py).
+then RECORDER_SLOTS for each actor (recorder.py), then BACKLOG_SLOTS for each edge (backlog.py).
 """
 
 from __future__ import annotations
@@ -35,6 +35,9 @@ LATENCY_SLOTS: Final = 256
 RECORDS: Final = 256
 RECORD_BYTES: Final = 64
 RECORDER_SLOTS: Final = RECORDS * RECORD_BYTES // 8
+BACKLOG_RECORDS: Final = 128
+BACKLOG_RECORD_BYTES: Final = 25
+BACKLOG_SLOTS: Final = BACKLOG_RECORDS * BACKLOG_RECORD_BYTES // 8
 
 
 class State(IntEnum):
@@ -73,6 +76,11 @@ class Cell(IntConstants):
     CONNECTIONS = 14  # gateway: open client connections
     OPERATIONS = 15  # applier: kv.operations applied by the current Flush
     ACCEPTED = 16  # gateway: the newest incarnation that began to accept clients
+    SUSPENDED = 17  # actor: its incarnation, while it is suspended
+    HELD = 18  # actor: the messages of peers and clients that wait while it is suspended
+    CALLS = 19  # gateway: requests from clients
+    RESPONSES = 20  # gateway: messages to clients
+    READS = 21  # gateway: those requests that read keys
     SHARED = 32  # actor: coordination state that other actors act on; see actors/shared/
     METRICS = 128  # actor: METRIC_SLOTS counters, read only for display
 
@@ -107,7 +115,8 @@ class SharedTable:
         """
         if create is not None:
             names = list(create)
-            slots = BLOCK_SLOTS + len(names) * EDGE_SLOTS + LATENCY_SLOTS + RECORDER_SLOTS
+            edges = len(names) * (EDGE_SLOTS + BACKLOG_SLOTS)
+            slots = BLOCK_SLOTS + edges + LATENCY_SLOTS + RECORDER_SLOTS
             size = 8 * (HEADER_SLOTS + len(names) * slots)
             header = json.dumps(names).encode()
             assert len(header) < 8 * HEADER_SLOTS
@@ -131,6 +140,7 @@ class SharedTable:
         self._edges = HEADER_SLOTS + len(self.names) * BLOCK_SLOTS
         self._latencies = self._edges + len(self.names) ** 2 * EDGE_SLOTS
         self._recorders = self._latencies + len(self.names) * LATENCY_SLOTS
+        self._backlogs = self._recorders + len(self.names) * RECORDER_SLOTS
 
     def position(self, name: str) -> int:
         """Return an actor's position in the table, which also identifies it in message headers."""
@@ -166,6 +176,21 @@ class SharedTable:
         """Return the index in `slots` at which an actor's flight recorder starts."""
         return self._recorders + self._positions[name] * RECORDER_SLOTS
 
+    def backlog(self, sender: str, receiver: str) -> memoryview:
+        """Return the bytes of an edge's backlog records. Releases up to 0.5 have none."""
+        row = self._positions[sender] * len(self.names) + self._positions[receiver]
+        first = 8 * (self._backlogs + row * BACKLOG_SLOTS)
+        return memoryview(self._map)[first : first + 8 * BACKLOG_SLOTS]
+
+    def is_suspended(self, name: str) -> bool:
+        """Return whether a fault or a breakpoint has suspended an actor's current process."""
+        is_running = self.get(name, Cell.STATE) == State.RUNNING
+        return is_running and 0 < self.get(name, Cell.SUSPENDED) == self.get(name, Cell.INCARNATION)
+
+    def held(self, name: str) -> int:
+        """Return how many messages of peers and clients wait in a suspended actor."""
+        return self.get(name, Cell.HELD) if self.is_suspended(name) else 0
+
     def get(self, name: str, cell: int) -> int:
         """Read one 64-bit value from an actor's block of shared memory."""
         return self.slots[self.block(name) + cell]
@@ -179,7 +204,7 @@ class SharedTable:
 
         Only each sender's current message stream counts, not one that a restart or a gap has ended.
         """
-        return sum(self.edge_depth(sender, receiver) for sender in self.names)
+        return sum(self.edge_depth(sender, receiver) for sender in self.names) + self.held(receiver)
 
     def edge_depth(self, sender: str, receiver: str) -> int:
         """Return how many messages from `sender` are waiting for `receiver` to handle them.

@@ -1,7 +1,7 @@
 """The client faults that change the cluster's real state, through Raft.
 
-They compact the history, expire leases, raise the NOSPACE alarm and transfer leadership. Each is a
-coroutine on the gateway's event loop, and raises ActionError or EtcdError if it fails.
+They compact the history, expire leases and transfer leadership. Each is a coroutine on the
+gateway's event loop, and raises ActionError or EtcdError if it fails.
 """
 
 from __future__ import annotations
@@ -15,8 +15,7 @@ from trouped.actors.gateway.kv.own_requests import read, write
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import TransferLeader
 from trouped.environment import env
-from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
-from trouped.faults.clients.rules import Rules
+from trouped.etcdpb.rpc_pb2 import CompactionRequest
 from trouped.kv.batch import Op
 from trouped.kv.errors import COMPACTED, LEASE_NOT_FOUND, EtcdError
 from trouped.kv.lease_ops import encode_expiry
@@ -40,15 +39,10 @@ class UnknownTargetError(ActionError):
 class Actions:
     """Carries out the faults that need Raft."""
 
-    def __init__(self, resources: Resources, backend: GatewayBackend, rules: Rules) -> None:
+    def __init__(self, resources: Resources, backend: GatewayBackend) -> None:
         self._actor = resources.actor
         self._status = resources.status
         self._backend = backend
-        self._rules = rules
-        # In the data directory, because the alarm also survives a restart of the member.
-        self._alarm_marker = self._actor.context.data_dir / "member" / "injected-alarm"
-        self.has_raised_alarm = self._alarm_marker.exists()
-        self._alarm_lock = asyncio.Lock()
 
     async def compact(self, **_: object) -> dict[str, Any]:
         """Compact the history at the current revision."""
@@ -98,34 +92,6 @@ class Actions:
             if left is None or left.granted_index != lease.granted_index:
                 return
         raise ActionError("the leader keeps changing; try again")
-
-    async def raise_alarm(self) -> dict[str, Any]:
-        """Raise this member's NOSPACE alarm, as a full quota does."""
-        async with self._alarm_lock:
-            own = (self._status.member_id, AlarmType.NOSPACE)
-            if not self.has_raised_alarm and await read(
-                self._backend, lambda view: own in view.alarms()
-            ):
-                raise ActionError("this member has a real NOSPACE alarm")
-            self._alarm_marker.touch()
-            self.has_raised_alarm = True
-            await self._set_alarm(AlarmRequest.ACTIVATE)
-        return {}
-
-    async def disarm_alarm(self) -> dict[str, Any]:
-        """Disarm the alarm that `raise_alarm` raised, unless a `fill-quota` rule is active."""
-        async with self._alarm_lock:
-            if self.has_raised_alarm and not self._rules.has("fill-quota"):
-                await self._set_alarm(AlarmRequest.DEACTIVATE)
-                self._alarm_marker.unlink(missing_ok=True)
-                self.has_raised_alarm = False
-        return {}
-
-    async def _set_alarm(self, action: AlarmRequest.AlarmAction) -> None:
-        alarm = AlarmRequest(
-            action=action, memberID=self._status.member_id, alarm=AlarmType.NOSPACE
-        )
-        await write(self._backend, Op.ALARM, alarm.SerializeToString())
 
     async def change_leader(self, target: str, **_: object) -> dict[str, Any]:
         """Transfer leadership to the member `target`, or to any other voter."""

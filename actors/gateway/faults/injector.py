@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, Final
 
 from trouped.actors.gateway.backend import GatewayBackend
+from trouped.actors.gateway.faults import breakpoints
 from trouped.actors.gateway.faults.actions import ActionError, Actions, UnknownTargetError
+from trouped.actors.gateway.faults.alarms import InjectedAlarms
 from trouped.actors.gateway.faults.calls import CallFaults
 from trouped.actors.gateway.faults.watches import WatchFaults
 from trouped.actors.gateway.resources import Resources
@@ -31,17 +34,20 @@ class ClientFaults:
         actor = self._actor = resources.actor
         self._rules = Rules(actor.context.run_dir)
         self._watches = WatchFaults(self._rules, watch)
-        self._actions = Actions(resources, backend, self._rules)
+        self._actions = Actions(resources, backend)
+        self._alarms = InjectedAlarms(resources, backend, self._rules)
         self._by_name: dict[str, Callable[..., Coroutine[None, None, Answer]]] = {
             "cancel-watch": self._cancel_watch,
             "compact": self._actions.compact,
             "expire-lease": self._actions.expire_lease,
             "change-leader": self._actions.change_leader,
-            "raise-alarm": self._actions.raise_alarm,
-            "disarm-alarm": self._actions.disarm_alarm,
+            "raise-alarm": self._alarms.raise_alarm,
+            "watch-alarm": self._alarms.watch,
+            "disarm-alarm": self._alarms.disarm,
         }
         self._jobs: dict[str, Future[Answer]] = {}  # used by the control thread only
         self._disarming: asyncio.Task[Answer] | None = None
+        self.breakpoints = partial(breakpoints.intercept, actor)
         self.calls = CallFaults(self._rules, backend.reader, actor.later)
         actor.loop.call_later(TICK_SECONDS, self._tick)
 
@@ -83,8 +89,7 @@ class ClientFaults:
         self._watches.tick()
         if (
             self._actor.name == QUOTA_GATEWAY
-            and self._actions.has_raised_alarm
-            and not self._rules.has("fill-quota")
             and (self._disarming is None or self._disarming.done())
+            and self._alarms.has_work()
         ):
             self._disarming = self._actor.loop.create_task(self._run("disarm-alarm", {}))

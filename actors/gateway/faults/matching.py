@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import cached_property
 from typing import Any
 
 from google.protobuf.message import DecodeError
 
+from trouped.actors.runtime.decoding import request_actions
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.txn import is_read_only, is_serializable
 from trouped.net.grpc.rpcs import Keys, Rpc
 from trouped.storage.read.reader import Reader
-
-
-def overlaps(prefix: bytes, begin: bytes, end: bytes | None) -> bool:
-    """Return whether any key in [begin, end) starts with `prefix`. An `end` of None is no limit."""
-    first = max(prefix, begin)
-    return first.startswith(prefix) and (end is None or first < end)
 
 
 def holds_prefix(view: Any, lease_id: int, prefix: bytes) -> bool:
@@ -50,10 +44,7 @@ class ClientRequest:
         if self.rpc.keys is Keys.LEASE:
             with self._reader.view() as view:
                 return holds_prefix(view, message.ID, prefix)
-        return any(
-            overlaps(prefix, key, None if end == b"\0" else end or key + b"\0")
-            for key, end in _ranges(message)
-        )
+        return any(action.concerns(prefix) for action in request_actions(message))
 
     @property
     def writes(self) -> bool:
@@ -69,22 +60,3 @@ class ClientRequest:
         if isinstance(message, pb.TxnRequest):
             return not (is_read_only(message) and is_serializable(message))
         return self.rpc.concerns_data and not self.rpc.leaderless
-
-
-def _ranges(message: Any) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (key, range end) for each key or range that a request names."""
-    if isinstance(message, pb.TxnRequest):
-        for compare in message.compare:
-            yield compare.key, compare.range_end
-        for op in (*message.success, *message.failure):
-            if kind := op.WhichOneof("request"):
-                yield from _ranges(getattr(op, kind))
-    elif isinstance(message, pb.WatchRequest):
-        if message.HasField("create_request"):
-            yield from _ranges(message.create_request)
-    elif hasattr(message, "leader"):
-        yield message.leader.key, b""
-    elif hasattr(message, "name"):  # a lock or an election has the keys NAME/…
-        yield message.name + b"/", message.name + b"0"
-    else:
-        yield message.key, getattr(message, "range_end", b"")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from trouped.actors.gateway.faults.matching import overlaps
+from trouped.actors.runtime.decoding import overlaps
 from trouped.api.v3.watch import WatchService, WatchStream
 from trouped.etcdpb.rpc_pb2 import WatchResponse
 from trouped.faults.clients.rules import Rules

@@ -39,6 +39,7 @@ from trouped import __version__
 from trouped.actors.gateway.http import debug_cluster, debug_demo, debug_faults, manual, page_files
 from trouped.actors.gateway.http.debug_streams import EventStreams, report_failure
 from trouped.actors.gateway.http.debug_vars import expvars
+from trouped.base.detail import Detail
 from trouped.base.redaction import map_strings, redact_urls
 from trouped.environment import env
 from trouped.faults.injector import audited, inject_from
@@ -129,7 +130,6 @@ class DebugRoutes:
             "peers": self._peer_rows,
             "events": self._events,
             "slow": lambda: explain.kept(self._view()),
-            "crashes": lambda: crash.listing(self._view()),
         }
 
     def add_to(self, routes: HttpRoutes) -> None:
@@ -174,11 +174,13 @@ class DebugRoutes:
             return _failed(str(error), 400)
         if path == "explain.json":
             return self._explain(request)
+        if path == "crashes.json":
+            return self._on_thread(request, lambda: crash.listing(self._view(), _detail(request)))
         try:
             if not name:
                 return self._on_thread(request, self._of_member[kind])
             if kind == "crash":
-                return self._on_thread(request, lambda: self._report(name))
+                return self._on_thread(request, lambda: self._report(name, _detail(request)))
             of_actor = OF_ACTOR[kind]
             if name not in self._view().shm.names:
                 return NOT_FOUND
@@ -186,7 +188,7 @@ class DebugRoutes:
             return NOT_FOUND
         except ObserveError as error:
             return _failed(str(error))
-        return self._on_thread(request, lambda: of_actor(self._view(), name))
+        return self._on_thread(request, lambda: of_actor(self._view(), name, _detail(request)))
 
     def _in_cluster(self, request: Request, work: debug_cluster.Work) -> Response | None:
         """Compute a response from the answers of any members, with the client's privilege."""
@@ -195,8 +197,8 @@ class DebugRoutes:
         except ObserveError as error:
             return _failed(str(error))
         self._queries = queries = self._queries or MemberQueries(view)
-        privilege = Privilege(request.privilege)
-        return self._on_thread(request, lambda: work(Members(view, queries, privilege)))
+        access = Privilege(request.privilege), _detail(request)
+        return self._on_thread(request, lambda: work(Members(view, queries, *access)))
 
     def _explain(self, request: Request) -> Response | None:
         """Respond with timing breakdowns of the slowest requests, as `troupectl explain` does.
@@ -320,8 +322,12 @@ class DebugRoutes:
         events: list[dict[str, Any]] = answer["events"]
         return events
 
-    def _report(self, name: str) -> dict[str, Any]:
-        return crash.load(crash.crash_directory(Path(self._view().info["data_dir"])), name)
+    def _report(self, name: str, detail: Detail) -> dict[str, Any]:
+        return crash.load(crash.crash_directory(Path(self._view().info["data_dir"])), name, detail)
+
+
+def _detail(request: Request) -> Detail:
+    return Detail.KEYS if request.may_see_keys else Detail.NONE
 
 
 def _json(found: Any) -> Response:

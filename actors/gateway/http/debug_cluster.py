@@ -6,6 +6,7 @@
     /debug/actors/slowest.json               the slow requests that the members have captured
     /debug/actors/traces.json?over=100ms&limit=5, or ?id=REQUEST   their timelines
     /debug/actors/traces.json?perfetto       the same in Perfetto's format
+    /debug/actors/traced.json, or ?id=ID     the paths of the calls that asked to be traced
 
 The parameter `member=NAME` directs some routes of debug_actors.py to another member: `crashes`,
 `recorder`, `state`, `peek`, `tap` (without `stream`) and POST `faults`.
@@ -50,6 +51,8 @@ def work_for(request: Request, kind: str, actor: str) -> Work | None:
     if kind == "history":
         seconds = _whole_number(request, "seconds", HISTORY_SECONDS_MAX, HISTORY_SECONDS_MAX)
         return partial(overview.history, seconds=seconds)
+    if kind == "traced":
+        return partial(traces.traced, trace_id=parameter(request, "id"))
     if kind == "traces":
         return _traces(request)
     return _WITHOUT_PARAMETERS.get(kind)

@@ -1,7 +1,7 @@
 """Fault injection over HTTP: `POST /debug/actors/faults`, only with --enable-faults.
 
 The body is JSON, such as {"verb": "suspend", "target": "applier", "for": 5}. It may also have the
-options of `troupectl fault`: ms, p99_ms, type, ratio, count, bytes, method, prefix and error.
+options of `troupectl fault`: see OPTIONS in faults/verbs.py.
 An invalid option or an unknown target gets the status 400.
 
 Only the owner of the member's run directory (which holds its sockets and shared memory) may inject
@@ -22,9 +22,7 @@ from trouped.actors.runtime.faults import REFUSED
 from trouped.faults import injector
 from trouped.faults.audit import Origin
 from trouped.faults.clients.injection import NoAnswerError
-from trouped.faults.options import NUMBERS
 from trouped.faults.options import InvalidFaultError as InvalidFaultError
-from trouped.faults.verbs import CLIENTS
 from trouped.net.http.messages import Request
 from trouped.observe.cluster.members import SLOW_ANSWER_SECONDS, Members
 from trouped.observe.member_view import MemberView, ObserveError
@@ -64,12 +62,11 @@ def parse_fault(body: bytes) -> Fault:
     if not isinstance(options, dict):
         raise InvalidFaultError("the body must be a JSON object with a verb")
     verb, target = options.pop("verb", ""), options.pop("target", "")
+    options = injector.remote_options(verb, options)
     try:
         injector.validate(verb, target, options)
     except RecursionError:  # the error's text quotes the value
         raise InvalidFaultError("an option is nested too deeply") from None
-    if verb not in CLIENTS and (unknown := options.keys() - {*NUMBERS, "type"}):
-        raise InvalidFaultError(f"unknown: {', '.join(sorted(unknown)):.200}")
     return verb, target, options
 
 

@@ -80,10 +80,13 @@ class EventStreams:
         return self._start(request, lambda stream: _stream_events(stream, view, after))
 
     def tap(self, request: Request, view: MemberView, name: str) -> Response | None:
-        """Stream an actor's messages from now on, filtered by the parameters `type` and `from`."""
+        """Stream an actor's messages, as the parameters `type`, `from` and `slots` say."""
         query = request.query
-        types, peers = query.get("type", []), query.get("from", [])
-        return self._start(request, lambda stream: _stream_tap(stream, view, name, types, peers))
+        options = {"types": query.get("type", []), "peers": query.get("from", [])}
+        return self._start(
+            request,
+            lambda stream: _stream_tap(stream, view, name, slots="slots" in query, **options),
+        )
 
     def _start(self, request: Request, produce: Callable[[_Stream], None]) -> Response | None:
         if request.method == "HEAD":
@@ -217,13 +220,11 @@ def _stream_events(stream: _Stream, view: MemberView, after: str) -> None:
             stream.pause(events.POLL_SECONDS)
 
 
-def _stream_tap(
-    stream: _Stream, view: MemberView, name: str, types: list[str], peers: list[str]
-) -> None:
+def _stream_tap(stream: _Stream, view: MemberView, name: str, **options: Any) -> None:
     """Send an actor's messages until the stream ends. Raises what TapReader raises."""
     heartbeat = _Heartbeat()
     missed = reported_missed = 0
-    with tap.TapReader(view, name, types=types, peers=peers, remote=True) as reader:
+    with tap.TapReader(view, name, remote=True, **options) as reader:
         while not stream.ended:
             messages, more = reader.read()
             if not stream.ready:  # keep reading, or the actor would expire the tap

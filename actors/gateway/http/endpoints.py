@@ -115,6 +115,7 @@ class MemberEndpoints:
             self._access.admit(request, handle, on_metrics_url=on_metrics_url)
 
     def _handle_debug(self, request: Request, *, on_metrics_url: bool) -> None:
+        request.may_see_keys = not on_metrics_url
         routes = self._debug_routes.get(on_metrics_url)
         if routes is None:
             assert self._debug is not None

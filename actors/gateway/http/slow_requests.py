@@ -12,6 +12,9 @@ Of the other requests, each tick's slowest is only noted, and explained if a too
 records are overwritten. slowest_requests.py says which are explained at once nevertheless, if half
 of the allowance is left.
 
+All that concerns batches, from the message that carries them to its answer. A call that took far
+longer than any batch, or mostly read the database, is explained by its own times.
+
 As a sample of normal behaviour, one request is also explained every minute, every ten seconds while
 a tool asks, or every second if tracing is enabled.
 """
@@ -20,16 +23,22 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from itertools import islice
 from typing import Any, Final
 
 from trouped.actors import messages
-from trouped.actors.gateway.http.slowest_requests import SLOWEST_MAX, SlowestRequests
+from trouped.actors.gateway.http.slowest_requests import (
+    SLOWEST_MAX,
+    WINDOW_SECONDS,
+    SlowestRequests,
+)
 from trouped.actors.gateway.http.tracing import Sampler, TraceExporter
 from trouped.actors.metrics.request import Answered
 from trouped.actors.wire import WIRE
 from trouped.environment import env
 from trouped.observe.activity import ACTORS
 from trouped.observe.explain import Explainer, is_complete
+from trouped.observe.explain_calls import TimedCall, explain_call
 from trouped.observe.member_view import MemberView
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
@@ -44,6 +53,10 @@ CREDIT_SECONDS_MAX: Final = 0.05  # a burst of about ten explanations after a qu
 SAMPLE_SECONDS: Final = 10.0
 UNWATCHED_SAMPLE_SECONDS: Final = 60.0
 FAST_SAMPLE_SECONDS: Final = 1.0
+CALL_NS_MIN: Final = 2_000_000
+CALL_BATCHES: Final = 4
+"""A call may wait for earlier batches, so a batch explains a call up to this many times as long."""
+CALL_CAPTURE_SECONDS: Final = 1.0
 _TAGS: Final = {cls: tag for tag, cls in WIRE.items()}
 PROPOSE: Final = _TAGS[messages.Propose]
 READ_INDEX: Final = _TAGS[messages.ReadIndex]
@@ -53,7 +66,7 @@ _REQUEST_TAGS: Final = frozenset((PROPOSE, READ_INDEX, APPLIED, READ_STATES))
 
 
 class SlowRequests:
-    """The recent slow requests of one gateway. Only `to_list` may be called from another thread."""
+    """The recent slow requests of one gateway. Other threads may only list them."""
 
     def __init__(
         self, context: ActorContext, shm: SharedTable, log: Logger, *, first_sample: float = 0.0
@@ -74,6 +87,9 @@ class SlowRequests:
         self._open: dict[tuple[int, int], Record] = {}
         self._next_sample = self._next_unwatched_sample = first_sample
         self._noted: deque[tuple[Record, int]] = deque(maxlen=KEPT_MAX)
+        self._batches: deque[tuple[Record, int]] = deque(maxlen=KEPT_MAX)  # each tick's slowest
+        self._calls: deque[TimedCall] = deque(maxlen=KEPT_MAX)
+        self._next_call_capture = 0.0
         self._credit = CREDIT_SECONDS_MAX
         self._credited = 0.0
         self.answered: Callable[[list[Answered]], None] = lambda found: None
@@ -105,22 +121,54 @@ class SlowRequests:
             ]
         )
         found.sort(key=lambda one: -one[1])
+        self._batches += found[:1]
         slow = [sent for sent, took in found if 0 < self._threshold_ns <= took]
         earned = (now - self._credited) * SHARE_MAX
         self._credit = min(CREDIT_SECONDS_MAX, self._credit + earned)
         self._credited = now
         explanations = self._explain_some(slow)
         for one in explanations:
-            self._slow.append(one)
-            self._log.warning("request stats", **_stats(one))
-            self._trace(one)
-            self._slowest.add(one, now)
+            self._keep_slow(one, now)
         if found and not slow:
             self._capture_slowest(found, now)
         self._sampler.saw(sum(max(1, sent.items) for sent, _ in found))
         if found and not slow:
             self._sample_if_due(found[0][0], now)
         return explanations
+
+    def add_call(self, call: TimedCall, now: float) -> None:
+        """Keep a call that the explanations of batches would miss. Call this after `poll`."""
+        if call.took_ns < CALL_NS_MIN or self._waited_for_batch(call):
+            return
+        self._calls.append(call)
+        is_slow = 0 < self._threshold_ns <= call.took_ns
+        is_notable = is_slow or call.took_ns > self._slowest.threshold_ns(now)
+        if is_notable and now >= self._next_call_capture:
+            self._next_call_capture = now + CALL_CAPTURE_SECONDS
+            keep = self._keep_slow if is_slow else self._slowest.add
+            keep(explain_call(self._name, call).to_dict(), now)
+
+    def _waited_for_batch(self, call: TimedCall) -> bool:
+        if call.read_at_ns and 2 * (call.ended_ns - call.read_at_ns) > call.took_ns:
+            return False
+        unanswered = [(sent, call.ended_ns) for sent in islice(self._open.values(), 1)]
+        return any(
+            min(call.ended_ns, sent.time_ns + took) - max(call.began_ns, sent.time_ns)
+            >= call.took_ns / CALL_BATCHES
+            for sent, took in (*reversed(self._batches), *unanswered)
+        )
+
+    def _keep_slow(self, explained: dict[str, Any], now: float) -> None:
+        self._slow.append(explained)
+        self._log.warning("request stats", **_stats(explained))
+        self._trace(explained)
+        self._slowest.add(explained, now)
+
+    def recent_calls(self) -> dict[str, Any]:
+        """Explain the last minute's `calls` that `add_call` has kept. Thread-safe."""
+        since_ns = env.monotonic_ns() - WINDOW_SECONDS * 1e9
+        recent = (call for call in list(self._calls) if call.ended_ns > since_ns)
+        return {"calls": [explain_call(self._name, call).to_dict() for call in recent]}
 
     def _sample_if_due(self, sent: Record, now: float) -> None:
         is_wanted = self._traces is not None or self._slowest.is_watched(now)

@@ -148,7 +148,7 @@ class Scans:
     ) -> None:
         """Start a range scan over a state that is at least as new as `view`. Raises EtcdError."""
         authorize(view)
-        now = env.monotonic()
+        now = _begin_reading(call)
         if not stream and self._may_answer(call, view, now):
             body = view.short_range(request)
             if body is not None:
@@ -166,6 +166,7 @@ class Scans:
     def start_txn(self, call: Call, request: TxnRequest, view: View, authorize: Authorize) -> None:
         """Start a read-only txn over a state at least as new as `view`. Raises EtcdError."""
         authorize(view)
+        _begin_reading(call)
         scan = self._reader.scan_txn(request, view.applied_index, view.auth)
         scan.authorize = lambda queries: authorize(View(queries))
         self._start_unary(call, scan, view)
@@ -358,6 +359,13 @@ class Scans:
             self._schedule()
 
         call.on_drain = call.on_close = resume
+
+
+def _begin_reading(call: object) -> float:
+    now = env.monotonic()
+    if isinstance(call, Call):  # and not an internal caller
+        call.read_at = now
+    return now
 
 
 def _push(queue: FairQueue[tuple[Call, Job]], call: Call, job: Job) -> None:

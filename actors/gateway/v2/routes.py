@@ -55,6 +55,8 @@ class V2Routes:
         """
         self.egress_gate = EgressGate()
         self._stats = stats
+        self._requests = 0
+        self._fast_paths: list[PutFastPath] = []
         self._status = status
         self._unguarded = unguarded
         count_watch = partial(count, GatewayMetric.V2_WATCHES)
@@ -79,6 +81,10 @@ class V2Routes:
         """Return the number of open v2 watches."""
         return len(self.watches)
 
+    def key_requests(self) -> int:
+        """Return how many requests about keys have arrived."""
+        return self._requests + sum(path.taken for path in self._fast_paths)
+
     def poll(self) -> None:
         """Deliver new events to watches and track the leader. Called after commits and per tick."""
         if self.egress_gate.allows(Outlet.EVENTS):
@@ -94,7 +100,8 @@ class V2Routes:
         It receives paths that are not normalised, so that `handle` can redirect them as etcd does.
         """
         routes.add_unclean("/v2/", self.handle, *VERBS)
-        routes.quick = PutFastPath(self._keys, routes).take
+        self._fast_paths.append(PutFastPath(self._keys, routes))
+        routes.quick = self._fast_paths[-1].take
 
     def handle(self, request: Request) -> None:
         """Dispatch a request to its handler, which may respond later."""
@@ -108,6 +115,7 @@ class V2Routes:
             request.reply(Response(414, b"414 Request-URI Too Long", headers=NO_SNIFFING))
         elif path.startswith(_BELOW_KEYS) or path == KEYS:
             if request.method in KEYS_METHODS or _allows(request, *KEYS_METHODS):
+                self._requests += 1
                 self._keys.handle(request, path[len(KEYS) :].rstrip(b"/"))
         elif self._is_refused():
             request.reply(failure(401, NO_CREDENTIALS))

@@ -16,11 +16,11 @@ import pytest
 
 from tests.support import effort
 from tests.support.actor_faults.counters import Counters
-from tests.support.actor_faults.declared import ALL
-from tests.support.actor_faults.matrix_load import Load
 from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.member import Member
+from trouped.scenario.matrix.declared import ALL
+from trouped.scenario.matrix.load import Load
 from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import children
 from trouped.transport.shm.table import Cell

@@ -7,7 +7,10 @@ from pathlib import Path
 import pytest
 
 from tests.support import effort
-from tests.support.actor_faults.declared import (
+from tests.support.figures import Figure
+from trouped.cli.troupectl import run
+from trouped.scenario.matrix.cell import Cell
+from trouped.scenario.matrix.declared import (
     ACTORS,
     ALL,
     DISK,
@@ -17,22 +20,27 @@ from tests.support.actor_faults.declared import (
     FSYNC_FAIL,
     FSYNC_SLOW,
     NOT_APPLICABLE,
+    ROLES,
     STORM,
     ZYGOTE_FAULTS,
+    all_rows,
     declared,
     exit_code_declared,
 )
-from tests.support.actor_faults.matrix import (
-    SHORT,
-    cells,
-    measure_all,
-)
-from tests.support.actor_faults.matrix_cell import Cell
-from tests.support.actor_faults.matrix_table import summary, table
-from tests.support.figures import Figure
+from trouped.scenario.matrix.run import measure_all
+from trouped.scenario.matrix.table import cluster_summary, row, summary
 from trouped.supervisor.faults.injection import SYNCING
 from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import children
+
+SHORT = (
+    *((actor, "kill") for actor in ("gateway-0", "raft-node", "applier", "lessor")),
+    ("raft-node", "fsync-fail"),
+)
+
+
+def table(cells: list[Cell]) -> str:
+    return "\n".join(map(row, cells))
 
 
 def cell(actor: str = "applier", fault: str = "kill", put: float = 0.0, error: str = "") -> Cell:
@@ -51,7 +59,7 @@ def changed(**fields: object) -> Cell:
 @pytest.mark.long
 @pytest.mark.e2e
 def test_the_quick_form_has_only_the_declared_errors(tmp_path: Path) -> None:
-    found = measure_all(tmp_path, SHORT)
+    found = list(measure_all(tmp_path, SHORT))
 
     assert len(found) == len(SHORT)
     assert [one for one in found if one.is_wrong_at_any_speed()] == []
@@ -59,16 +67,21 @@ def test_the_quick_form_has_only_the_declared_errors(tmp_path: Path) -> None:
 
 @pytest.mark.e2e
 @pytest.mark.slow
-def test_every_cell_is_as_declared(tmp_path: Path, figure: Figure) -> None:
-    found = measure_all(tmp_path, cells())
+@pytest.mark.parametrize("role", ROLES)
+def test_every_cell_is_as_declared(role: str, tmp_path: Path, figure: Figure) -> None:
+    found = list(measure_all(tmp_path, all_rows(role), role))
     effort.record(len(found), "faults")
 
     assert [one for one in found if one.is_wrong_at_any_speed()] == []
-    figure("faults with another delay than declared", sum(bool(one.wrong()) for one in found), 0)
+    figure(
+        f"{role}: faults with another delay than declared",
+        sum(bool(one.wrong()) for one in found),
+        0,
+    )
 
 
 def test_every_actor_and_every_fault_has_a_row() -> None:
-    rows = cells()
+    rows = all_rows()
 
     many = len(ACTORS) * len(FAULTS) + len(ZYGOTE_FAULTS) + len(DISK) + len(SYNCING) + len(ENDING)
     assert len(rows) == len(set(rows)) == many
@@ -91,7 +104,7 @@ def test_each_actor_that_cannot_start_has_its_own_exit_code() -> None:
 
 
 def test_a_cell_is_one_class_unless_a_reason_is_given() -> None:
-    rows = [(actor, fault, subject) for actor, fault in cells() for subject in ALL]
+    rows = [(actor, fault, subject) for actor, fault in all_rows() for subject in ALL]
 
     assert {row for row in rows if len(declared(*row)) == 2} == set(EITHER)
     assert all(len(declared(*row)) in (1, 2) for row in rows)
@@ -163,8 +176,25 @@ def test_the_table_shows_the_declared_beside_the_measured() -> None:
     assert "| applier | crash at every start, exit code 82 | ended | ended |" in text
 
 
-def test_the_guide_contains_the_declared_effects() -> None:
-    """If this fails, paste the output of `summary()` between the two markers."""
+@pytest.mark.parametrize("written", [summary, cluster_summary])
+def test_the_guide_contains_the_declared_effects(written) -> None:
+    """If this fails, paste the output of `written()` between the two markers."""
     guide = (Path(__file__).parents[3] / "docs" / "observe" / "isolation.md").read_text()
 
-    assert f"<!-- declared -->\n{summary()}<!-- /declared -->\n" in guide
+    assert f"<!-- declared -->\n{written()}<!-- /declared -->\n" in guide
+
+
+@pytest.mark.long
+@pytest.mark.e2e
+def test_the_command_measures_a_leader_and_a_follower(capsys: pytest.CaptureFixture[str]) -> None:
+    code = run(["fault-matrix", "--role=leader,follower", "--actor=gateway-0", "--fault=kill"])
+
+    out, err = capsys.readouterr()
+    rows = [line.split(" | ") for line in out.splitlines() if line.startswith("| gateway-0")]
+    assert [(found[5], found[-1]) for found in rows] == [("errors", "exact |")] * 2  # the watch
+    assert code == ("**" in out) == bool(err)  # a busy machine can add delays
+
+
+def test_the_command_names_the_choices_for_a_typo(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["fault-matrix", "--role=lader"]) == 2
+    assert "there are single, leader, follower" in capsys.readouterr().err

@@ -11,6 +11,7 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any
 from unittest.mock import ANY
 
@@ -20,7 +21,7 @@ from tests.support.actors.names import ACTORS
 from tests.support.answers import LONG_REQUEST_TIMEOUT, check_ok
 from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
-from trouped.actors.messages import Apply
+from trouped.actors.messages import AppliedTo, Apply
 from trouped.actors.runtime.faults import ActorFaults, InjectedFaultError
 from trouped.actors.runtime.instrumentation import FLUSH_TAG
 from trouped.actors.wire import WIRE
@@ -206,7 +207,7 @@ def test_p99_fault_raises_the_p99_but_not_the_median(
 def test_client_timeout_is_counted_as_expired(view: MemberView, client: Client) -> None:
     before = view.sample("gateway-0").expired
     injector.inject(view, "suspend", "applier", **{"for": 60.0})
-    eventually(lambda: view.sample("applier").doing == "local message", "it is suspended")
+    eventually(lambda: view.sample("applier").state == "suspended", "it is suspended")
 
     for _ in range(3):  # a request that arrives after its deadline is not counted
         assert not client.answer(pb.PutRequest(key=b"a"), timeout=1.0).ok
@@ -274,10 +275,9 @@ def test_troupectl_injects_a_fault_and_describes_it(
 )
 @pytest.mark.e2e
 def test_invalid_fault_is_rejected(view: MemberView, verb: str, target: str, words: str) -> None:
+    options = {"drop": {"type": "Nonsense"}, "slow": {"for": -1.0}}.get(verb, {})
     with pytest.raises(ObserveError, match=words):
-        injector.inject(
-            view, verb, target, type="Nonsense", **{"for": -1.0 if verb == "slow" else 1}
-        )
+        injector.inject(view, verb, target, **options)
 
 
 class FakeActor:
@@ -331,13 +331,13 @@ def test_a_p99_slows_one_message_of_fifty(monkeypatch: pytest.MonkeyPatch, ledge
 
     assert faults.order({"verb": "slow", "p99_ms": 300}) == {"for": 10.0, "p99_ms": 300.0}
     for _ in range(1000):
-        faults.before(APPLY)
-        faults.before(FLUSH_TAG)
+        fake_actor.fault(APPLY)
+        fake_actor.fault(FLUSH_TAG)
 
     assert slept == [0.3] * 20
     faults.order({"verb": "slow", "ms": 5})
-    faults.before(APPLY)
-    faults.before(APPLY)
+    fake_actor.fault(APPLY)
+    fake_actor.fault(APPLY)
     assert slept[20:] == [0.005, 0.005]
 
 
@@ -369,10 +369,9 @@ def test_hang_with_a_type_waits_for_that_message_and_ends_on_resume(ledger: Ledg
         "for": 60.0,
         "type": "Apply",
     }
-    assert fake_actor.fault == faults.before
-    faults.before(APPLY + 1)
-
-    hung = threading.Thread(target=faults.before, args=(APPLY,), daemon=True)
+    fake_actor.fault(APPLY + 1, "applier", AppliedTo(1))
+    awaited = APPLY, "raft-node", Apply(0, 1, [], [], [])
+    hung = threading.Thread(target=fake_actor.fault, args=awaited, daemon=True)
     hung.start()
     hung.join(0.05)
     looping = hung.is_alive()
@@ -381,7 +380,7 @@ def test_hang_with_a_type_waits_for_that_message_and_ends_on_resume(ledger: Ledg
 
     assert looping
     assert not hung.is_alive()
-    faults.before(APPLY)
+    fake_actor.fault(APPLY)
     assert fake_actor.fault is None
 
 
@@ -467,6 +466,7 @@ def test_heal_continues_past_an_unresponsive_actor(
 
     class View:
         run_dir = tmp_path
+        info = MappingProxyType({"data_dir": tmp_path})
 
         class shm:  # noqa: N801 - as an attribute
             names = ("root", "applier", "transport", "lessor")
@@ -486,17 +486,3 @@ def test_heal_continues_past_an_unresponsive_actor(
     ]
     assert found["applier"] == {"error": "applier does not answer"}
     assert found["lessor"] == {}
-
-
-def test_suspended_actor_signals_progress_and_wakes_on_resume(ledger: Ledger) -> None:
-    fake_actor = FakeActor()
-    faults = ActorFaults(fake_actor, "raft-node", ledger)
-    faults.order({"verb": "suspend", "for": 60})
-    suspended = threading.Thread(target=faults.run_fault, args=fake_actor.injected, daemon=True)
-    suspended.start()
-    eventually(lambda: fake_actor.progress > 0, "it signals progress")
-
-    faults.order({"verb": "resume"})
-    suspended.join(5.0)
-
-    assert not suspended.is_alive()

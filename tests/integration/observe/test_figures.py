@@ -143,12 +143,12 @@ def waits(view: MemberView) -> int:
 def is_idle(view: MemberView) -> bool:
     """Return whether all actors except the suspended ones are idle."""
     samples = [view.sample(name) for name in view.actors()]
-    return all(s.doing == "local message" or not (s.depth or s.doing) for s in samples)
+    return all(s.state == "suspended" or not (s.depth or s.doing) for s in samples)
 
 
 def suspend(view: MemberView, name: str) -> None:
     injector.inject(view, "suspend", name, **{"for": 120.0})
-    eventually(lambda: view.sample(name).doing == "local message", f"{name} is suspended")
+    eventually(lambda: view.sample(name).state == "suspended", f"{name} is suspended")
 
 
 @pytest.mark.long

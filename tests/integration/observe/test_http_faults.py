@@ -60,7 +60,7 @@ def test_the_owner_suspends_an_actor(member: Member, view: MemberView) -> None:
     order = {"verb": "suspend", "target": "compactor", "for": 30}
 
     assert post(member, order, injector.key(view.run_dir)) == (200, {"for": 30, "id": ANY})
-    eventually(lambda: view.sample("compactor").doing == "local message", "it is suspended")
+    eventually(lambda: view.sample("compactor").state == "suspended", "it is suspended")
     assert post(member, order | {"verb": "resume"}, injector.key(view.run_dir))[0] == 200
     eventually(lambda: not view.sample("compactor").doing, "it goes on")
 

@@ -12,6 +12,7 @@ from trouped.pytest_trouped import plugin
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.client_faults import ClientFaults
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.debugger import Debugger
 from trouped.pytest_trouped.faults import Faults
 from trouped.pytest_trouped.injected import Fault
 from trouped.supervisor.isolate.isolated_actor import IsolatedActor
@@ -20,6 +21,7 @@ PAGE = re.sub(r"```.*?```", "", GUIDES["today"].read_text(), flags=re.S)
 SECTIONS = {
     "Client faults": [(Fault, str), (ClientFaults, object)],
     "Other faults": [(Faults, ClientFaults)],
+    "Debugger": [(Debugger, object)],
     "Member": [(ClusterMember, object)],
     "Cluster": [(Cluster, object)],
     "Client": [(Client, object), (Answer, object)],

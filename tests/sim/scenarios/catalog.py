@@ -34,6 +34,7 @@ RARE_STEPS = (
 SCENARIOS = {
     "general": Listing("general:General", 60, GENERAL_EVENTS),
     "storm": Listing("consensus:Storm", 60, STORM_EVENTS),
+    "debugging": Listing("debugging:Debugging", 4, ("stepped an actor",)),
     "elections": Listing("consensus:Elections", 4),
     "deposed-leader": Listing("consensus:DeposedLeader", 2),
     "stale-tail": Listing("consensus:StaleTail", 4, ("append shortened",)),

@@ -22,7 +22,7 @@ from tests.support.observe import samples
 from trouped import cli
 from trouped.cli.render import crash, edges, explain, peek, recorder, state, top, tree
 from trouped.cli.render.console import PIPE_WIDTH, show
-from trouped.cli.render.keyboard import quits
+from trouped.cli.render.keyboard import Key, keyboard
 from trouped.observe import events
 from trouped.observe.units import duration, size
 
@@ -195,15 +195,17 @@ def test_only_the_render_package_imports_rich() -> None:
 
 
 def test_q_quits_and_restores_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    keyboard, terminal = os.openpty()
+    keys, terminal = os.openpty()
     before = termios.tcgetattr(terminal)
-    with os.fdopen(terminal) as stdin, os.fdopen(keyboard, "wb", buffering=0) as typed:
+    with os.fdopen(terminal) as stdin, os.fdopen(keys, "wb", buffering=0) as typed:
         monkeypatch.setattr(sys, "stdin", stdin)
 
-        with quits() as ended:
+        with keyboard() as pressed:
             typed.write(b"x")
-            assert not ended(0.01)
+            assert not pressed(0.01)
             typed.write(b"q")
-            assert ended(10.0)
+            assert pressed(10.0) == [Key.QUIT]
+            typed.write(b"\x1b[B\x1bOA\x1b[C\n\x1b")
+            assert pressed(10.0) == [Key.DOWN, Key.UP, Key.ENTER, Key.BACK]
 
         assert termios.tcgetattr(terminal) == before

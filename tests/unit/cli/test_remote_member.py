@@ -11,7 +11,7 @@ from trouped.cli.debug_client import DebugError
 from trouped.cli.etcdctl.config import parse_endpoint
 from trouped.cli.remote_member import tap
 
-FLAGS = {"type": ("A", "B"), "from": (), "limit": 0, "for": 0}
+FLAGS = {"type": ("A", "B"), "from": (), "limit": 0, "for": 0, "slots": False}
 ALIVE = format_event({}, event="alive")
 
 

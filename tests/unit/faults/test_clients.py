@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from trouped.actors.gateway.faults.matching import overlaps
+from trouped.actors.runtime.decoding import overlaps
 from trouped.faults.clients.rules import RULES_MAX, Rules
 from trouped.faults.clients.spec import OPTIONS, ClientFaultError, parse
 from trouped.faults.verbs import CLIENTS

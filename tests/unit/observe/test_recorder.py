@@ -14,9 +14,10 @@ from tests.support.observe.fake_member import FakeActor, FakeMember, introduce
 from trouped.actors.messages import AppliedTo, Propose
 from trouped.actors.runtime.instrumentation import FLUSH_TAG, NOTED_NS, TICK_TAG
 from trouped.observe.recorder import recorder
+from trouped.raft.messages import MsgAppResp, MsgHeartbeat
 from trouped.transport.shm.latency import BUCKETS, Durations, Latency, quantile, read
 from trouped.transport.shm.recorder import HEADER, Kind, Recorder, records
-from trouped.transport.shm.table import RECORDS, SharedTable
+from trouped.transport.shm.table import BACKLOG_RECORDS, RECORDS, SharedTable
 
 
 @pytest.fixture
@@ -193,17 +194,34 @@ def test_direct_peer_frames_are_recorded_and_tapped(
     handled: list[object] = []
     tap = observer.taps.start({})
 
-    observer.peer_received(lambda *frame: handled.append(frame), 0xA, 1, [b"x", b"y"], 30)
-    observer.peer_sent(0xB, 1, b"abc")
+    heartbeat = MsgHeartbeat(1, 0xA, 3, commit=40)
+    observer.peer_received(lambda *frame: handled.append(frame), 0xA, heartbeat, b"xy")
+    observer.peer_sent(MsgAppResp(0xB, 1, 3, index=41), b"abc", time.monotonic_ns())
     observer.flushed(time.monotonic_ns())
 
-    assert handled == [(0xA, [b"x", b"y"])]
-    expected = [("in", "PeerReceived", 2, 30), ("out", "PeerMessages", 1, 3)]
-    shown = itemgetter("direction", "type", "items", "bytes")
+    assert handled == [(0xA, heartbeat, b"xy")]
+    expected = [("in", "a", "MsgHeartbeat", 1, 2), ("out", "b", "MsgAppResp", 1, 3)]
+    shown = itemgetter("direction", "peer", "type", "items", "bytes")
     rows = recorder(fake.view(), "raft-node")[-3:-1]
     assert [*map(shown, rows)] == [*map(shown, observer.taps.read(tap)["messages"])] == expected
     assert [(row["correlation"], row["unfinished"]) for row in rows] == [(0xA, False), (0xB, False)]
+    assert [*map(itemgetter("term", "index", "wait_ns"), rows)] == [(3, 40, None), (3, 41, None)]
     assert fake.view().sample("raft-node").work.count == 1
+
+
+def test_waiting_messages_outlast_their_senders_recorder(
+    fake: FakeMember, pair: tuple[FakeActor, FakeActor]
+) -> None:
+    gateway, raft_node = pair
+    for number in range(2 * BACKLOG_RECORDS):
+        gateway.links.send("raft-node", Propose(7, number, 1, b"x"), number)
+    for _ in range(RECORDS):
+        gateway.observer.note(TICK_TAG, 1, 1)
+    raft_node.handle()
+
+    waiting = fake.view().waiting("raft-node")
+
+    assert [one.items for one in waiting] == list(range(1, BACKLOG_RECORDS))
 
 
 def test_message_that_overflows_an_edge_is_recorded_as_dropped(

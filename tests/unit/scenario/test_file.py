@@ -57,7 +57,16 @@ def test_optional_actor_is_a_target_if_the_cluster_may_have_it(read) -> None:
 
 
 def test_every_fault_of_troupectl_is_offered_or_left_out_on_purpose() -> None:
-    assert set(VERBS) - set(OPTIONS) == {"list", "clear", "expire-lease", "resume", "mend", "heal"}
+    assert set(VERBS) - set(OPTIONS) == {
+        "list",
+        "clear",
+        "expire-lease",
+        "resume",
+        "mend",
+        "heal",
+        "break",
+        "step",
+    }
 
 
 SPELLINGS = {

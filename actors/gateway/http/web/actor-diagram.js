@@ -5,11 +5,12 @@ import { $, classes, make, soft, svg, update } from "./dom.js";
 import { roleOf } from "./summary.js";
 import { number, seconds } from "./units.js";
 
-const WIDTH = 420, HEIGHT = 330, BOX_HEIGHT = 40;
-const PEERS = "other members";
+const WIDTH = 420, GATEWAYS_WIDTH = 330, HEIGHT = 330, TOP = -84, BOX_HEIGHT = 40;
+const PEERS = "other members", CLIENTS = "clients", DATABASE = "database", OUTSIDE = [PEERS, CLIENTS, DATABASE];
 const BOXES = {  // centre and width
   "raft-node": [100, 124, 124], applier: [330, 124, 124], [PEERS]: [38, 222, 68],
   lessor: [170, 222, 84], compactor: [268, 222, 92], snapshotter: [370, 222, 94], transport: [130, 306, 124],
+  [CLIENTS]: [150, -60, 124], [DATABASE]: [376, -60, 80],
 };
 
 // A few messages are a backlog only if a finding names their actor.
@@ -18,8 +19,8 @@ const hasBacklog = (member, actor) =>
   actor.mailbox_depth >= BACKLOG_DEPTH || (actor.has_backlog && member.troubles.some(trouble => trouble.includes(actor.name)));
 
 function boxesOf(member) {
-  const gateways = member.actors.filter(actor => actor.name.startsWith("gateway-")), step = Math.min(150, WIDTH / gateways.length);
-  const placed = gateways.map((actor, i) => [actor.name, [WIDTH / 2 + step * (i - (gateways.length - 1) / 2), 24, Math.min(124, step - 6)]]);
+  const gateways = member.actors.filter(actor => actor.name.startsWith("gateway-")), step = Math.min(150, GATEWAYS_WIDTH / gateways.length);
+  const placed = gateways.map((actor, i) => [actor.name, [GATEWAYS_WIDTH / 2 + step * (i - (gateways.length - 1) / 2), 24, Math.min(124, step - 6)]]);
   // Optional actors go beside the transport.
   const others = member.actors.filter(actor => !BOXES[actor.name] && !gateways.includes(actor));
   return { ...BOXES, ...Object.fromEntries([...placed, ...others.map((actor, i) => [actor.name, [260 + 106 * i, 306, 100]])]) };
@@ -29,12 +30,19 @@ function boxesOf(member) {
 function edgesOf(member) {
   const isActor = name => member.actors.some(actor => actor.name === name), merged = new Map();
   for (const edge of member.edges) {
-    const [sender, receiver] = [edge.sender, edge.receiver].map(end => isActor(end) ? end : PEERS), key = `${sender}:${receiver}`;
+    const [sender, receiver] = [edge.sender, edge.receiver].map(end => isActor(end) || end === CLIENTS ? end : PEERS), key = `${sender}:${receiver}`;
     const sum = merged.get(key) ?? { key, sender, receiver, rate: 0, depth: 0 };
     sum.rate += edge.sent_per_second; sum.depth += edge.depth;
     merged.set(key, sum);
   }
-  return [...merged.values()].sort((a, b) => a.key.localeCompare(b.key));
+  return [...merged.values()].sort((a, b) => a.key.localeCompare(b.key)).concat(databaseEdges(member));
+}
+
+// The applier writes the database, and gateways read it directly.
+function databaseEdges(member) {
+  const edge = (sender, receiver, rate, unit) => ({ key: `${sender}:${receiver}`, sender, receiver, rate: rate ?? 0, depth: 0, unit });
+  const gateways = member.actors.filter(actor => actor.name.startsWith("gateway-"));
+  return [edge("applier", DATABASE, member.writes_per_second, "writes"), ...gateways.map(actor => edge(DATABASE, actor.name, actor.reads_per_second, "reads"))];
 }
 
 // Returns the ends of an arrow between two boxes. It keeps to its right, beside the opposite arrow.
@@ -51,8 +59,8 @@ function route([x1, y1, width1], [x2, y2, width2]) {
 function arrow(member, edge, boxes) {
   const [x1, y1, x2, y2] = route(boxes[edge.sender], boxes[edge.receiver]), ends = { x1, y1, x2, y2 };
   const receiver = member.actors.find(actor => actor.name === edge.receiver), isStuck = edge.depth > 0 && hasBacklog(member, receiver);
-  const isLocal = ![edge.sender, edge.receiver].includes(PEERS), isIdle = !edge.rate && !isStuck;
-  const label = `${edge.sender} → ${edge.receiver}: ${edge.rate} messages a second, ${edge.depth} waiting`;
+  const isLocal = ![edge.sender, edge.receiver].some(end => OUTSIDE.includes(end)), isIdle = !edge.rate && !isStuck;
+  const label = `${edge.sender} → ${edge.receiver}: ${edge.rate} ${edge.unit ?? "messages"} a second, ${edge.depth} waiting`;
   const width = isIdle ? 1 : 1 + 0.8 * Math.log10(1 + edge.rate), degrees = Math.atan2(y2 - y1, x2 - x1) * 180 / Math.PI;
   const along = share => ({ x: x1 + (x2 - x1) * share, y: y1 + (y2 - y1) * share + 4 });
   const kind = classes("edge", isIdle && "idle", isStuck && "backlog");
@@ -85,12 +93,22 @@ function box(member, actor, [x, y, width]) {
   ]);
 }
 
-function peersBox(member) {
-  const [x, y, width] = BOXES[PEERS], active = member.peers.filter(peer => peer.state === "active").length;
-  return svg("g", { class: classes("node outside", active < member.peers.length && "bad"), transform: `translate(${x} ${y})` }, [
-    svg("title", {}, "the other members' raft nodes"), svg("rect", { x: -width / 2, y: -BOX_HEIGHT / 2, width, height: BOX_HEIGHT, rx: 7 }),
-    svg("text", { y: -3, class: "name" }, "peers"), svg("text", { y: 11, class: "detail" }, `${active} of ${member.peers.length}`),
+function outsideBox(end, name, title, detail, isBad) {
+  const [x, y, width] = BOXES[end];
+  return svg("g", { class: classes("node outside", isBad && "bad"), transform: `translate(${x} ${y})` }, [
+    svg("title", {}, title), svg("rect", { x: -width / 2, y: -BOX_HEIGHT / 2, width, height: BOX_HEIGHT, rx: 7 }),
+    svg("text", { y: -3, class: "name" }, name), svg("text", { y: 11, class: "detail" }, detail),
   ]);
+}
+
+function outsideBoxes({ peers, edges, raft }) {
+  const active = peers.filter(peer => peer.state === "active").length;
+  const calls = edges.filter(edge => edge.sender === CLIENTS).map(edge => edge.sent_per_second);
+  return [
+    peers.length > 0 && outsideBox(PEERS, "peers", "the other members' raft nodes", `${active} of ${peers.length}`, active < peers.length),
+    outsideBox(CLIENTS, CLIENTS, "this member's clients", calls.length ? `${number(calls.reduce((a, b) => a + b))} calls/s` : ""),
+    outsideBox(DATABASE, DATABASE, `this member's database, at revision ${raft.revision}`, "SQLite"),
+  ];
 }
 
 function diagram(member) {
@@ -98,10 +116,10 @@ function diagram(member) {
   const drawn = edgesOf(member).filter(edge => [edge.sender, edge.receiver].every(end => hasPeers || end !== PEERS));
   const arrows = drawn.map(edge => arrow(member, edge, boxes));
   // Idle edges lie below the others, so that a click reaches a busy one.
-  return svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, class: classes("diagram", member.problem && "stale") }, [
+  return svg("svg", { viewBox: `0 ${TOP} ${WIDTH} ${HEIGHT - TOP}`, class: classes("diagram", member.problem && "stale") }, [
     svg("g", {}, arrows.filter(one => one.isIdle).map(one => one.line)), svg("g", {}, arrows.filter(one => !one.isIdle).map(one => one.line)),
     svg("g", {}, arrows.map(one => one.text)),
-    svg("g", {}, [member.actors.map(actor => box(member, actor, boxes[actor.name])), hasPeers && peersBox(member)]),
+    svg("g", {}, [member.actors.map(actor => box(member, actor, boxes[actor.name])), outsideBoxes(member)]),
   ]);
 }
 

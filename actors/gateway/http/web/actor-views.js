@@ -17,30 +17,39 @@ function flat(value, prefix = "") {
 export const fields = value => make("dl", flat(value).map(([name, text]) =>
   make("div", [make("dt", name.split(/(?<=\.)/).map(part => [part, make("wbr")])), make("dd", text)])), { class: "fields" });
 
-const TYPE = { head: "type", help: "the message's class.", cell: row => row.type };
+// A message's sender or receiver, with the members for which it is relayed.
+export const sender = (row, field = "sender") => row[field] + (row.members?.length ? ` (${row.members.join(", ")})` : "");
+
+const raftNumbers = row => ["term", "index"].filter(name => row[name]).map(name => `, ${name} ${row[name]}`).join("");
+const TYPE = { head: "type", help: "the message's class.", cell: row => row.type + raftNumbers(row) };
 const SIZES = [
   { head: "items", kind: "n", help: "the requests or entries in it.", cell: row => row.direction !== "local" && row.items },
-  { head: "seq", kind: "n", help: "its number on its edge.", cell: row => row.direction !== "local" && row.sequence },
+  { head: "seq", kind: "n", help: "its number on its edge.", cell: row => row.direction !== "local" && !("term" in row) && row.sequence },
   { head: "bytes", kind: "n", help: "its encoded size.", cell: row => row.direction !== "local" && row.bytes },
 ];
 const QUEUED = [
-  { head: "from", help: "the sender.", cell: row => row.sender }, TYPE,
-  { head: "age", kind: "n", help: "the time since it was sent.", cell: row => seconds(row.age_seconds ?? row.age_ms / 1000) }, ...SIZES,
+  { head: "from", help: "the sender.", cell: row => sender(row) },
+  { head: "message", kind: "text", help: "decoded if the actor has read it, as a suspended one has.", cell: row => row.summary ?? row.type },
+  { head: "age", kind: "n", help: "the time since it was sent.", cell: row => row.age_seconds === null ? "unknown" : seconds(row.age_seconds) }, ...SIZES,
 ];
 const RECORDED = [
   { head: "time", help: "when the message was sent or its handler began.", cell: row => clock(row.ts, true) },
   { head: "peer", help: "the sender (◀) or receiver (▶).", cell: row => `${{ in: "◀", out: "▶" }[row.direction] ?? ""} ${row.peer}` }, TYPE,
-  { head: "wait", kind: "n", help: "its time in the mailbox.", cell: row => duration(row.wait_ns) },
+  { head: "wait", kind: "n", help: "its time in the mailbox.", cell: row => row.direction === "in" && row.wait_ns === null ? "unknown" : duration(row.wait_ns) },
   { head: "work", kind: "n", help: "its time in the handler.", cell: row => row.unfinished ? "unfinished" : duration(row.work_ns) }, ...SIZES,
 ];
 
-function peek({ actor, waiting, messages, queued, stats }) {
-  const senders = Object.entries(waiting).map(([name, count]) => `${count} from ${name}`).join(", ");
-  const doing = actor.doing ? `handling ${actor.doing} for ${seconds(actor.doing_seconds)}` : "idle";
+function peek({ actor, waiting, messages, stats, handling = [], unread_bytes: unread = {}, notice }) {
+  const senders = [...Object.entries(waiting).map(([name, count]) => `${count} from ${name}`),
+    ...Object.entries(unread).map(([name, size]) => `${size} unread bytes from ${name}`),
+    ...actor.name === "raft-node" && !stats ? ["an unknown amount from its peers"] : []].join(", ");
+  const doing = actor.doing ? `, handling ${actor.doing} for ${seconds(actor.doing_seconds)}` : actor.state === "suspended" ? "" : ", idle";
+  const leftOut = Object.values(waiting).reduce((sum, count) => sum + count, -messages.length);
   return [
-    make("p", `${actor.state}, ${doing}. In the mailbox: ${senders || "nothing"}.`),
-    messages.length > 0 && [make("h3", "Queued messages, as recorded by their senders"), plainTable(QUEUED, messages)],
-    queued?.queued?.length > 0 && [make("h3", "Received but not yet handled"), plainTable(QUEUED, queued.queued)],
+    make("p", `${actor.state}${doing}. In the mailbox: ${senders || "nothing"}.${leftOut > 0 ? ` Of these, ${leftOut} are not listed.` : ""}`),
+    Boolean(notice) && make("p", notice, { class: "warn" }),
+    handling.map(one => make("p", `In progress: ${one.summary}, from ${sender(one)}`)),
+    messages.length > 0 && plainTable(QUEUED, messages),
     stats ? [make("h3", "State reported by the actor"), fields(stats)] : soft(SILENT, "p"),
   ];
 }

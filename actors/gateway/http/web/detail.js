@@ -33,7 +33,7 @@ const SUMMARIES = {
   },
 };
 
-async function fetchActorView() {
+export async function refreshView() {
   const { selected } = cluster, asked = opened;
   if (selected?.subject !== "actor" || view === "tap") return;
   const content = await ask(`${view}/${encodeURIComponent(selected.target)}.json${at(selected.member)}`, TIMEOUT_MAX_MS)
@@ -48,7 +48,7 @@ function open(selected) {
   $("inside").replaceChildren();
   if (selected?.subject !== "actor") return;
   if (view === "tap") tap = openTap($("inside"), selected.member, selected.target);
-  else fetchActorView();
+  else refreshView();
 }
 
 function show() {
@@ -67,4 +67,4 @@ function show() {
 onChange(show);
 onClick("[data-view]", data => setView(data.view));
 $("close").onclick = () => select(null);
-every(1500, fetchActorView);
+every(1500, refreshView);

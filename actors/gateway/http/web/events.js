@@ -23,7 +23,8 @@ onChange(showEvents);
 onHistory(showEvents);
 
 const crash = row => make("li", [make("time", when(Date.parse(row.time) / 1000)), make("b", `${row.actor} ${row.incarnation}`),
-  ` ${row.reason}${row.doing ? " in " + row.doing : ""} · ${row.decision}`]);
+  ` ${row.reason}${row.doing ? " in " + row.doing : ""} · ${row.decision}`,
+  row.fatal?.map(one => soft(`${one.summary}, from ${one.sender}`, "div"))]);
 
 // Reading the reports is costly, so they are fetched only when a new one may exist.
 let fetchedFor = "";

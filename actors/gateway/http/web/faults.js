@@ -6,7 +6,7 @@ import { $, make, onClick, update } from "./dom.js";
 import { CLIENT_FAULTS, DEMO_VERBS, FAULTS } from "./fault-verbs.js";
 import { counted } from "./units.js";
 
-const HEAL = "heal", REPAIRS = ["resume", "mend", "start", HEAL], STOPPING = ["freeze", "hang"];
+const HEAL = "heal", REPAIRS = ["resume", "mend", "start", HEAL], STOPPING = ["freeze", "hang"], INSTANT = ["kill", "crash", "resume", "mend"];
 let demoMembers = null;
 // Until the last fault's outcome is final, a function that reports it once the cluster's figures show it.
 let follow = null, attempts = 0;
@@ -33,7 +33,7 @@ function injectors({ subject, member, target }) {
   return pairs.filter(([id]) => takesFaults(id));
 }
 
-function post(route, body) {
+export function post(route, body) {
   const options = { method: "POST", body: JSON.stringify(body), headers: { "Fault-Key": $("key").value } };
   return fetchJson(route, options, 2 * TIMEOUT_MAX_MS);
 }
@@ -46,7 +46,7 @@ function requestsFor(label, selected) {
     const [, fields, more] = CLIENT_FAULTS[label];
     return [fault(selected.member, { verb: label, ...Object.fromEntries(fields.map(name => [name, form[name]])), ...more })];
   }
-  const body = { verb: label, for: form.for, ...FAULTS[selected.subject][label][1] };
+  const body = { verb: label, ...!INSTANT.includes(label) && { for: form.for }, ...FAULTS[selected.subject][label][1] };
   return injectors(selected).slice(0, label === "mend" ? 2 : 1).map(([member, target]) => fault(member, { ...body, target }));
 }
 
@@ -78,7 +78,7 @@ async function inject(label) {
   try {
     const [found] = await Promise.all(requestsFor(label, selected)), [first, final] = outcomeOf(label, selected, found, since);
     if (attempt !== attempts) return;
-    report(first);
+    report(found?.notice ? `${first}. ${found.notice}` : first, found?.notice && "warn");
     if (final) reportLater(final);
   } catch (error) {
     if (attempt !== attempts) return;

@@ -15,4 +15,5 @@ import "./space.js";
 import "./key-browser.js";
 import "./detail.js";
 import "./faults.js";
+import "./debugger.js";
 import "./keyboard.js";

@@ -1,12 +1,12 @@
-// The list of the cluster's slowest requests. Selecting one shows its timeline.
+// The list of the cluster's slowest requests and traced calls. Selecting one shows its timeline.
 
 import { TIMEOUT_MAX_MS, ask, every, onSignOut } from "./api.js";
 import { $, download, make, onClick, soft, svg, update } from "./dom.js";
-import { bar, stageClass, timeline } from "./timeline.js";
+import { bar, callTimeline, callTitle, stageClass, timeline } from "./timeline.js";
 import { when } from "./units.js";
 
-const SHOWN_MAX = 20, RECENT_SECONDS = 60;
-let requests = [], chosen = "", followsSlowest = true;  // until the user selects a request
+const SHOWN_MAX = 20, TRACED_SHOWN = 5, RECENT_SECONDS = 60;
+let requests = [], calls = [], chosen = "", followsSlowest = true;  // until the user selects a request
 
 function item(request) {
   const many = request.requests > 1 ? `, ${request.requests} requests in one batch` : "";
@@ -16,19 +16,25 @@ function item(request) {
   ], { "data-request": request.id, "aria-pressed": request.id === chosen }), { class: "waterfall" });
 }
 
+// Clients choose the IDs of their traces, so those need not be unique.
+const idOf = call => `${call.member} ${call.gateway} ${call.ts}`;
+const callItem = call => make("li", make("button", [make("span", `Traced: ${callTitle(call)}`), soft(` · ${when(call.ts)}, ${call.gateway} of ${call.member}`)],
+  { "data-request": idOf(call), "aria-pressed": idOf(call) === chosen }), { class: "traced" });
+
 // The last minute's requests come first, slowest first. Older ones follow, newest first.
 function showList() {
   const cutoff = Math.max(...requests.map(one => one.ts)) - RECENT_SECONDS, isRecent = one => !one.finished || one.ts >= cutoff;
   const older = requests.filter(one => !isRecent(one)).sort((a, b) => b.ts - a.ts);
   const shown = [...requests.filter(isRecent).slice(0, SHOWN_MAX / 2), ...older].slice(0, SHOWN_MAX);
-  update($("slow"), shown.length ? shown.map(item) : soft("No request has been captured yet.", "li"));
+  update($("slow"), [calls.map(callItem), shown.length ? shown.map(item) : soft("No request has been captured yet.", "li")]);
   return shown;
 }
 
 async function choose(id) {
   chosen = id;
   showList();
-  const content = await ask(`traces.json?id=${encodeURIComponent(id)}`, TIMEOUT_MAX_MS).then(
+  const call = calls.find(one => idOf(one) === id);
+  const content = call ? callTimeline(call) : await ask(`traces.json?id=${encodeURIComponent(id)}`, TIMEOUT_MAX_MS).then(
     ([trace]) => trace ? timeline(trace) : soft("This request is not kept any more. Select another one.", "p"),
     error => make("p", error.message, { class: "bad" }));
   if (chosen === id) update($("timeline"), content);
@@ -41,9 +47,10 @@ async function exportTraces() {
 
 every(5000, async () => {
   requests = await ask("slowest.json");
+  calls = (await ask("traced.json")).traces.slice(0, TRACED_SHOWN);
   const [first] = showList();
   if (first && followsSlowest && (first.id !== chosen || !first.finished)) await choose(first.id);
 });
 onClick("[data-request]", ({ request }) => { followsSlowest = false; choose(request); });
 $("export").onclick = () => exportTraces().catch(error => update($("timeline"), make("p", error.message, { class: "bad" })));
-onSignOut(() => { requests = []; chosen = ""; followsSlowest = true; });
+onSignOut(() => { requests = []; calls = []; chosen = ""; followsSlowest = true; });

@@ -1,5 +1,6 @@
 // A live list of an actor's messages, which scrolls in its own box and follows the newest line.
 
+import { sender } from "./actor-views.js";
 import { TIMEOUT_MAX_MS, ask, parseJson, sleep, subscribe } from "./api.js";
 import { at } from "./cluster.js";
 import { make, soft, update } from "./dom.js";
@@ -7,8 +8,9 @@ import { clock, counted } from "./units.js";
 
 const LINES_MAX = 300, SHOW_MS = 200;
 
-const line = one => `${clock(one.ts, true)} ${one.direction === "in" ? "◀" : "▶"} ${one.peer.padEnd(11)}  ${one.type} #${
-  one.sequence}  ${counted(one.items, "item")}, ${counted(one.bytes, "byte")}  ${JSON.stringify(one.fields)}`;
+const isRaft = one => one.members || "from_" in one.fields;
+const line = one => `${clock(one.ts, true)} ${one.direction === "in" ? "◀" : "▶"} ${sender(one, "peer").padEnd(11)}  ${isRaft(one) ? one.summary
+  : `${one.type} #${one.sequence}  ${counted(one.items, "item")}, ${counted(one.bytes, "byte")}  ${JSON.stringify(one.fields)}`}`;
 
 function stream(actor, add, note) {
   return subscribe(`tap/${encodeURIComponent(actor)}?stream`, {

@@ -33,11 +33,36 @@ function activity(member, total) {
   ];
 }
 
+function axis(title, total) {
+  const ticks = [0, 0.25, 0.5, 0.75, 1].map(part => soft(part ? duration(Math.round(part * total)) : "0"));
+  return make("div", [make("h4", title), make("div", ticks, { class: "axis" })], { class: "timeline-row" });
+}
+
+export const callTitle = call => `${call.method} ${call.key ?? ""}: ${call.error || `revision ${call.revision}`}, ${duration(call.total_ns)}`;
+
+function hop({ member, actor, message, from, start_ns: start, wait_ns: wait, work_ns: work }, total) {
+  const isRemote = message.startsWith("Msg"), times = from && ` wait ${duration(wait) || "unknown"}, work ${duration(work) || "unknown"}`;
+  return row([make("b", `${member} ${actor}`), ` ${message}${from && ` from ${from}`}`, soft(times)], [
+    wait > 0 && bar({ start_ns: start - wait, length_ns: wait, what: "wait" }, total, isRemote ? "remote" : "waiting"),
+    bar({ start_ns: start, length_ns: work ?? 0, what: "work" }, total, "working"),
+  ]);
+}
+
+// The path of a call that asked to be traced (observe/cluster/call_path.py).
+export function callTimeline(call) {
+  const total = Math.max(1, ...call.path.map(one => one.start_ns + one.work_ns));
+  return [
+    make("p", [make("b", callTitle(call)), soft(` · ${when(call.ts)}`), call.clock_error_ns > 0 && soft(`, clocks aligned to ±${duration(call.clock_error_ns)}`)]),
+    axis("The messages for this call", total), call.path.map(one => hop(one, total)),
+    call.missing.map(gap => make("p", `Incomplete: ${gap}`, { class: "warn" })),
+  ];
+}
+
 export function timeline(trace) {
-  const total = Math.max(1, trace.total_ns), ticks = [0, 0.25, 0.5, 0.75, 1].map(part => soft(part ? duration(Math.round(part * total)) : "0"));
+  const total = Math.max(1, trace.total_ns);
   return [
     make("p", [make("b", trace.verdict), soft(` · ${when(trace.ts)}`)]),
-    make("div", [make("h4", `The request on ${trace.member}`), make("div", ticks, { class: "axis" })], { class: "timeline-row" }),
+    axis(`The request on ${trace.member}`, total),
     trace.spans.map(span => stage(span, total)),
     trace.members.map(member => activity(member, total)),
   ];

@@ -172,9 +172,8 @@ def test_delayed_and_paused_messages_keep_their_order(faulty: Pair) -> None:
     faults = Faults(Ledger(first.folder))
     began = time.monotonic()
 
-    faults.add("", "delay", (2, "m2"), 60, ms=100)
+    faults.add("", "delay", (2, "m2"), 60, ms=100, count=1)
     first.direct.send(2, Lane.APPEND, b"delayed")
-    faults.mend(2)
     first.direct.send(2, Lane.APPEND, b"behind it")
     faulty.run(lambda: len(second.payloads) == 2)
     assert time.monotonic() - began >= 0.1
@@ -184,6 +183,17 @@ def test_delayed_and_paused_messages_keep_their_order(faulty: Pair) -> None:
     faulty.run(lambda: len(second.payloads) == 3)
 
     assert second.payloads == [b"delayed", b"behind it", b"paused"]
+
+
+def test_mending_a_link_releases_its_delayed_messages(faulty: Pair) -> None:
+    first, second = faulty.nodes
+    faults = Faults(Ledger(first.folder))
+    faults.add("", "delay", (2, "m2"), 3600, ms=3_600_000)
+    assert held_or_lost(faulty, b"delayed")
+
+    faults.mend(2)
+
+    faulty.run(lambda: second.payloads == [b"delayed"])
 
 
 def test_message_that_is_paused_for_an_election_timeout_is_reported_lost(faulty: Pair) -> None:

@@ -69,7 +69,7 @@ def test_a_shorter_delay_replaces_a_longer_one() -> None:
 
     actor = Turns(end)
     for after in (0.0, 0.004):
-        actor.loop.call_later(after, actor._flush_turn)
+        actor.loop.call_later(after, actor.flush_now)
     actor.run()
 
     assert len(actor.ended) >= 3

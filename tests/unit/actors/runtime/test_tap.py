@@ -29,7 +29,7 @@ def hook() -> Hook:
 
 @pytest.fixture
 def taps(hook: Hook) -> Taps:
-    return Taps(hook, 1)
+    return Taps(hook)
 
 
 def offer(taps: Taps, body: Any, peer: str = "gateway-0", size: int = 10) -> None:
@@ -75,8 +75,8 @@ def test_tap_filters_by_type_and_peer(taps: Taps) -> None:
 
 
 def test_unread_tap_expires(taps: Taps, hook: Hook, monkeypatch: pytest.MonkeyPatch) -> None:
-    number = taps.start({})["tap"]
     monkeypatch.setattr(taps_module, "UNREAD_SECONDS", -1.0)
+    number = taps.start({})["tap"]
 
     offer(taps, ReadIndex("gateway-0", 4))
 

@@ -11,6 +11,7 @@ from tests.support.observe.fake_member import FakeActor, FakeMember, introduce
 from trouped.actors.messages import AppliedTo
 from trouped.actors.wire import WIRE
 from trouped.transport.local.edge_faults import EdgeFaults, Rule, Verb
+from trouped.transport.shm.table import Edge
 
 TAG = next(tag for tag, cls in WIRE.items() if cls is AppliedTo)
 
@@ -27,10 +28,13 @@ class FakeEdge:
     def rule(self, verb: Verb, receiver: str = "", **fields: float) -> None:
         tag = int(fields.pop("tag", 0))
         until = fields.pop("until", 10.0)
-        self.faults.rules = (Rule(verb, receiver, tag, until, hit=self._hit, **fields),)
+        self.faults.rules = (
+            Rule(verb, receiver, lambda body: tag in (0, body), until, claim=self._hit, **fields),
+        )
 
-    def _hit(self) -> None:
+    def _hit(self) -> bool:
         self.hits += 1
+        return True
 
     def send(self, *frames: bytes, receiver: str = "applier", stream: int = 1) -> None:
         for frame in frames:
@@ -60,10 +64,10 @@ def test_a_duplicate_arrives_twice(line: FakeEdge) -> None:
 
 
 def test_a_delay_keeps_the_order_of_all_that_follows(line: FakeEdge) -> None:
-    line.rule("delay", seconds=0.2, until=0.1)
+    line.rule("delay", seconds=0.2, until=0.2, tag=TAG)
     line.send(b"a")
     line.now = 0.15
-    line.send(b"b")
+    line.faults.send("applier", TAG + 1, 1, b"b", line.sent.append)
     assert (line.sent, line.faults.next_due, line.faults.idle) == ([], 0.2, False)
 
     line.now = 0.2
@@ -126,11 +130,11 @@ def pair(tmp_path: Path) -> Iterator[tuple[FakeActor, FakeActor]]:
     paper.close()
 
 
-@pytest.mark.parametrize("verb", ["drop", "duplicate", "reorder"])
+@pytest.mark.parametrize("verb", ["drop", "reorder"])
 def test_broken_stream_is_reopened(pair: tuple[FakeActor, FakeActor], verb: Verb) -> None:
     raft_node, applier = pair
     faults = EdgeFaults(lambda: 0.0, lambda: 0.0)
-    faults.rules = (Rule(verb, "applier", TAG, 1.0),)
+    faults.rules = (Rule(verb, "applier", bool, 1.0),)
     raft_node.links.faults = faults
     stream = applier.shm.slots[applier.shm.edge("raft-node", "applier") + 8]
     raft_node.links.send("applier", AppliedTo(1))
@@ -145,10 +149,30 @@ def test_broken_stream_is_reopened(pair: tuple[FakeActor, FakeActor], verb: Verb
     assert applier.shm.slots[applier.shm.edge("raft-node", "applier") + 8] > stream
 
 
+def test_duplicates_are_dropped_without_a_gap(pair: tuple[FakeActor, FakeActor]) -> None:
+    raft_node, applier = pair
+    raft_node.links.faults = EdgeFaults(lambda: 0.0, lambda: 0.0)
+    raft_node.links.faults.rules = (Rule("duplicate", "applier", bool, 1.0),)
+
+    for index in range(3):
+        raft_node.links.send("applier", AppliedTo(index))
+
+    assert [applier.handle().index for _ in range(3)] == [0, 1, 2]
+    assert not applier.shm.slots[applier.shm.edge("raft-node", "applier") + Edge.GAPS]
+
+
+def test_a_delay_ends_with_its_fault(line: FakeEdge) -> None:
+    line.rule("delay", seconds=60.0, until=2.0)
+
+    line.send(b"a")
+
+    assert line.faults.next_due == 2.0
+
+
 def test_delayed_messages_are_handled_in_order(pair: tuple[FakeActor, FakeActor]) -> None:
     raft_node, applier = pair
     faults = EdgeFaults(lambda: 0.0, lambda: 0.0)
-    faults.rules = (Rule("delay", "", 0, 1.0, seconds=5.0),)
+    faults.rules = (Rule("delay", "", bool, 9.0, seconds=5.0),)
     raft_node.links.faults = faults
     for index in range(3):
         raft_node.links.send("applier", AppliedTo(index))
@@ -164,8 +188,8 @@ def test_delayed_messages_are_handled_in_order(pair: tuple[FakeActor, FakeActor]
 
 def test_removing_one_rule_releases_only_its_frames() -> None:
     faults, sent = EdgeFaults(lambda: 0.0, lambda: 0.0), []
-    kept = Rule("delay", "lessor", 0, 9.0, seconds=5.0)
-    faults.rules = (kept, Rule("reorder", "applier", 0, 9.0))
+    kept = Rule("delay", "lessor", bool, 9.0, seconds=5.0)
+    faults.rules = (kept, Rule("reorder", "applier", bool, 9.0))
     for receiver in ("lessor", "applier"):
         faults.send(receiver, TAG, 1, receiver.encode(), sent.append)
 

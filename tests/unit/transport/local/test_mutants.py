@@ -80,7 +80,15 @@ class LossyEdge:
         while not self.sender.is_open("applier"):
             self.turn()
         faults = EdgeFaults(lambda: 0.0, chance)
-        faults.rules = (Rule(verb="drop", receiver="applier", tag=6, until=1.0, ratio=0.3),)
+        faults.rules = (
+            Rule(
+                verb="drop",
+                receiver="applier",
+                matches=lambda body: isinstance(body, Apply),
+                until=1.0,
+                ratio=0.3,
+            ),
+        )
         self.sender.faults = faults
         for _ in range(20 * SENT):
             if self.sender.is_open("applier"):  # a later message reveals a loss

@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
-from tests.support.actor_faults.declared import (
+from trouped.scenario.matrix.cell import INJECTIONS, Cell
+from trouped.scenario.matrix.declared import (
     ACTORS,
+    AFFECTED,
     ALL,
+    BOUNDS,
+    DELAYS,
     EITHER,
+    ELECTING,
     FAULTS,
     FSYNC_SLOW,
+    SINGLE,
     SMALL_FILES,
     Effect,
     declared,
-    elections_declared,
+    subjects,
 )
-from tests.support.actor_faults.matrix_cell import INJECTIONS, Cell
 
-COLUMNS: Final = len(ALL) + 4
 NAMED: Final = (Effect.NONE, Effect.REFUSED, Effect.ERRORS, Effect.ENDED)
 """Effects that are shown by name instead of as a latency."""
 
@@ -29,21 +32,18 @@ def words(actor: str, fault: str) -> str:
     return f"{said} (small files)" if (actor, fault) in SMALL_FILES else said
 
 
-def table(found: Sequence[Cell]) -> str:
-    """Return the rows as Markdown."""
-    lines = [
-        f"| actor | fault | {' | '.join(ALL)} | elections | data |",
-        f"|{'---|' * COLUMNS}",
-        *map(_row, found),
-    ]
-    return "\n".join(lines) + "\n"
+def head(role: str) -> str:
+    """Return the first two lines of the measured table."""
+    columns = "actor", "fault", *subjects(role), "elections", "data"
+    return f"| {' | '.join(columns)} |\n|{'---|' * len(columns)}"
 
 
-def _row(cell: Cell) -> str:
-    shown = " | ".join(_shown(cell, subject) for subject in ALL)
+def row(cell: Cell) -> str:
+    """Return a measured row. Where the declared effect reads differently, it is in parentheses."""
+    shown = " | ".join(_shown(cell, subject) for subject in cell.added)
     ended = "" if cell.exit_code is None else f", exit code {cell.exit_code}"
     elections = str(cell.elections or "")
-    if cell.elections != elections_declared(cell.actor, cell.fault):
+    if cell.has_wrong_elections:
         elections = f"**{cell.elections}**"
     data = f"**{cell.data}**" if cell.data else "exact"
     fault = words(cell.actor, cell.fault) + ended
@@ -51,16 +51,18 @@ def _row(cell: Cell) -> str:
 
 
 def _shown(cell: Cell, subject: str) -> str:
-    effect, wanted = cell.effect(subject), declared(cell.actor, cell.fault, subject)
+    effect, wanted = cell.effect(subject), declared(cell.actor, cell.fault, subject, cell.role)
     text = effect.value if effect in NAMED else f"{cell.added[subject]:.2f} s"
     said = " or ".join(one.value for one in Effect if one in wanted)
+    if cell.role != SINGLE:
+        said = max(wanted, key=BOUNDS.index).value
     if effect not in wanted:
         return f"**{text}** ({said})"
     return text if text == said else f"{text} ({said})"
 
 
 def summary() -> str:
-    """Return the declared effects as a Markdown table, merging identical rows.
+    """Return a single member's effects as a Markdown table, merging identical rows.
 
     Faults and actors that have no effect on clients are omitted.
     """
@@ -76,8 +78,8 @@ def summary() -> str:
         f"| | {' | '.join(ACTORS[column] for column in columns)} |",
         f"|{'---|' * (len(columns) + 1)}",
     ]
-    for row, faults in rows.items():
-        lines.append(f"| {'; '.join(faults)} | {' | '.join(row[column] for column in columns)} |")
+    for same, faults in rows.items():
+        lines.append(f"| {'; '.join(faults)} | {' | '.join(same[column] for column in columns)} |")
     return "\n".join(lines) + "\n"
 
 
@@ -95,3 +97,13 @@ def _promised(actor: str, fault: str) -> str:
         f"{effect.value}: {'all' if len(subjects) == len(ALL) else ', '.join(subjects)}"
         for effect, subjects in noticed.items()
     )
+
+
+def cluster_summary() -> str:
+    """Return the declared effects in a cluster as Markdown."""
+    lines = ["| | In a follower | In the leader | Can cause an election |", f"|{'---|' * 4}"]
+    for actor, affected in AFFECTED.items():
+        cells = affected["follower"], affected["leader"], ELECTING.get(actor, ())
+        lines.append(f"| {actor} | {' | '.join(map(', '.join, cells))} |")
+    lines += ["", *(f"- {one.value}: {', '.join(faults)}" for one, faults in DELAYS.items())]
+    return "\n".join(lines) + "\n"

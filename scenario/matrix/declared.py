@@ -4,6 +4,8 @@ A row is (actor, fault), and a subject is one kind of client request. Subjects t
 are unaffected. Each cell declares one class of effect, and fails if the measured class differs,
 whether for better or worse. If chance decides between two classes, `EITHER` lists the second with
 the reason.
+
+In a cluster, timers and elections decide more, so a cell declares only the worst effect.
 """
 
 from __future__ import annotations
@@ -11,7 +13,6 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
-from tests.support.actors.names import ACTORS
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.supervisor.faults.injection import SYNCING
 from trouped.supervisor.root import ZYGOTE
@@ -32,8 +33,16 @@ class Effect(Enum):
     """Unavailable until the member is started again."""
 
 
+BOUNDS: Final = (Effect.NONE, Effect.SECOND, Effect.FIVE, Effect.ERRORS)
+"""The worst effects that a cluster's cell may declare, each of which allows those before it."""
+SINGLE: Final = "single"
+ROLES: Final = (SINGLE, "leader", "follower")
+"""The member that has the fault: the only one, or one of three."""
+ACTORS: Final = tuple(spec.name for spec in children(1))
 NONE_SECONDS: Final = 0.3
 ALL: Final = ("put", "get", "serializable get", "watch", "keep-alive")
+OTHERS: Final = {"others' keys": ALL[:-1], "others' keep-alive": ALL[-1:]}
+"""The further subjects of a cluster: the clients of another member."""
 REQUEST_SUBJECTS: Final = ("put", "get", "serializable get", "keep-alive")
 """Every subject but the watch. A paused gateway delays an event no more than the put's response."""
 FAULTS: Final = (
@@ -64,18 +73,43 @@ NOT_APPLICABLE: Final = (
     ("zygote", "slow, hog, flood, and what else an actor is ordered", "it has no mailbox"),
 )
 """(actor, faults, the reason why they cannot be injected)."""
-LOST: Final = ("drop", "duplicate", "reorder")
+LOST: Final = ("drop", "reorder")
 """An edge delivers in order or not at all, so each of these faults blocks it while it lasts."""
-LOOKED_UP: Final = ("drop", "reorder")
-"""Lost apply results are looked up in the database after 0.5 s. Duplicates are harmless."""
+AFFECTED: Final[dict[str, dict[str, tuple[str, ...]]]] = {
+    "gateway-0": {"leader": REQUEST_SUBJECTS, "follower": REQUEST_SUBJECTS},
+    "raft-node": {"leader": ("put", "get", "keep-alive", *OTHERS), "follower": ("put", "get")},
+    "applier": {"leader": ("put", "get"), "follower": ("put", "get")},
+    "lessor": {"leader": ("keep-alive", "others' keep-alive"), "follower": ("keep-alive",)},
+    "transport": {"leader": ("others' keep-alive",), "follower": ("keep-alive",)},
+}
+"""In a cluster, the subjects that a fault of each actor can delay."""
+DELAYS: Final = {
+    Effect.SECOND: ("kill", "crash", "flood", "delay"),
+    Effect.FIVE: ("slow", "suspend", "freeze", *LOST, FSYNC_SLOW),
+}
+"""By how much each fault delays them."""
+ELECTING: Final = {
+    "raft-node": ("kill", "crash", "slow", "suspend", "freeze", *LOST),
+    "applier": ("slow", "suspend", "freeze"),
+}
+"""The faults of the leader that can cause an election."""
+TERMS_MAX: Final = 3
+"""A split vote costs a further term."""
 
 
-def all_rows() -> list[tuple[str, str]]:
+def subjects(role: str) -> tuple[str, ...]:
+    """Return the kinds of request that are measured."""
+    return ALL if role == SINGLE else (*ALL, *OTHERS)
+
+
+def all_rows(role: str = SINGLE) -> list[tuple[str, str]]:
     """Return all (actor, fault) rows, with those that stop the member last.
 
     The rows rotate through the actors, because consecutive restarts of one actor would back off.
     """
     rows = [(actor, fault) for fault in FAULTS for actor in ACTORS]
+    if role != SINGLE:
+        return [*rows, ("raft-node", FSYNC_SLOW)]
     rows += [("zygote", fault) for fault in ZYGOTE_FAULTS]
     rows += [("disk", fault) for fault in DISK]
     rows += [(actor, FSYNC_SLOW) for actor in SYNCING]
@@ -83,13 +117,22 @@ def all_rows() -> list[tuple[str, str]]:
     return rows
 
 
-def declared(actor: str, fault: str, subject: str) -> frozenset[Effect]:
+def declared(actor: str, fault: str, subject: str, role: str = SINGLE) -> frozenset[Effect]:
     """Return the acceptable effects for one cell."""
+    if role != SINGLE:
+        return frozenset(BOUNDS[: BOUNDS.index(_worst(actor, fault, subject, role)) + 1])
     if (actor, fault) in ENDING:
         return frozenset({Effect.ENDED})
     effect = _DECLARED.get((actor, fault), {}).get(subject, Effect.NONE)
     other, _ = EITHER.get((actor, fault, subject), (effect, ""))
     return frozenset({effect, other})
+
+
+def _worst(actor: str, fault: str, subject: str, role: str) -> Effect:
+    if Effect.ERRORS in declared(actor, fault, subject):  # the gateway's connections are lost
+        return Effect.ERRORS
+    is_affected = subject in AFFECTED.get(actor, {}).get(role, ())
+    return next((one for one in DELAYS if is_affected and fault in DELAYS[one]), Effect.NONE)
 
 
 def exit_code_declared(actor: str, fault: str) -> int | None:
@@ -99,10 +142,13 @@ def exit_code_declared(actor: str, fault: str) -> int | None:
     return _EXIT_CODES[actor] if fault == STORM else None
 
 
-def elections_declared(actor: str, fault: str) -> int:
-    """Return the expected elections in a single member: one per restart of the raft node."""
+def elections_declared(actor: str, fault: str, role: str = SINGLE) -> range:
+    """Return by how much the term may rise. A single member's does once per new raft node."""
+    if role != SINGLE:
+        return range(TERMS_MAX + 1 if role == "leader" and fault in ELECTING.get(actor, ()) else 1)
     ends = (actor, fault) in ENDING
-    return int(ends or (actor == "raft-node" and fault in ("kill", "crash", "freeze")))
+    count = int(ends or (actor == "raft-node" and fault in ("kill", "crash", "freeze")))
+    return range(count, count + 1)
 
 
 def _rows() -> dict[tuple[str, str], dict[str, Effect]]:
@@ -116,7 +162,7 @@ def _rows() -> dict[tuple[str, str], dict[str, Effect]]:
         rows["lessor", fault] = {"keep-alive": Effect.FIVE}
     for fault in ("freeze", "suspend"):
         rows["applier", fault] = {"put": Effect.FIVE}
-    for fault in LOOKED_UP:
+    for fault in LOST:  # the gateway looks lost results up in the database after 0.5 s
         rows["applier", fault] = {"put": Effect.SECOND}
     rows["gateway-0", "suspend"] = dict.fromkeys(REQUEST_SUBJECTS, Effect.FIVE)
     for fault in LOST:

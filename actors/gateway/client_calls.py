@@ -1,0 +1,60 @@
+"""Publishes the calls of clients as a gateway's input: their number and their durations."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from trouped.net.grpc.call import Method
+from trouped.net.grpc.rpcs import RPCS
+from trouped.observe.explain_calls import TimedCall
+from trouped.transport.shm.latency import call_counts
+from trouped.transport.shm.table import Cell, SharedTable
+
+TIMES_MAX: Final = 20_000
+"""How many calls of one RPC can be timed between two ticks."""
+_READS: Final = ("KV/Range", "KV/RangeStream")
+
+
+class ClientCalls:
+    """Adds up the counters of one gateway's RPCs."""
+
+    def __init__(self, shm: SharedTable, name: str, router: Mapping[bytes, Method]) -> None:
+        self._cells = shm.slots[shm.block(name) :]
+        self._before = {
+            cell: self._cells[cell] for cell in (Cell.CALLS, Cell.RESPONSES, Cell.READS)
+        }
+        self._buckets = call_counts(shm, name)
+        self._methods = {rpc: router[rpc.path] for rpc in RPCS.values() if rpc.path in router}
+        self.v2_requests: Callable[[], int] = int
+        for rpc, method in self._methods.items():
+            # Other calls, such as Lock or Defragment, take long by design.
+            if rpc.service in ("KV", "Lease") and method.ends:
+                method.times = deque(maxlen=TIMES_MAX)
+
+    def responses(self) -> dict[str, int]:
+        """Return how many messages each RPC has sent. Any thread may call this."""
+        return {rpc.method: method.sent for rpc, method in self._methods.items() if method.sent}
+
+    def publish(self) -> list[TimedCall]:
+        """Update shared memory, and return each RPC's slowest call since the last time."""
+        totals = dict(self._before)
+        for cell in (Cell.CALLS, Cell.RESPONSES):
+            totals[cell] += self.v2_requests()
+        slowest = []
+        for rpc, method in self._methods.items():
+            if method.received:
+                totals[Cell.CALLS] += method.received
+                totals[Cell.RESPONSES] += method.sent
+                totals[Cell.READS] += method.received if rpc.name in _READS else 0
+            if method.times:
+                for seconds, _, _ in method.times:
+                    self._buckets[int(seconds * 1e9).bit_length()] += 1
+                took, began, read_at = (round(seconds * 1e9) for seconds in max(method.times))
+                writes = bool(rpc.writes) and not (rpc.reads and read_at)
+                slowest.append(TimedCall(rpc.method, writes, began, took, read_at))
+                method.times.clear()
+        for cell, total in totals.items():
+            self._cells[cell] = total
+        return slowest

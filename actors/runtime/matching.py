@@ -1,0 +1,92 @@
+"""Selects messages by type, sender and key prefix, for breakpoints and for faults."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from trouped.actors.contracts import Contract
+from trouped.actors.messages import Noise, PeerMessages, PeerReceived
+from trouped.actors.runtime.decoding import actions, relayed, type_name
+from trouped.actors.wire import WIRE, kind
+from trouped.base.records import frozen
+from trouped.net.grpc.rpcs import RPCS
+from trouped.raft.messages import PEER_MESSAGES
+from trouped.transport.local.streams import Welcome
+from trouped.transport.peers.lanes import Lane
+
+RAFT_TYPES: Final = frozenset(cls.__name__ for cls in PEER_MESSAGES)
+CALL_TYPES: Final = frozenset(rpc.method for rpc in RPCS.values() if rpc.concerns_data) - {
+    "Watch",
+    "LeaseKeepAlive",
+}
+"""The calls about data that have one request."""
+TYPES: Final = RAFT_TYPES | CALL_TYPES | {cls.__name__ for cls in WIRE.values()}
+
+
+@frozen
+class Match:
+    """A condition on messages. An empty field matches any message.
+
+    `sender` is an actor, `clients`, or a peer's ID in hexadecimal.
+    """
+
+    type: str = ""
+    sender: str = ""
+    prefix: bytes = b""
+
+    @classmethod
+    def of(cls, options: Mapping[str, Any]) -> Match:
+        """Read the options `type`, `from` and `prefix` of a fault."""
+        prefix = options.get("prefix") or b""
+        if isinstance(prefix, str):
+            prefix = prefix.encode(errors="surrogateescape")
+        return cls(options.get("type") or "", options.get("from") or "", prefix)
+
+    def __bool__(self) -> bool:
+        """Whether it excludes any message."""
+        return bool(self.type or self.sender or self.prefix)
+
+    def options(self) -> dict[str, Any]:
+        """Return the options from which `of` builds it again, ready for JSON."""
+        prefix = self.prefix.decode(errors="surrogateescape")
+        options = {"type": self.type, "from": self.sender, "prefix": prefix}
+        return {name: value for name, value in options.items() if value}
+
+    def matches(self, sender: str, body: object) -> bool:
+        """Return whether a message matches, or one of the peers' messages that it carries."""
+        name = type_name(body)
+        # Earlier releases had only this name for the Raft messages that a raft node receives.
+        names = (name, PeerReceived.__name__) if name in RAFT_TYPES else (name,)
+        return self._fits(names, (sender,), body) or any(
+            self._fits(
+                (name, "MsgSnap" if lane == Lane.SNAPSHOT else type_name(message)),
+                (sender, f"{member:x}") if isinstance(body, PeerReceived) else (sender,),
+                message,
+            )
+            for member, lane, message in relayed(body)
+        )
+
+    def _fits(self, types: tuple[str, ...], senders: tuple[str, ...], body: object) -> bool:
+        return (
+            self.type in ("", *types)
+            and self.sender in ("", *senders)
+            and (not self.prefix or any(one.concerns(self.prefix) for one in actions(body)))
+        )
+
+
+def matches_payload(options: Mapping[str, Any], lane: int, payload: bytes) -> bool:
+    """Return whether a link fault with these options applies to a payload for a peer."""
+    return Match.of(options).matches("", PeerMessages([0], [lane], [payload]))
+
+
+def received_types(name: str, contract: Contract) -> set[str]:
+    """Return the types that can match an actor's input."""
+    classes = {Welcome, Noise, *(cls for route in contract.receives.values() for cls in route)}
+    carried = {
+        "gateway": CALL_TYPES,
+        "raft-node": RAFT_TYPES - {"MsgSnap"},
+        "snapshotter": {"MsgSnap"},
+        "transport": RAFT_TYPES,
+    }
+    return {*(cls.__name__ for cls in classes), *carried.get(kind(name), ())}

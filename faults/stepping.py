@@ -1,0 +1,44 @@
+"""`troupectl step`: lets a suspended actor handle its next messages, and reports their effects."""
+
+from __future__ import annotations
+
+import time
+from typing import Any, Final
+
+from trouped.base.detail import Detail
+from trouped.faults.clients.injection import ANSWER_SECONDS, NoAnswerError, checked
+from trouped.observe.member_view import MemberView
+from trouped.observe.peek import ask_actor
+from trouped.observe.peers import with_names
+from trouped.observe.state import changes
+from trouped.transport.shm.table import Cell
+
+STEPS_SECONDS: Final = 30.0
+POLL_SECONDS: Final = 0.005
+
+
+def step(view: MemberView, actor: str, count: int, detail: Detail) -> dict[str, Any]:
+    """Take up to `count` steps, but no more than there are messages. Raises ObserveError.
+
+    Each of the `steps` has the message that was `handled`, those that were `sent`, and the
+    `changes` of the actor's state as {name: [old, new]}. `waiting` counts the remaining messages.
+    """
+    pid, deadline = view.shm.get(actor, Cell.PID), time.monotonic() + STEPS_SECONDS
+    order = {"verb": "step", "count": count, "detail": int(detail)}
+    job = checked(ask_actor(view, actor, "fault", ANSWER_SECONDS, **order), actor)["job"]
+    while not (answer := ask_actor(view, actor, "steps", job=job)):
+        if view.shm.get(actor, Cell.PID) != pid:
+            raise NoAnswerError(f"{actor} exited during the step; see troupectl crash show")
+        if time.monotonic() > deadline:
+            raise NoAnswerError(f"{actor} has not finished the step in {STEPS_SECONDS:g} s")
+        time.sleep(POLL_SECONDS)
+    steps = [
+        {
+            "handled": with_names(view, [one["handled"]], "sender")[0],
+            "sent": with_names(view, one["sent"], "receiver"),
+            "left_out": one["left_out"],
+            "changes": changes(view, one["before"], one["after"]),
+        }
+        for one in checked(answer, actor)["steps"]
+    ]
+    return {"steps": steps, "waiting": view.shm.depth(actor)}

@@ -1,0 +1,143 @@
+"""The tutorial "Follow a put" works in `trouped demo`, with its commands and in Chromium."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.observe.chromium import Browser, chromium
+from tests.support.observe.page import fill, shows
+from tests.support.supervisor.toys import eventually
+
+pytestmark = [pytest.mark.e2e, pytest.mark.long]
+PAGE = (Path(__file__).parents[3] / "docs" / "observe" / "follow-a-put.md").read_text()
+EVENT = "PUT\n/config/a\nblue\n"
+
+
+def blocks(language):
+    return re.findall(rf"^```{language}\n(.*?)^```", PAGE, re.M | re.S)
+
+
+def general(text):
+    """Leave out what differs between runs: numbers, spacing, and the demo's other writes."""
+    text = re.sub(r": [^:\n]*(put /config/a( = blue)?).*", r": \1", text)
+    return re.sub(r"\d[\d.-]*( [nµm]?s\b)?", "0", " ".join(text.split()))
+
+
+def check_output(printed, shown):
+    for line in shown.replace("…", "").splitlines():
+        assert general(line) in general(printed), printed
+
+
+class Demo:
+    """A running demo, and a second terminal with the tutorial's variables."""
+
+    def __init__(self, folder):
+        self._folder, self.processes = folder, []
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        self._environ = os.environ | {"TMPDIR": str(folder), "PATH": path}
+
+    def start(self):
+        output = self.leave_running("trouped demo --port=0")
+        eventually(lambda: "Ctrl-C" in output.read_text(), "the demo is ready", 120.0)
+        printed = output.read_text()
+        self.page = re.findall(r"Status page: +(\S+)", printed)[0]
+        m1, m2, _ = re.findall(r"Endpoints: +(\S+)", printed)[0].split(",")
+        data_dir = re.findall(r"--data-dir (\S+)", printed)[0]
+        self._environ |= {"M1": m1, "M2": m2, "ETCD_DATA_DIR": data_dir}
+
+    def leave_running(self, command):
+        output = self._folder / f"output-{len(self.processes)}"
+        with output.open("wb") as file:
+            shell = ["sh", "-c", f"exec {command.rstrip('&')}"]
+            self.processes.append(subprocess.Popen(shell, stdout=file, env=self._environ))
+        return output
+
+    def run(self, commands):
+        shell = ["sh", "-ec", commands]
+        return subprocess.check_output(shell, env=self._environ, text=True, timeout=120)
+
+    def wait_suspended(self, actor):
+        eventually(lambda: f"{actor}  suspended" in self.run(f"troupectl peek {actor}"), "it stops")
+
+
+@pytest.fixture
+def demo(tmp_path):
+    made = Demo(tmp_path)
+    try:
+        made.start()
+        yield made
+    finally:
+        for process in made.processes:
+            process.kill()
+            process.wait()
+
+
+def test_the_commands_print_what_the_page_shows(demo):
+    prepare, put, peek, step_raft, step_applier, trace = blocks("sh")
+    peeked, acknowledged, applied, traced = blocks("text")
+    breaks, watch = prepare.strip().rsplit("\n", 1)
+    if "m1 is the leader" in demo.run(breaks):
+        demo.run("troupectl fault change-leader")
+    events = demo.leave_running(watch)
+
+    assert demo.run(put) == "OK\n"
+    demo.wait_suspended("raft-node")
+    check_output(demo.run(peek), peeked)
+    check_output(demo.run(step_raft), acknowledged)
+    demo.wait_suspended("applier")
+    assert events.read_text() == ""
+    check_output(demo.run(step_applier), applied)
+    eventually(lambda: events.read_text() == EVENT, "the watcher has the event")
+    check_output(demo.run(trace), traced)
+
+
+@pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
+def test_the_page_does_the_same(demo, tmp_path):
+    prepare, put, *_, trace = blocks("sh")
+    if "m1: leader m1" in demo.run("troupectl top --once"):
+        demo.run("troupectl fault change-leader")
+    events = demo.leave_running(prepare.splitlines()[-1])
+
+    def select(actor):
+        browser.click(f'#diagrams [aria-label^="{actor} of m1"]')
+        browser.until(shows("#h-detail", f"{actor} of m1"))
+
+    def step(handled, sent):
+        browser.until(shows("#inside tbody tr:first-child", "put /config/a"))
+        browser.click("#step:enabled")
+        browser.until(f"{shows('#steps b', handled)} && {shows('#steps div', sent)}")
+
+    with Browser() as browser:
+        browser.begin()
+        browser.open(demo.page)
+        for actor in ("applier", "raft-node"):
+            select(actor)
+            fill(browser, "break-prefix", "/config/")
+            browser.click("#break")
+            browser.until(shows("#steps", "The breakpoint is set"))
+        demo.run(put)
+        step("MsgApp", "MsgAppResp")
+        browser.click("[data-verb=resume]")
+        select("applier")
+        assert events.read_text() == ""
+        step("put /config/a", "gateway-0 Applied")
+        eventually(lambda: events.read_text() == EVENT, "the watcher has the event")
+        browser.screenshot(tmp_path / "debugger.png")
+        assert "blue" not in browser.evaluate("document.body.textContent")
+        assert all(
+            browser.evaluate(shows("#diagrams .outside", n)) for n in ("clients", "database")
+        )
+
+        browser.click("#close")
+        revision = re.findall(r"revision \d+", demo.run(trace))[0]
+        browser.click("#slow .traced button")
+        browser.until(shows("#timeline", f"Put /config/a: {revision}"))
+        assert browser.evaluate(shows("#timeline .timeline-row", "m1 applier Apply"))
+        browser.screenshot(tmp_path / "trace.png")
+        browser.check_no_problems()

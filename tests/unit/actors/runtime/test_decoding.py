@@ -1,0 +1,127 @@
+"""Messages are described and matched by what they carry, and secrets stay hidden."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from trouped.actors.messages import Applied, Apply, PeerMessages, PeerReceived, Propose
+from trouped.actors.peering.codec import encode_peer
+from trouped.actors.runtime.decoding import ClientCall, summary
+from trouped.actors.runtime.matching import Match, matches_payload
+from trouped.base.detail import Detail
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.batch import Op, encode_batch
+from trouped.kv.v2.request import encode_set
+from trouped.net.grpc.rpcs import RPCS
+from trouped.raft.messages import MsgApp, MsgHeartbeat
+from trouped.raft.state import Entry
+from trouped.transport.peers.lanes import Lane
+
+
+def put(key=b"/config/a", value=b"blue"):
+    return Op.PUT, pb.PutRequest(key=key, value=value).SerializeToString()
+
+
+def batch(*requests):
+    ops, bodies = zip(*requests, strict=True)
+    return encode_batch(7, 1, 1, bytes(ops), bodies, [("alice", 1)] * len(ops))
+
+
+def apply(*requests):
+    return Apply(41, 41, [2], [0], [batch(*requests)])
+
+
+APPEND = MsgApp(1, 0xB, 2, 2, 40, (Entry(2, 41, batch(put())),), 40)
+RELAYED = PeerReceived(
+    [0xB, 0xC], [1, 0], [encode_peer(APPEND), encode_peer(MsgHeartbeat(1, 0xC, 2))]
+)
+TXN = pb.TxnRequest(
+    compare=[{"key": b"a"}],
+    success=[{"request_put": {"key": b"b", "value": b"1"}}],
+    failure=[{"request_delete_range": {"key": b"c", "range_end": b"e"}}],
+).SerializeToString()
+
+
+def test_each_level_of_detail_adds_to_the_summary():
+    assert [summary(apply(put()), detail) for detail in Detail] == [
+        "Apply 41: put",
+        "Apply 41: put /config/a",
+        "Apply 41: put /config/a = blue",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("message", "text"),
+    [
+        (APPEND, "MsgApp 41 (term 2, commit 40): put /config/a = blue"),
+        (apply((Op.TXN, TXN)), "Apply 41: if a, then put b = 1, else del c to e"),
+        (apply((Op.V2, encode_set(b"/k", 1, b"v", unguarded=False))), "Apply 41: v2 set /k = v"),
+        (apply(put(b"\x1b[2J\n", b"\xff")), r"Apply 41: put \x1b[2J\n = \xff"),
+        (Apply(2, 1, [1, 1], [0, 1], [b"", b"http://a:secret@b"]), "Apply 1-2: change_members"),
+        (Apply(1, 1, [1], [0], [b"\xc1"]), "Apply 1: malformed entry"),
+        (
+            Applied(5, 3, [], 0, [[1, b"k", 0, 0, 0, 0, b""]]),
+            "Applied (index 5, revision 3): del k",
+        ),
+        (PeerReceived([1], [Lane.SNAPSHOT], [b"secret"]), "PeerReceived: snapshot traffic"),
+    ],
+)
+def test_summary(message, text):
+    assert summary(message, Detail.VALUES) == text
+
+
+def test_a_long_batch_is_cut_but_shows_the_key_of_its_breakpoint():
+    message = apply(*[put(b"other")] * 100, put())
+
+    assert summary(message, Detail.KEYS) == f"Apply 41: {'put other, ' * 8}and more"
+    assert summary(message, Detail.KEYS, b"/config/") == "Apply 41: put /config/a, and more"
+
+
+@pytest.mark.parametrize("op", sorted(set(Op) - {Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.V2}))
+def test_requests_that_are_not_about_keys_are_only_named(op):
+    assert summary(apply((op, put(b"secret")[1])), Detail.VALUES) == f"Apply 41: {op.name.lower()}"
+
+
+def test_a_login_is_only_named():
+    login = pb.AuthenticateRequest(name="root", password="secret").SerializeToString()
+
+    assert summary(ClientCall(RPCS["Auth/Authenticate"], login), Detail.VALUES) == "Authenticate"
+
+
+def test_no_damaged_entry_or_call_makes_decoding_fail():
+    chance, whole = random.Random(1), batch(put(), (Op.TXN, TXN), (Op.V2, b"\x92\x01\x05"))
+    for _ in range(3000):
+        data = bytearray(whole)
+        data[chance.randrange(len(data))] = chance.randrange(256)
+        call = ClientCall(chance.choice(list(RPCS.values())), chance.choice((TXN, b"", b"\xff")))
+        for message in Propose(7, 1, 3, bytes(data)), call:
+            assert summary(message, Detail.VALUES).isprintable()
+            assert Match(prefix=b"z").matches("", message) in (True, False)
+
+
+@pytest.mark.parametrize(
+    ("match", "sender", "message", "matches"),
+    [
+        (Match("Apply", "raft-node", b"/config/"), "raft-node", apply(put()), True),
+        (Match("Apply", "lessor"), "raft-node", apply(put()), False),
+        (Match(prefix=b"blue"), "raft-node", apply(put()), False),
+        (Match(prefix=b"d"), "raft-node", apply((Op.TXN, TXN)), True),
+        (Match(prefix=b"e"), "raft-node", apply((Op.TXN, TXN)), False),
+        (Match("PeerReceived"), "b", APPEND, True),
+        (Match("MsgApp", "b", b"/config/"), "transport", RELAYED, True),
+        (Match("MsgApp", "c"), "transport", RELAYED, False),
+        (Match("MsgHeartbeat", prefix=b"/config/"), "transport", RELAYED, False),
+        (Match(sender="b"), "raft-node", PeerMessages([0xB], [1], [encode_peer(APPEND)]), False),
+        (Match("Put", "clients", b"/c"), "clients", ClientCall(RPCS["KV/Put"], put()[1]), True),
+    ],
+)
+def test_match(match, sender, message, matches):
+    assert match.matches(sender, message) is matches
+    assert Match.of(match.options()) == match
+
+
+def test_msgsnap_selects_snapshot_traffic_only():
+    assert matches_payload({"type": "MsgSnap"}, Lane.SNAPSHOT, b"chunk")
+    assert not matches_payload({"type": "MsgSnap"}, Lane.APPEND, encode_peer(APPEND))
