@@ -14,6 +14,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from trouped.base.start_error import StartError
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import LostDataError
 from trouped.storage.fs.files import write_durably
@@ -29,8 +30,12 @@ def has_join_info(data_dir: Path) -> bool:
 
 
 def write_join_info(data_dir: Path, join_info: JoinInfo) -> None:
-    """Write the join information durably, replacing any earlier record."""
-    write_durably(data_dir / "member" / FILE, join_info.encode(), default_files())
+    """Write the join information durably, replacing any earlier record. Raises StartError."""
+    path = data_dir / "member" / FILE
+    try:
+        write_durably(path, join_info.encode(), default_files())
+    except OSError as error:
+        raise StartError(f"cannot write {path}, to join the cluster: {error}") from None
 
 
 def read_join_info(data_dir: Path) -> JoinInfo:

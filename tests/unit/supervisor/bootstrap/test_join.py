@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.peering.joining import has_join_info, read_join_info
+from trouped.actors.peering.joining import has_join_info, read_join_info, write_join_info
 from trouped.kv.identity import member_id
 from trouped.supervisor.bootstrap import join as bootstrap_module
 from trouped.supervisor.bootstrap.join import bootstrap
@@ -127,3 +127,10 @@ def test_joining_member_that_lost_its_data_is_refused_without_unsafe_rejoin(
     begin(known, "--initial-cluster-state=existing", "--unsafe-rejoin")
 
     assert has_join_info(tmp_path)
+
+
+def test_a_joiner_that_cannot_store_its_identity_says_so(tmp_path: Path) -> None:
+    (tmp_path / "member").write_text("not a directory")
+
+    with pytest.raises(StartError, match=r"cannot write .*invitation, to join the cluster"):
+        write_join_info(tmp_path, JoinInfo(1, 2, ()))
