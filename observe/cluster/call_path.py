@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from math import inf
 from typing import Any
 
 from trouped.observe.cluster.members import MemberAnswer, Members
@@ -115,7 +116,15 @@ def _firsts(hops: Iterable[Hop]) -> list[Hop]:
 
 def _of_write(hops: list[Hop], index: int) -> list[Hop]:
     """Drop the results of other writes, which gateways cannot tell from this one's."""
-    results = _firsts(hop for hop in hops if hop.type == "Applied" and 0 < index <= hop.number)
+    applies = _firsts(hop for hop in hops if (hop.type, hop.direction) == ("Apply", "in"))
+    committed_ns = {hop.member: hop.flushed_ns or inf for hop in applies}
+    results = _firsts(
+        hop
+        for hop in hops
+        if hop.type == "Applied"
+        and 0 < index <= hop.number
+        and hop.time_ns - (hop.wait_ns or 0) <= committed_ns.get(hop.member, inf)
+    )
     return [hop for hop in hops if hop.type != "Applied" or hop in results]
 
 

@@ -10,6 +10,7 @@ Only the actor writes its histograms. Any process may read them, even after the 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
@@ -73,8 +74,8 @@ def add(shm: SharedTable, name: str, which: Latency, durations_ns: list[int]) ->
     """Add durations to one histogram of an actor: WAIT, WORK or FLUSH."""
     first = shm.latency(name)
     slots, buckets = shm.slots, first + which
-    for duration in durations_ns:
-        slots[buckets + duration.bit_length()] += 1
+    for bits, count in Counter(map(int.bit_length, durations_ns)).items():
+        slots[buckets + bits] += count
     slots[first + Latency.WAIT_NS + which // BUCKETS] += sum(durations_ns)
 
 

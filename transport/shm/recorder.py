@@ -42,8 +42,7 @@ _OF_MESSAGE: Final = Struct(f"<QHB {HEADER.size}s QQ")
 """A record whose header is already packed."""
 assert _RECORD.size == _OF_MESSAGE.size == RECORD_BYTES
 _U16: Final = (1 << 16) - 1
-
-_LAST_FIELD: Final = Struct("<Q")
+_RECORD_SLOTS: Final = RECORD_BYTES // 8
 
 
 class Kind(IntEnum):
@@ -94,25 +93,24 @@ class Recorder:
     """Writes one actor's flight recorder, continuing after the records of earlier incarnations."""
 
     def __init__(self, shm: SharedTable, name: str, incarnation: int) -> None:
-        self._buffer = shm.buffer
+        self._ring = shm.slots[shm.recorder(name) :][:RECORDER_SLOTS]
+        self._ends = self._ring[_RECORD_SLOTS - 1 :: _RECORD_SLOTS]
         self._incarnation = incarnation & _U16
-        self._first = 8 * shm.recorder(name)
         self._newest = newest_number(shm, name)
 
     def add(self, kind: Kind, header: bytes, began: int, ended: int = 0) -> int:
         """Write a record, and return its number. `header` may also be the whole frame."""
-        offset = self._first + self._newest % RECORDS * RECORD_BYTES
-        self._newest += 1
+        offset = self._newest % RECORDS * RECORD_BYTES
+        self._newest = number = self._newest + 1
         _OF_MESSAGE.pack_into(
-            self._buffer, offset, self._newest, self._incarnation, kind, header, began, ended
+            self._ring, offset, number, self._incarnation, kind, header, began, ended
         )
-        return self._newest
+        return number
 
     def finish(self, number: int, ended: int) -> None:
         """Add the time of its end to a record, unless the record has been overwritten."""
         if number > self._newest - RECORDS:
-            offset = self._first + (number - 1) % RECORDS * RECORD_BYTES
-            _LAST_FIELD.pack_into(self._buffer, offset + RECORD_BYTES - _LAST_FIELD.size, ended)
+            self._ends[(number - 1) % RECORDS] = ended
 
 
 def event_header(
@@ -158,7 +156,7 @@ def own_records(shm: SharedTable, name: str, numbers: range, tags: Container[int
 def newest_number(shm: SharedTable, name: str) -> int:
     """Return the number of an actor's newest record, or 0 if it has none."""
     first = shm.recorder(name)
-    return max(shm.slots[first : first + RECORDER_SLOTS : RECORD_BYTES // 8])
+    return max(shm.slots[first : first + RECORDER_SLOTS : _RECORD_SLOTS])
 
 
 def oldest_ns(shm: SharedTable, name: str) -> int:

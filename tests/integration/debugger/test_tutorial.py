@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.observe.chromium import Browser, chromium
-from tests.support.observe.page import fill, shows
+from tests.support.observe.page import fill, open_section, shows
 from tests.support.supervisor.toys import eventually
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
@@ -128,6 +128,7 @@ def test_the_page_does_the_same(demo, tmp_path):
         assert events.read_text() == ""
         step("put /config/a", "gateway-0 Applied")
         eventually(lambda: events.read_text() == EVENT, "the watcher has the event")
+        open_section(browser, "processes")
         browser.screenshot(tmp_path / "debugger.png")
         assert "blue" not in browser.evaluate("document.body.textContent")
         assert all(

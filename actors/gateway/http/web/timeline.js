@@ -42,7 +42,8 @@ export const callTitle = call => `${call.method} ${call.key ?? ""}: ${call.error
 
 function hop({ member, actor, message, from, start_ns: start, wait_ns: wait, work_ns: work }, total) {
   const isRemote = message.startsWith("Msg"), times = from && ` wait ${duration(wait) || "unknown"}, work ${duration(work) || "unknown"}`;
-  return row([make("b", `${member} ${actor}`), ` ${message}${from && ` from ${from}`}`, soft(times)], [
+  return row([make("b", `${member} ${actor}`), ` ${message}${from && ` from ${from}`}`, soft(times)], start > total
+    ? svg("text", { x: "99%", y: 12, "text-anchor": "end", class: "later" }, `at ${duration(start)} →`) : [
     wait > 0 && bar({ start_ns: start - wait, length_ns: wait, what: "wait" }, total, isRemote ? "remote" : "waiting"),
     bar({ start_ns: start, length_ns: work ?? 0, what: "work" }, total, "working"),
   ]);
@@ -50,7 +51,8 @@ function hop({ member, actor, message, from, start_ns: start, wait_ns: wait, wor
 
 // The path of a call that asked to be traced (observe/cluster/call_path.py).
 export function callTimeline(call) {
-  const total = Math.max(1, ...call.path.map(one => one.start_ns + one.work_ns));
+  // A follower may apply a write long after its response, and must not squeeze the rest.
+  const total = Math.min(2 * call.total_ns + 1, Math.max(1, ...call.path.map(one => one.start_ns + one.work_ns)));
   return [
     make("p", [make("b", callTitle(call)), soft(` · ${when(call.ts)}`), call.clock_error_ns > 0 && soft(`, clocks aligned to ±${duration(call.clock_error_ns)}`)]),
     axis("The messages for this call", total), call.path.map(one => hop(one, total)),
