@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from trouped.actors.peering.joining import has_join_info, read_join_info, write_join_info
+from trouped.base.start_error import StartError
 from trouped.kv.identity import member_id
 from trouped.supervisor.bootstrap import join as bootstrap_module
 from trouped.supervisor.bootstrap.join import bootstrap
