@@ -23,8 +23,10 @@ from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.disk_reserve import LogSpace
 from trouped.actors.runtime.instrumentation import NOTED_NS, SYNC_TAG
+from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.environment import env
+from trouped.policy.egress import Outlet
 from trouped.raft.node import Raft
 from trouped.raft.size import payload_size
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot
@@ -57,6 +59,7 @@ class DurableLog:
         self._covered_requests = 0
         self._damaged_segment = -1
         self._turns = count()
+        self._egress = Egress(actor.shm, actor.context.data_dir)
         self._shared = RaftStateWriter(actor.shm)
         self._shared.sync_since_ns = 0
         self._out_of_space = LogSpace(self._shared, actor.note_progress, actor.log)
@@ -226,6 +229,8 @@ class DurableLog:
         is_due = full or self._damaged_segment in self.wal.numbers
         if requests - self._covered_requests < self._config.snapshot_count and not is_due:
             return
+        if not is_due and not self._egress.allows(Outlet.RAFT_SNAPSHOT):
+            return  # only these entries can bring a lagging voter far enough to decide a dispute
         position = bisect_right(self._configurations, index, key=lambda known: known[0]) - 1
         self._configurations = self._configurations[position:]
         snapshot = log.snapshot_at(index, self._configurations[0][1])

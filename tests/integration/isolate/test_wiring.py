@@ -6,7 +6,9 @@ from tests.support.isolate.isolated import OPEN, SESSION, batch, entries
 from trouped.actors.applier.prune_hold import DELIVERY_SECONDS
 from trouped.actors.messages import (
     Applied,
+    Apply,
     CompactionScheduled,
+    Durable,
     PeerMessages,
     Prune,
     Pruned,
@@ -15,6 +17,7 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.actors.peering.codec import encode_peer
+from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.identity import member_id
 from trouped.policy.egress import Trust
@@ -87,3 +90,22 @@ def test_pruning_that_is_held_back_is_not_retried_at_full_speed(isolated_actor):
 
     compactor.expect_no(Prune, within=0.09)
     compactor.expect(Prune, timeout=0.02)
+
+
+def test_the_raft_log_is_not_compacted_while_the_data_is_in_doubt(isolated_actor):
+    node = isolated_actor("raft-node", flags=["--snapshot-count=1"], virtual_time=True)
+    node.lead()
+    node.set_metric("transport", TransportState.trust, Trust.DOUBTED)
+    node.store.put("colour", "blue")
+    put = node.expect(Apply, datas=lambda datas: b"blue" in b"".join(datas))
+    node.set_metric("applier", ApplierState.requests, 1)
+    durable = Durable(put.committed, put.terms[-1])
+
+    node.send("snapshotter", durable)
+    node.advance(0.1)
+    assert "compacted Raft logs" not in node.log()
+
+    node.set_metric("transport", TransportState.trust, Trust.UNCONTESTED)
+    node.send("snapshotter", durable)
+    node.advance(0.1)
+    assert "compacted Raft logs" in node.log()
