@@ -93,6 +93,11 @@ _COUNTERS: Final[tuple[tuple[str, str, _Value], ...]] = (
         lambda shm, actor: shm.get(actor, Cell.CALLS),
     ),
     (
+        "trouped_actor_client_responses",
+        "Responses sent to clients (gateways only).",
+        lambda shm, actor: shm.get(actor, Cell.RESPONSES),
+    ),
+    (
         "trouped_actor_received_requests",
         "Requests in the messages received from other actors.",
         _in(Edge.HANDLED_ITEMS),

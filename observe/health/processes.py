@@ -122,6 +122,8 @@ def _stall(member: Member, actor: ActorFigures) -> Finding | None:
         return _outage(member, name, Kind.ACTOR_FROZEN, f"{name} frozen", cause, remedy)
     if actor["state"] == "suspended":
         cause = f"{member.name}'s {name} is suspended by a fault or a breakpoint"
+        if actor["mailbox_depth"]:
+            cause += f", and {_unhandled(member, actor)}"
         remedy = f"Run `troupectl fault resume {name}` there, or wait until the suspension expires."
         return _outage(member, name, Kind.ACTOR_SUSPENDED, f"{name} suspended", cause, remedy)
     # The start of a sync stays in shared memory until the next raft node has replayed its log.

@@ -27,6 +27,12 @@ pytestmark = pytest.mark.e2e
 FLOOD = 700
 SENDER, RECEIVER = "applier", "compactor"
 WINDOW_SECONDS = 10.0
+CLIENT_PARTS = {
+    "received_total": "client_requests_total",
+    "received_requests_total": "client_requests_total",
+    "sent_total": "client_responses_total",
+}
+"""`top` adds a gateway's clients to these figures, and Prometheus counts them separately."""
 
 
 @pytest.fixture(scope="module")
@@ -185,7 +191,7 @@ def test_a_known_flood_of_a_suspended_actor_is_shown_exactly_everywhere(
         assert shown["mailbox_depth"] == others + FLOOD
         assert (shown["dropped"], shown["lost"]) == (dropped, lost)
         assert shown["handled_per_second"] == 0.0
-        assert shown["doing"] == "local message"
+        assert shown["state"] == "suspended"
     assert prometheus == others + FLOOD
     assert 0.0 < oldest <= view.sample(RECEIVER).oldest_seconds
     assert current > 0.0  # no upper bound: a suspended actor keeps signalling progress
@@ -309,7 +315,8 @@ def compare_all(member: Member, view: MemberView, client: Client) -> None:
             (only,) = outputs[figure]
             if figure == "mailbox_depth" and name != "applier":
                 continue  # it may shrink between the samples, so `depths_agree` compares it
-            assert low <= only[1] <= after[name][figure], f"{figure} of {name}"
+            clients = outputs[CLIENT_PARTS[figure]][0][1] if figure in CLIENT_PARTS else 0
+            assert low <= only[1] + clients <= after[name][figure], f"{figure} of {name}"
         state = State(int(outputs["state"][0][1])).name.lower()
         assert rows[name]["state"] in (state, "frozen")
         assert outputs["oldest_message_seconds"][0][1] <= view.sample(name).oldest_seconds + 60.0

@@ -5,12 +5,12 @@ import { $, classes, make, soft, svg, update } from "./dom.js";
 import { roleOf } from "./summary.js";
 import { number, seconds } from "./units.js";
 
-const WIDTH = 420, GATEWAYS_WIDTH = 330, HEIGHT = 330, TOP = -84, BOX_HEIGHT = 40;
+const WIDTH = 420, GATEWAYS_WIDTH = 330, HEIGHT = 330, BOX_HEIGHT = 40;
 const PEERS = "other members", CLIENTS = "clients", DATABASE = "database", OUTSIDE = [PEERS, CLIENTS, DATABASE];
 const BOXES = {  // centre and width
-  "raft-node": [100, 124, 124], applier: [330, 124, 124], [PEERS]: [38, 222, 68],
-  lessor: [170, 222, 84], compactor: [268, 222, 92], snapshotter: [370, 222, 94], transport: [130, 306, 124],
-  [CLIENTS]: [150, -60, 124], [DATABASE]: [376, -60, 80],
+  "raft-node": [100, 164, 124], applier: [330, 164, 124], [PEERS]: [38, 242, 68],
+  lessor: [170, 242, 84], compactor: [268, 242, 92], snapshotter: [370, 242, 94], transport: [130, 310, 124],
+  [CLIENTS]: [150, 20, 124], [DATABASE]: [376, 20, 80],
 };
 
 // A few messages are a backlog only if a finding names their actor.
@@ -20,10 +20,10 @@ const hasBacklog = (member, actor) =>
 
 function boxesOf(member) {
   const gateways = member.actors.filter(actor => actor.name.startsWith("gateway-")), step = Math.min(150, GATEWAYS_WIDTH / gateways.length);
-  const placed = gateways.map((actor, i) => [actor.name, [GATEWAYS_WIDTH / 2 + step * (i - (gateways.length - 1) / 2), 24, Math.min(124, step - 6)]]);
+  const placed = gateways.map((actor, i) => [actor.name, [GATEWAYS_WIDTH / 2 + step * (i - (gateways.length - 1) / 2), 86, Math.min(124, step - 6)]]);
   // Optional actors go beside the transport.
   const others = member.actors.filter(actor => !BOXES[actor.name] && !gateways.includes(actor));
-  return { ...BOXES, ...Object.fromEntries([...placed, ...others.map((actor, i) => [actor.name, [260 + 106 * i, 306, 100]])]) };
+  return { ...BOXES, ...Object.fromEntries([...placed, ...others.map((actor, i) => [actor.name, [260 + 106 * i, 310, 100]])]) };
 }
 
 // Returns the member's edges, with the raft node's direct connections to all peers merged into one pair.
@@ -116,7 +116,7 @@ function diagram(member) {
   const drawn = edgesOf(member).filter(edge => [edge.sender, edge.receiver].every(end => hasPeers || end !== PEERS));
   const arrows = drawn.map(edge => arrow(member, edge, boxes));
   // Idle edges lie below the others, so that a click reaches a busy one.
-  return svg("svg", { viewBox: `0 ${TOP} ${WIDTH} ${HEIGHT - TOP}`, class: classes("diagram", member.problem && "stale") }, [
+  return svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, class: classes("diagram", member.problem && "stale") }, [
     svg("g", {}, arrows.filter(one => one.isIdle).map(one => one.line)), svg("g", {}, arrows.filter(one => !one.isIdle).map(one => one.line)),
     svg("g", {}, arrows.map(one => one.text)),
     svg("g", {}, [member.actors.map(actor => box(member, actor, boxes[actor.name])), outsideBoxes(member)]),

@@ -6,7 +6,7 @@ from math import inf
 from typing import Any
 
 from trouped.actors.messages import Apply, InstallSnapshot
-from trouped.actors.raft_node.apply_queue import APPLY_BYTES_MAX, ApplyQueue
+from trouped.actors.raft_node.apply_queue import APPLY_BYTES_MAX, APPLY_MESSAGES_MAX, ApplyQueue
 from trouped.actors.raft_node.core import make_core
 from trouped.actors.runtime.batching import LAZY_SECONDS
 from trouped.raft.config import StoredState
@@ -77,6 +77,19 @@ def test_flow_control_waits_for_the_applier() -> None:
     queue.applied(1)
     queue.send_due(5, 2.0)
     assert applier.indexes() == [1, 2, 3]
+
+
+def test_small_messages_to_a_stopped_applier_are_bounded() -> None:
+    last = APPLY_MESSAGES_MAX + 10
+    queue, applier = queue_of(log_of(last))
+
+    for index in range(1, last + 1):
+        queue.send_due(index, float(index))
+    assert len(applier.sent) == APPLY_MESSAGES_MAX
+
+    queue.applied(1)
+    queue.send_due(last, last + 1.0)
+    assert applier.indexes() == list(range(1, last + 1))
 
 
 def test_a_new_stream_gets_the_entries_after_what_the_applier_has() -> None:
