@@ -63,6 +63,7 @@ function arrow(member, edge, boxes) {
   const label = `${edge.sender} → ${edge.receiver}: ${edge.rate} ${edge.unit ?? "messages"} a second, ${edge.depth} waiting`;
   const width = isIdle ? 1 : 1 + 0.8 * Math.log10(1 + edge.rate), degrees = Math.atan2(y2 - y1, x2 - x1) * 180 / Math.PI;
   const along = share => ({ x: x1 + (x2 - x1) * share, y: y1 + (y2 - y1) * share + 4 });
+  const isClients = [edge.sender, edge.receiver].includes(CLIENTS);  // their box shows the rate
   const kind = classes("edge", isIdle && "idle", isStuck && "backlog");
   return {
     isIdle,
@@ -70,7 +71,7 @@ function arrow(member, edge, boxes) {
       svg("title", {}, label), svg("line", { ...ends, class: "hit" }), svg("line", { ...ends, class: "wire", "stroke-width": width.toFixed(1) }),
       !isIdle && svg("path", { d: "M1 0L-8 -4.5L-8 4.5Z", transform: `translate(${x2} ${y2}) rotate(${degrees})` }),
     ]),
-    text: !isIdle && svg("g", { class: `${kind} label` }, svg("text", along(Math.abs(y2 - y1) > 120 ? 0.2 : 0.3), number(edge.rate))),
+    text: !isIdle && !isClients && svg("g", { class: `${kind} label` }, svg("text", along(Math.abs(y2 - y1) > 120 ? 0.2 : 0.3), number(edge.rate))),
   };
 }
 
