@@ -32,9 +32,8 @@ POLL_SECONDS: Final = 0.005
 
 
 class Messages(TypedDict, total=False):
-    """Limits a fault to messages of one type, with a key that has a prefix, and to `count` hits."""
+    """Limits a fault to messages with a key that has a prefix, and to `count` hits."""
 
-    message: str
     prefix: str | bytes
     count: int
 
@@ -58,9 +57,18 @@ class Faults(ClientFaults):
         """SIGKILL an actor. The supervisor restarts it."""
         return self._inject("kill", actor)
 
-    def crash(self, actor: str, seconds: Duration = SECONDS, **only: Unpack[Received]) -> Fault:
+    def crash(
+        self,
+        actor: str,
+        seconds: Duration = SECONDS,
+        *,
+        message: str = "",
+        **only: Unpack[Received],
+    ) -> Fault:
         """Raise an exception inside an actor: now, or on a matching message within `seconds`."""
-        return self._inject("crash", actor, seconds if only else None, **only)
+        return self._inject(
+            "crash", actor, seconds if message or only else None, type=message, **only
+        )
 
     def crash_at_start(self, actor: str, seconds: Duration = STORM_SECONDS) -> Fault:
         """Kill an actor and make each restart crash, so that the supervisor gives up on it."""
@@ -78,27 +86,45 @@ class Faults(ClientFaults):
         return self._inject("suspend", actor, seconds)
 
     def break_before(
-        self, actor: str, seconds: Duration = BREAK_SECONDS, **only: Unpack[Received]
+        self,
+        actor: str,
+        seconds: Duration = BREAK_SECONDS,
+        *,
+        message: str = "",
+        **only: Unpack[Received],
     ) -> Fault:
         """Suspend an actor before its next matching message. `member.debugger` can then step it."""
-        return self._inject("break", actor, seconds, **only)
+        return self._inject("break", actor, seconds, type=message, **only)
 
-    def hang(self, actor: str, seconds: Duration = SECONDS, **only: Unpack[Received]) -> Fault:
+    def hang(
+        self,
+        actor: str,
+        seconds: Duration = SECONDS,
+        *,
+        message: str = "",
+        **only: Unpack[Received],
+    ) -> Fault:
         """Make an actor get stuck in a handler: now, or on the next matching message.
 
         As with `freeze`, the watchdog may end this early.
         """
-        return self._inject("hang", actor, seconds, **only)
+        return self._inject("hang", actor, seconds, type=message, **only)
 
     def resume(self, actor: str) -> None:
         """End the effect of `freeze`, `suspend`, `hang` or `flood` on an actor."""
         inject(self._view, "resume", actor)
 
     def slow(
-        self, actor: str, ms: Duration, seconds: Duration = SECONDS, **only: Unpack[Received]
+        self,
+        actor: str,
+        ms: Duration,
+        seconds: Duration = SECONDS,
+        *,
+        message: str = "",
+        **only: Unpack[Received],
     ) -> Fault:
         """Make an actor wait `ms` milliseconds before every matching message."""
-        return self._inject("slow", actor, seconds, ms=ms, **only)
+        return self._inject("slow", actor, seconds, ms=ms, type=message, **only)
 
     def slow_p99(self, actor: str, ms: Duration, seconds: Duration = SECONDS) -> Fault:
         """Make one message in 50 take `ms` milliseconds, which sets the actor's p99 latency."""
@@ -110,7 +136,7 @@ class Faults(ClientFaults):
 
     # --- messages ---------------------------------------------------------------------------------
     # These faults apply to messages from `sender` to `to`, or to all receivers if `to` is empty.
-    # `ratio` limits them to a fraction of the matching messages.
+    # `message` limits them to one message type, and `ratio` to a fraction of the matching messages.
     # Given only a peer, `drop`, `duplicate` and `delay` apply to the messages to that member.
 
     def drop(
@@ -118,24 +144,30 @@ class Faults(ClientFaults):
         sender: Peer,
         to: str = "",
         *,
+        message: str = "",
         ratio: float = 1.0,
         seconds: Duration = SECONDS,
         **only: Unpack[Messages],
     ) -> Fault:
         """Drop messages from `sender` to `to`."""
-        return self._inject("drop", self._path(sender, to), seconds, ratio=ratio, **only)
+        return self._inject(
+            "drop", self._path(sender, to), seconds, type=message, ratio=ratio, **only
+        )
 
     def duplicate(
         self,
         sender: Peer,
         to: str = "",
         *,
+        message: str = "",
         ratio: float = 1.0,
         seconds: Duration = SECONDS,
         **only: Unpack[Messages],
     ) -> Fault:
         """Deliver messages from `sender` to `to` twice."""
-        return self._inject("duplicate", self._path(sender, to), seconds, ratio=ratio, **only)
+        return self._inject(
+            "duplicate", self._path(sender, to), seconds, type=message, ratio=ratio, **only
+        )
 
     def delay(
         self,
@@ -143,24 +175,28 @@ class Faults(ClientFaults):
         to: str = "",
         *,
         ms: Duration = 100.0,
+        message: str = "",
         ratio: float = 1.0,
         seconds: Duration = SECONDS,
         **only: Unpack[Messages],
     ) -> Fault:
         """Delay messages from `sender` to `to` by `ms` milliseconds."""
-        return self._inject("delay", self._path(sender, to), seconds, ms=ms, ratio=ratio, **only)
+        return self._inject(
+            "delay", self._path(sender, to), seconds, ms=ms, type=message, ratio=ratio, **only
+        )
 
     def reorder(
         self,
         sender: str,
         to: str = "",
         *,
+        message: str = "",
         ratio: float = 1.0,
         seconds: Duration = SECONDS,
         **only: Unpack[Messages],
     ) -> Fault:
         """Reorder messages from `sender` to `to`."""
-        return self._inject("reorder", f"{sender}:{to}", seconds, ratio=ratio, **only)
+        return self._inject("reorder", f"{sender}:{to}", seconds, type=message, ratio=ratio, **only)
 
     def flood(self, sender: str, to: str, count: int = 1000) -> Fault:
         """Send `count` no-op messages from `sender` to `to`."""
@@ -234,8 +270,6 @@ class Faults(ClientFaults):
     def _inject(
         self, verb: str, target: str, seconds: Duration | None = None, **arguments: Any
     ) -> Fault:
-        if "message" in arguments:
-            arguments = {"type": arguments.pop("message")} | arguments
         if "sender" in arguments:
             arguments["from"] = name_of(arguments.pop("sender"))
         found = inject(self._view, verb, target, **parse_durations(arguments | {"for": seconds}))
