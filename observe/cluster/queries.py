@@ -78,10 +78,15 @@ def _tap(view: MemberView, name: str, _: Detail) -> list[dict[str, Any]]:
     return seen
 
 
+def _peek(view: MemberView, name: str, detail: Detail) -> dict[str, Any]:
+    """Peek without keys, like a remote tap, unless someone has suspended the actor to read them."""
+    return peek.peek(view, name, detail if view.shm.is_suspended(name) else Detail.NONE)
+
+
 OF_ACTOR: Final[dict[str, Callable[[MemberView, str, Detail], Any]]] = {
     "recorder": lambda view, name, _: recorder.recorder(view, name),
     "state": lambda view, name, _: state.state(view, name),
-    "peek": peek.peek,
+    "peek": _peek,
     "tap": _tap,
 }
 """The queries about one actor."""

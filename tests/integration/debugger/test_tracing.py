@@ -14,6 +14,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.traced_calls import BURST, REFILL_SECONDS
 from trouped.base.detail import Detail
 from trouped.observe.call_traces import traced
+from trouped.observe.peek import peek
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, free_port
 
@@ -125,3 +126,15 @@ def test_traces_are_bounded_and_show_keys_only_where_keys_are_served(tmp_path, t
         assert "cannot show the trace" in troupectl(
             "get", "key", "--trace", f"--endpoints={member.url}", code=1
         )
+
+
+@pytest.mark.long
+def test_over_http_an_actor_that_is_not_suspended_shows_no_key(tmp_path):
+    with Member(tmp_path, flags=["--enable-faults", "--stuck-detection=false"]) as member:
+        with member.faults.hang("applier", 600, prefix="secret-key") as hang, writing(member):
+            eventually(lambda: hang.hits, "the applier hangs in a put")
+            eventually(lambda: get(member, "peek/applier.json")["handling"], "the put is shown")
+
+            assert "secret" not in json.dumps(get(member, "peek/applier.json"))
+            assert "secret-key" in json.dumps(peek(member.view, "applier", Detail.KEYS))
+            member.faults.resume("applier")
