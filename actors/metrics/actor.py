@@ -17,7 +17,7 @@ from prometheus_client.core import (
 )
 
 from trouped.actors.metrics.layout import GatewayMetric
-from trouped.actors.runtime.instrumentation import MESSAGE_NAMES
+from trouped.actors.runtime.instrumentation import LOCAL_TAG, MESSAGE_NAMES
 from trouped.environment import env
 from trouped.observe.member_view import cpu_seconds, doing_seconds, is_stopped
 from trouped.transport.shm.backlog import undelivered
@@ -206,7 +206,8 @@ def _current_messages(shm: SharedTable, children: list[str]) -> Metric:
         labels=("actor", "message"),
     )
     for actor in children:
-        if tag := shm.get(actor, Cell.TAG):
+        # A suspended actor keeps the label that released versions give it.
+        if tag := LOCAL_TAG if shm.is_suspended(actor) else shm.get(actor, Cell.TAG):
             family.add_metric((actor, MESSAGE_NAMES.get(tag, f"message {tag}")), 1)
     return family
 

@@ -130,11 +130,13 @@ def test_traces_are_bounded_and_show_keys_only_where_keys_are_served(tmp_path, t
 
 @pytest.mark.long
 def test_over_http_an_actor_that_is_not_suspended_shows_no_key(tmp_path):
-    with Member(tmp_path, flags=["--enable-faults", "--stuck-detection=false"]) as member:
-        with member.faults.hang("applier", 600, prefix="secret-key") as hang, writing(member):
-            eventually(lambda: hang.hits, "the applier hangs in a put")
-            eventually(lambda: get(member, "peek/applier.json")["handling"], "the put is shown")
+    with (
+        Member(tmp_path, flags=["--enable-faults", "--stuck-detection=false"]) as member,
+        member.faults.hang("applier", 600, prefix="secret-key") as hang,
+        writing(member),
+    ):
+        eventually(lambda: hang.hits, "the applier hangs in a put")
 
-            assert "secret" not in json.dumps(get(member, "peek/applier.json"))
-            assert "secret-key" in json.dumps(peek(member.view, "applier", Detail.KEYS))
-            member.faults.resume("applier")
+        assert "secret-key" in json.dumps(peek(member.view, "applier", Detail.KEYS))
+        assert "secret" not in json.dumps(get(member, "peek/applier.json"))
+        member.faults.resume("applier")

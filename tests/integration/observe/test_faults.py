@@ -149,7 +149,7 @@ def test_a_frozen_actor_thaws_by_itself(view: MemberView, client: Client) -> Non
 def test_a_put_survives_a_broken_edge(
     view: MemberView, client: Client, verb: str, edge: str, figure: Figure
 ) -> None:
-    injector.inject(view, verb, edge, ratio=0.5, ms=50, **{"for": 0.4})
+    injector.inject(view, verb, edge, ratio=0.5, ms=50 if verb == "delay" else None, **{"for": 0.4})
 
     slowest = max(put(client) for _ in range(3))
 

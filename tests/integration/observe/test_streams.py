@@ -243,7 +243,11 @@ class FakeTappedActor:
 
     def _read(self, _: dict[str, Any]) -> dict[str, Any]:
         self.format_event += 1
-        message = {"number": self.format_event, "monotonic_ns": time.monotonic_ns()}
+        message = {
+            "number": self.format_event,
+            "peer": "raft-node",
+            "monotonic_ns": time.monotonic_ns(),
+        }
         return {"messages": [message], "dropped": 0, "more": False}
 
     def _stop(self, _: dict[str, Any]) -> dict[str, Any]:
