@@ -45,6 +45,7 @@ USUAL: Final = {
     "ms": ("200", "0.5s"),
     "type": ("Apply", "propose"),
     "method": ("Put", "[Range, txn]", "Watch", "LeaseGrant"),
+    "from": ("raft-node", "clients", "m1"),
     "prefix": ("register/", "set/0", "''", "other"),
     "error": ("leader-changed", "unavailable"),
 }
