@@ -38,6 +38,8 @@ def table(
     """Return a table of the rows, with as many columns as fit into `width`."""
     gap = 1 if width < TIGHT else 2
     shown = fitting(columns, rows, width, gap)
+    if len(shown) < len(columns) == len(tight := fitting(columns, rows, width, 1)):
+        gap, shown = 1, tight  # narrow gaps are better than a missing column
     result = Table(
         title=Text(title, style="bold") if title else None,
         title_justify="left",
