@@ -13,22 +13,22 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from trouped.actors.runtime.batching import LAZY_SECONDS
 from trouped.actors.runtime.decoding import outline
-from trouped.actors.runtime.instrumentation import SUSPENSION_TAG
+from trouped.actors.runtime.instrumentation import SUSPENSION_TAG, Observer
 from trouped.actors.runtime.matching import Match
 from trouped.actors.runtime.tap import Listener, Seen, described
 from trouped.base.detail import Detail
 from trouped.base.records import message, slotted
 from trouped.environment import env
 from trouped.raft.messages import PeerMessage
+from trouped.transport.local.context import ActorContext
 from trouped.transport.local.fault_ledger import Entry
-from trouped.transport.shm.table import BACKLOG_RECORDS, Cell
-
-if TYPE_CHECKING:
-    from trouped.actors.runtime.base import Actor
+from trouped.transport.local.mailbox import Mailbox
+from trouped.transport.local.streams import Links
+from trouped.transport.shm.table import BACKLOG_RECORDS, Cell, SharedTable
 
 POLL_SECONDS: Final = 0.005
 HELD_MAX: Final = 2 * BACKLOG_RECORDS
@@ -80,10 +80,39 @@ class _Steps(Listener):
             self.sent.append(seen)
 
 
+class Debuggee(Protocol):
+    """The parts of an Actor that the debugger needs."""
+
+    name: str
+    context: ActorContext
+    shm: SharedTable
+    links: Links
+    observer: Observer
+    actor_inbox: Mailbox
+
+    def inject(self, message: Any) -> None:
+        """Queue a local message. Thread-safe."""
+
+    def note_progress(self) -> None:
+        """Signal progress to the supervisor's watchdog."""
+
+    def read_input(self) -> None:
+        """Read what has arrived, without waiting."""
+
+    def unread_bytes(self) -> dict[str, int]:
+        """Return the bytes that wait in each peer's socket."""
+
+    def flush_now(self) -> None:
+        """Finish the current batch."""
+
+    def stats(self) -> dict[str, Any]:
+        """Return the actor's summary of its state."""
+
+
 class Debugger:
     """The suspensions, breakpoints and held input of one actor."""
 
-    def __init__(self, actor: Actor) -> None:
+    def __init__(self, actor: Debuggee) -> None:
         self._actor = actor
         self._observer = actor.observer
         self._cells = actor.shm.slots[actor.shm.block(actor.name) :]
