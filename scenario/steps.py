@@ -17,7 +17,7 @@ from trouped.supervisor.faults.injection import SYNCING
 
 _ON_ACTORS: Final = ("kill", "crash", "freeze", "suspend", "hang", "slow", "hog")
 _OMITTED_VERBS: Final = (*verbs.REPAIRS, "list", "break", "step", "expire-lease")
-"""A scenario's faults end by themselves, nobody watches it, and its load holds no leases."""
+"""Scenarios run unattended, with faults that expire and a load that uses no leases."""
 _OMITTED_OPTIONS: Final = (*verbs.LOCAL_OPTIONS, "p99_ms")
 OPTIONS: Final[dict[str, tuple[str, ...]]] = dict.fromkeys(MEMBER_VERBS, ("for",)) | {
     verb: tuple(name for name in options if name not in _OMITTED_OPTIONS)
