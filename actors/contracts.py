@@ -71,7 +71,7 @@ _DECLARED: Final = {
         },
         reads_slots={
             "applier": "applied_index requests no_space space_requests",
-            "gateway": "subscribed",
+            "gateway": "subscribed wait_ns",
             "transport": "active_peers standing trust peers",
         },
         reads_files="db dispute",
@@ -126,7 +126,7 @@ _DECLARED: Final = {
         reads_slots={
             "raft-node": "member_id wal_bytes",
             "applier": "applied_index generation room_bytes long_reads_rest_until_ns",
-            "transport": "trust",
+            "transport": "trust peers",
         },
         reads_files="wal dispute",
         writes_files="db scrub replaced-*",
@@ -139,7 +139,7 @@ _DECLARED: Final = {
             "compactor": (m.PeerReceived,),
         },
         reads_slots={
-            "raft-node": "member_id cluster_id term leader sole_voter is_first heard",
+            "raft-node": "member_id cluster_id term leader sole_voter is_first heard sync_ns",
             "applier": "applied_index generation auth samples",
         },
         reads_files="db origin invitation*",

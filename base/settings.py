@@ -376,6 +376,11 @@ class Settings(Generic[U]):
         "only failed processes.",
     )
     stuck_detection: bool = flag("true", "Restart actors that have stopped making progress.")
+    leader_placement: bool = flag(
+        "true",
+        "Move leadership to a voter that would clearly serve clients better. A stalled leader "
+        "hands over in any case.",
+    )
     state_hash_check: bool = flag(
         "true", "Compare state hashes with the peers all the time, and stop if this member differs."
     )

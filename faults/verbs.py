@@ -9,7 +9,7 @@ ACTORS: Final = ("crash", "suspend", "break", "step", "resume", "hang", "slow", 
 EDGES: Final = ("drop", "duplicate", "delay", "reorder", "flood")
 LINKS: Final = ("drop", "duplicate", "delay")
 """The edge faults that also apply to the link to a peer."""
-PEERS: Final = ("cut", "pause", "mend")
+PEERS: Final = ("cut", "pause", "throttle", "mend")
 CLIENTS: Final = (
     "lose-response", "fail-calls", "delay-calls", "stall-watch", "no-leader", "fill-quota",
     "cancel-watch", "compact", "expire-lease", "change-leader", "list", "clear",
@@ -54,6 +54,7 @@ OPTIONS: Final[dict[str, tuple[str, ...]]] = {
     "flood": ("target", "for", "count"),
     "cut": ("target", "for", "direction"),
     "pause": ("target", "for"),
+    "throttle": ("target", "for", "bytes"),
     "mend": ("target",),
     "heal": (),
 }
@@ -70,6 +71,8 @@ FOR_SECONDS_MAX: Final = 3600.0
 SLOW_SECONDS_MAX: Final = 1.0
 DELAY_SECONDS_MAX: Final = 60.0
 FLOOD_MAX: Final = 1_000_000
+THROTTLE_BYTES: Final = 1_250_000
+"""The default of `throttle`: 10 Mbit/s."""
 HOG_BYTES_MAX: Final = 64 << 30
 
 VERBS_HELP: Final = """\
@@ -109,6 +112,7 @@ faults on the link to a peer:
   cut, pause PEER     drop all traffic; or hold it until the pause ends
   drop, duplicate, delay PEER    affect outgoing messages, with the same
                       options; --type is a Raft message, such as MsgApp
+  throttle PEER       limit the outgoing bandwidth (--bytes a second)
   mend PEER           clear the link's faults
 list                  show the active and recent faults, with their hits
 heal                  clear all faults on the member

@@ -1,4 +1,4 @@
-"""Reads a TCP connection's retransmissions and unread bytes from the kernel."""
+"""Reads a TCP connection's round trip, retransmissions and unread bytes from the kernel."""
 
 from __future__ import annotations
 
@@ -6,11 +6,34 @@ import fcntl
 import socket
 import sys
 import termios
+from math import inf
 from struct import Struct
 from typing import Final
 
 _FIELDS: Final = Struct("=100xI52xI56xI")
 """`tcpi_total_retrans`, `tcpi_data_segs_out` and `tcpi_dsack_dups` of Linux's `struct tcp_info`."""
+_LAST_ACK_MS: Final = Struct("=56xI")
+_ROUND_TRIP_US: Final = Struct("=68xI")
+
+
+def _read(connection: socket.socket, fields: Struct) -> tuple[int, ...]:
+    try:
+        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, fields.size)
+    except OSError:  # not a TCP socket
+        return ()
+    return fields.unpack(info) if len(info) == fields.size else ()
+
+
+def round_trip_seconds(connection: socket.socket) -> float:
+    """Return the kernel's estimate of the round trip; 0 if that is unknown."""
+    (microseconds,) = _read(connection, _ROUND_TRIP_US) or (0,)
+    return microseconds / 1e6
+
+
+def seconds_since_ack(connection: socket.socket) -> float:
+    """Return how long ago the other end last acknowledged anything; inf if that is unknown."""
+    (milliseconds,) = _read(connection, _LAST_ACK_MS) or (inf,)
+    return milliseconds / 1000
 
 
 def segments(connection: socket.socket) -> tuple[int, int]:
@@ -19,11 +42,7 @@ def segments(connection: socket.socket) -> tuple[int, int]:
     A retransmission that the receiver reports as a duplicate is left out. It shows only that an
     acknowledgement was late, as it is on a busy host.
     """
-    try:
-        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _FIELDS.size)
-    except OSError:  # not a TCP socket
-        return 0, 0
-    resent, sent, needless = _FIELDS.unpack(info) if len(info) == _FIELDS.size else (0, 0, 0)
+    resent, sent, needless = _read(connection, _FIELDS) or (0, 0, 0)
     return sent, max(0, resent - needless)
 
 

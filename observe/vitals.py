@@ -38,7 +38,12 @@ _LINK_FIELDS: Final = (
     "state_hash",
 )
 _BACKUP_FIELDS: Final = ("failure", "error", "waiting_for")
-_COMMANDS: Final = {"root": "vitals", "transport": "peers", "archiver": "stats"}
+_COMMANDS: Final = {
+    "root": "vitals",
+    "transport": "peers",
+    "archiver": "stats",
+    "raft-node": "moves",
+}
 
 
 def vitals(view: MemberView) -> dict[str, Any]:
@@ -49,6 +54,8 @@ def vitals(view: MemberView) -> dict[str, Any]:
     if found.get("backup"):
         archiver = answers.get("archiver", {})
         found["backup"] |= {name: archiver.get(name, "") for name in _BACKUP_FIELDS}
+    if moves := answers.get("raft-node", {}).get("moves"):
+        found["moves"] = moves
     if transport := answers.get("transport"):
         found["identity"] = transport.get("identity")
         found["joiners"] = transport.get("joiners", [])

@@ -30,7 +30,7 @@ class Copy:
 
     def __init__(self, index: int, grace_seconds: float) -> None:
         self.index = index
-        self._grace_seconds = grace_seconds
+        self.grace_seconds = grace_seconds
         self._copies: set[int] = set()
         self._goal = 0
         self._unopposed_since: float | None = None
@@ -52,7 +52,7 @@ class Copy:
         if self._unopposed_since is None:
             self._unopposed_since = now
         # The other copies must first hear that this member is one.
-        has_waited = now >= self._unopposed_since + self._grace_seconds
+        has_waited = now >= self._unopposed_since + self.grace_seconds
         return Confirmation.UNOPPOSED if has_waited else Confirmation.PENDING
 
 

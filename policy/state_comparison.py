@@ -70,7 +70,7 @@ class StateComparison:
 
     def __init__(self, own_id: int, grace_seconds: float) -> None:
         self._own_id = own_id
-        self._grace_seconds = grace_seconds
+        self.grace_seconds = grace_seconds
         self.voters: frozenset[int] = frozenset()
         self.outvoted: dict[int, int] = {}
         """The members that differ from a majority, each with an index at which it does."""
@@ -143,7 +143,7 @@ class StateComparison:
             return Verdict.OUTVOTED
         if opponents := self.opponents():
             since = min(difference.since for difference in opponents.values())
-            return Verdict.DISPUTED if now >= since + self._grace_seconds else Verdict.DOUBTED
+            return Verdict.DISPUTED if now >= since + self.grace_seconds else Verdict.DOUBTED
         # Any remaining difference is overruled, or is with a member that has been removed.
         is_settled = self._own_id in self._judged or self.differences
         return Verdict.UNCONTESTED if is_settled else Verdict.UNKNOWN

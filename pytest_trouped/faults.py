@@ -238,6 +238,10 @@ class Faults(ClientFaults):
         """Hold the traffic to `peer`, or to all peers, for up to an election timeout."""
         return self._inject("pause", name_of(peer), seconds)
 
+    def throttle(self, peer: Peer, bytes_per_second: int, seconds: Duration = SECONDS) -> Fault:
+        """Limit the bandwidth to `peer`, or to each peer if it is empty."""
+        return self._inject("throttle", name_of(peer), seconds, bytes=bytes_per_second)
+
     def mend(self, peer: Peer = "") -> None:
         """End the faults of the link to `peer`, or of all links."""
         inject(self._view, "mend", name_of(peer))

@@ -84,6 +84,11 @@ class Config:
     a MsgApp that only raises its commit index. Raft's safety does not depend on when, or whether,
     any of these messages is sent.
     """
+    empty_probes: bool = False
+    """Whether only a term's first probe of a follower carries entries.
+
+    etcd-io/raft repeats the entries after each heartbeat, which floods a long or thin link.
+    """
     max_size_per_msg: int = NO_LIMIT
     """The most bytes of entries in one MsgApp; 0 means at most one entry."""
     max_inflight_msgs: int = 256

@@ -52,6 +52,11 @@ class Inflights:
             self.bytes -= window.popleft()[1]
             self.is_full = self.bytes >= self.max_bytes
 
+    def resize(self, max_bytes: int) -> None:
+        """Change the limit. What is in flight may exceed the new one."""
+        self.max_bytes = max_bytes
+        self.is_full = len(self._window) >= self.max_messages or self.bytes >= max_bytes
+
     def reset(self) -> None:
         """Empty the window."""
         self._window.clear()

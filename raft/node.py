@@ -69,6 +69,7 @@ class Raft:
         "disable_conf_change_validation",
         "election_elapsed",
         "election_timeout",
+        "empty_probes",
         "heartbeat_elapsed",
         "heartbeat_timeout",
         "id",
@@ -111,6 +112,7 @@ class Raft:
         self.pre_vote = config.pre_vote
         self.disable_conf_change_validation = config.disable_conf_change_validation
         self.step_down_on_removal = config.step_down_on_removal
+        self.empty_probes = config.empty_probes
         self.lazy_replication = config.lazy_replication
         self.deferred: set[int] = set()
         """With lazy replication, the followers that are owed a MsgApp."""

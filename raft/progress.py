@@ -47,6 +47,7 @@ class Progress:
     """
 
     __slots__ = (
+        "has_probed",
         "inflights",
         "is_learner",
         "match",
@@ -80,6 +81,8 @@ class Progress:
         """Whether the follower has responded since the last quorum check."""
         self.msg_app_flow_paused = False
         """Whether sending is paused until the follower answers a MsgApp or a heartbeat."""
+        self.has_probed = False
+        """Whether a probe of this term has carried entries."""
         self.inflights = inflights
         self.is_learner = is_learner
         self._check()
@@ -106,6 +109,7 @@ class Progress:
             recent_active=self.recent_active,
         )
         copy.sent_commit = self.sent_commit
+        copy.has_probed = self.has_probed
         copy.state = self.state
         copy.pending_snapshot = self.pending_snapshot
         copy.msg_app_flow_paused = self.msg_app_flow_paused
@@ -148,7 +152,7 @@ class Progress:
             self.inflights.add(self.next - 1, size)
             self.msg_app_flow_paused = self.inflights.is_full
         elif self.state is PROBE:
-            self.msg_app_flow_paused = True
+            self.msg_app_flow_paused = self.has_probed = True
         else:
             raise InvariantError(f"sending append in unhandled state {self.state}")
 

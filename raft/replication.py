@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from trouped.raft.config import DEBUG
 from trouped.raft.errors import InvariantError
 from trouped.raft.messages import MsgApp, MsgHeartbeat, MsgSnap, MsgTimeoutNow
-from trouped.raft.progress import REPLICATE, SNAPSHOT, Progress
+from trouped.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from trouped.raft.size import payload_size
 from trouped.raft.state import Entry
 
@@ -58,6 +58,8 @@ def maybe_send_append(r: Raft, to: int, *, send_if_empty: bool) -> bool:
             r.behind.add(to)
             return False
         return maybe_send_snapshot(r, to, progress)
+    if progress.state is PROBE and _send_empty_probe(r, to, prev_term):
+        return True
     # A full window still allows an empty MsgApp, which carries the commit index.
     if prev_index < log.last_index and not progress.inflights.is_full:
         entries = log.entries(progress.next, log.last_index, r.max_msg_size)
@@ -72,12 +74,25 @@ def maybe_send_append(r: Raft, to: int, *, send_if_empty: bool) -> bool:
     return True
 
 
+def _send_empty_probe(r: Raft, to: int, prev_term: int) -> bool:
+    """Probe without entries if `Config.empty_probes` asks for that. Return whether it does."""
+    progress = r.tracker.progress[to]
+    if not (r.empty_probes and progress.has_probed):
+        return False
+    progress.msg_app_flow_paused = True
+    # It has no commit index, because a follower need not answer a message that only raises that.
+    r.msgs.append(MsgApp(to, r.id, r.term, prev_term, progress.next - 1))
+    return True
+
+
 def send_catch_up(r: Raft, to: int, prev_term: int, entries: tuple[Entry, ...]) -> None:
     """Send a follower in `behind` its next entries, or an empty MsgApp if its window is full."""
     progress, log = r.tracker.progress[to], r.log
     prev_index = progress.next - 1
     if entries and entries[0].index != progress.next:
         raise InvariantError(f"entry {entries[0].index} is not the next for {to:x} [{progress}]")
+    if progress.state is PROBE and _send_empty_probe(r, to, prev_term):
+        return
     if progress.inflights.is_full:
         entries, progress.msg_app_flow_paused = (), True
     elif entries:

@@ -19,6 +19,7 @@ from trouped.actors.messages import (
     Applied,
 )
 from trouped.actors.metrics.layout import GatewayMetric
+from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.process_state import ProcessState
 from trouped.environment import env
 
@@ -103,7 +104,6 @@ class Session:
             now,
             found,
             applier_busy=busy,
-            applied=self._status.applied_index,
-            committed=self._status.committed_index,
+            round_trip=lambda: PeerStatus(self._actor.shm).round_trip(self._status.leader),
         )
         self._actor.count(GatewayMetric.REPROPOSED, resent)

@@ -138,6 +138,9 @@ class Timers:
             defragments.poll()
         if startup.defrag_health is not None:
             startup.defrag_health.poll()
+        waited = max(backend.local.proposals.take_wait_seconds(now), reads.wait_seconds(now))
+        shared = self._resources.shared
+        shared.wait_ns = round(waited * 1e9) if shared.ready else 0
         actor.metric(GatewayMetric.PENDING, len(backend.local.proposals))
         actor.metric(GatewayMetric.SCANS, len(backend.scans))
 

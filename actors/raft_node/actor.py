@@ -20,6 +20,7 @@ messages: it submits the queued requests, sends what is due, and carries out the
 
 from __future__ import annotations
 
+from collections import deque
 from functools import partial
 from typing import Any, Final
 
@@ -52,20 +53,22 @@ from trouped.actors.raft_node.batching.reads import PendingReads
 from trouped.actors.raft_node.batching.replication import Replicator
 from trouped.actors.raft_node.catch_up import CatchUp
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
-from trouped.actors.raft_node.core import make_core
+from trouped.actors.raft_node.core import fit_windows, make_core
 from trouped.actors.raft_node.elections import Elections, Leave
 from trouped.actors.raft_node.leadership import Leadership
 from trouped.actors.raft_node.log import BACKLOG_BYTES_MAX, DurableLog
 from trouped.actors.raft_node.origin_keeper import OriginKeeper
 from trouped.actors.raft_node.peer_receiver import PeerReceiver
 from trouped.actors.raft_node.peer_sender import PeerSender
+from trouped.actors.raft_node.placement.condition import Condition
+from trouped.actors.raft_node.placement.exchange import Exchange
+from trouped.actors.raft_node.placement.mover import Mover
 from trouped.actors.raft_node.ready import ReadyProcessor
 from trouped.actors.raft_node.recovery import Recovered, recover
 from trouped.actors.raft_node.reject_log import RejectLog
 from trouped.actors.raft_node.roles import describe
 from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
-from trouped.actors.raft_node.stalls import Stalls
 from trouped.actors.runtime.base import Actor, handles
 from trouped.actors.runtime.batching import LAZY_SECONDS
 from trouped.actors.runtime.main import run
@@ -80,11 +83,14 @@ from trouped.raft.election_timer import ElectionTimer
 from trouped.raft.messages import MsgProp
 from trouped.raft.state import Entry, EntryType
 from trouped.transport.local.context import ActorContext
+from trouped.transport.local.control import Handler
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.local.streams import Welcome
+from trouped.transport.peers.timing import PING_HEARTBEATS
 
 ADMISSION_SECONDS: Final = 0.02
 """How often a starting member checks whether its peers have admitted it."""
+MOVES_KEPT: Final = 10
 LAZY_NS: Final = int(LAZY_SECONDS * 1e9)
 
 
@@ -97,6 +103,8 @@ class RaftNode(Actor):
         self._tick_length = config.heartbeat_interval_ms / 1000
         self._election_timeout = config.election_timeout_ms / 1000
         self._next_tick = env.monotonic() + self._tick_length
+        self._next_fit = 0.0
+        self._moves: deque[dict[str, Any]] = deque(maxlen=MOVES_KEPT)
         self._shared = RaftStateWriter(self.shm)
         self._applier = ApplierState(self.shm)
         self._transport = TransportState(self.shm)
@@ -150,7 +158,15 @@ class RaftNode(Actor):
             lambda: self._peers.answered_after(env.monotonic() - self._election_timeout),
             lambda: self._disk.time_sync() / self._tick_length,
         )
-        self._stalls = Stalls(self, self._node, self._tick_length)
+        self._exchange = exchange = Exchange(
+            self._sender.send_payload,
+            self.actor_inbox.wake_at,
+            self._tick_length,
+            self._election_timeout,
+        )
+        self._receiver.takes_report = exchange.receive
+        self._condition = Condition(self, self._raft, self._tick_length)
+        self._mover = Mover(self, self._node, self._condition, exchange, self._moves.append)
         self._elections.alone(recovered.stored.conf_state.voters)
         while self._ready.process(env.monotonic()):
             pass
@@ -257,7 +273,7 @@ class RaftNode(Actor):
     @handles(TransferLeader)
     def transfer_leader(self, message: TransferLeader) -> None:
         """Start a leadership transfer. The gateway sees the outcome in shared memory."""
-        self._node.transfer_leader(message.to)
+        self._mover.transfer_for_operator(message.to, env.monotonic())
 
     @handles(ProposeChange)
     def propose_change(self, message: ProposeChange) -> None:
@@ -343,7 +359,9 @@ class RaftNode(Actor):
         now = message.now
         if self._sender.faulty is not None:
             self._sender.faulty.release(now)
-        campaign_at = None if self._stalls.is_applier_behind else self._elections.tick(now)
+        self._exchange.send_due()
+        is_behind = self._condition.detector.is_applier_behind
+        campaign_at = None if is_behind else self._elections.tick(now)
         if now >= self._next_tick and not self._admission.granted():
             self._next_tick = now + ADMISSION_SECONDS
         elif now >= self._next_tick:
@@ -362,18 +380,22 @@ class RaftNode(Actor):
         self._proposals.copies.forget_applied()
         self._replicator.tick(now)
         log, disk = self._raft.log, self._disk
-        self._stalls.tick(log.committed, self._applier.applied_index)
-        is_behind = self._stalls.is_applier_behind
+        self._condition.tick(now, self._applier.applied_index, disk.recent_sync_seconds)
+        is_behind = self._condition.detector.is_applier_behind
         self._election_timer.tick(
             disk.sync_ns / 1e9 / self._tick_length,
             (now - disk.synced_at_ns / 1e9) / self._tick_length,
             is_applier_behind=is_behind,
         )
+        self._mover.tick(now)
         is_full = log.size_bytes > BACKLOG_BYTES_MAX
         self._receiver.refuses_entries = is_full and is_behind
         self._receiver.refuses_catch_up = is_full and log.applied < log.committed
         self._elections.raft_ticked(self._transport.active_peers)
         self._leadership.tick(now)
+        if self._node.is_leader and now >= self._next_fit:
+            self._next_fit = now + PING_HEARTBEATS * self._tick_length / 2
+            fit_windows(self._node, self._peers.window_bytes)
         if not self._node.is_leader and self._clients.signal_due(now):
             self._node.read_index(CONTEXT)
         disk.publish_metrics()
@@ -436,6 +458,10 @@ class RaftNode(Actor):
         self._applied.poll()
         self._elections.alone(self._raft.tracker.config.conf_state().voters)
         self._sole_voter.activate_if_safe(self._node, self._leadership.term_first_index)
+
+    def control_verbs(self) -> dict[str, Handler]:
+        """Return the command `moves`, which lists the recent automatic leadership transfers."""
+        return {"moves": lambda _: {"moves": list(self._moves)}}
 
     def stats(self) -> dict[str, Any]:
         """Return the term, role and indexes and, on a leader, the progress of each follower."""

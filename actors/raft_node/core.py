@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from trouped.policy.link_estimate import WINDOW_BYTES_MAX
 from trouped.raft.config import Config, StoredState
 from trouped.raft.raw_node import RawNode
 
 MSG_BYTES_MAX: Final = 512 << 10
 INFLIGHT_MAX: Final = 512
-INFLIGHT_BYTES_MAX: Final = 8 << 20  # so that catching up a follower does not delay heartbeats
 
 
 def make_core(
@@ -35,7 +35,8 @@ def make_core(
             reads_back=reads_back,  # catch_up.py
             max_size_per_msg=MSG_BYTES_MAX,
             max_inflight_msgs=INFLIGHT_MAX,
-            max_inflight_bytes=INFLIGHT_BYTES_MAX,
+            max_inflight_bytes=MSG_BYTES_MAX,  # until `fit_windows`
+            empty_probes=True,
             check_quorum=True,
             pre_vote=pre_vote,
             step_down_on_removal=True,
@@ -43,3 +44,10 @@ def make_core(
         ),
         stored,
     )
+
+
+def fit_windows(node: RawNode, window_bytes: Callable[[int], int]) -> None:
+    """Limit what is in flight to each follower to the window of its link, if that is known."""
+    for member, progress in node.raft.tracker.progress.items():
+        if member != node.raft.id:
+            progress.inflights.resize(window_bytes(member) or WINDOW_BYTES_MAX)

@@ -25,6 +25,7 @@ from typing import Final
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.base.records import message
 from trouped.environment import env
+from trouped.policy.link_estimate import patience
 from trouped.raft.raw_node import RawNode
 
 LOST_LEADER_SECONDS: Final = 0.03
@@ -156,7 +157,9 @@ class Elections:
         self._leave_by = env.monotonic()
         to = hand_over(self._node, peers) if self._node.is_leader else 0
         if to:
-            self._leave_by += min(TRANSFER_SECONDS_MAX, self._election_timeout)
+            self._leave_by += min(
+                patience(TRANSFER_SECONDS_MAX, peers.round_trip(to)), self._election_timeout
+            )
         return to
 
     def may_stop(self, now: float) -> float | None:

@@ -58,7 +58,8 @@ class FaultyConnections(PeerConnections):
         if (member, lane) not in self._held:
             self._held[member, lane] = Outbox(CHANNELS[lane].outbox_bytes, self._wait_seconds_max)
         for _ in range(fault.copies_to_send()):
-            dropped = self._held[member, lane].put(now + fault.delay_seconds, lane, payload)
+            due = self._faults.due(fault, now, lane, len(payload))
+            dropped = self._held[member, lane].put(due, lane, payload)
             self._dropped(member, len(dropped))
         self.release(now)
         return True

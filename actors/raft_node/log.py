@@ -180,6 +180,12 @@ class DurableLog:
                 self._out_of_space("")
                 return
 
+    @property
+    def recent_sync_seconds(self) -> float:
+        """The mean of the syncs since `publish_metrics`, or 0.0 if there was none."""
+        times = self._sync_times_ns
+        return sum(times) / len(times) / 1e9 if times else 0.0
+
     def publish_metrics(self) -> None:
         """Add the writes and syncs since the last call to the figures in shared memory."""
         if not self._write_times_ns and not self._sync_times_ns:
@@ -187,6 +193,7 @@ class DurableLog:
         self._writes.observe_all(self._write_times_ns)
         self._syncs.observe_all(self._sync_times_ns)
         self._actor.count(RaftMetric.WAL_ENTRIES, len(self._written))
+        self._shared.sync_ns = self.sync_ns
         self._shared.wal_bytes += payload_size(self._written)
         self._write_times_ns, self._sync_times_ns, self._written = [], [], []
 

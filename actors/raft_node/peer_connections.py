@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import zmq
 
 from trouped.actors.metrics.layout import PEER_SLOTS, DirectMetric, RaftMetric
+from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.base.records import slotted
 from trouped.environment import env
@@ -81,7 +82,7 @@ class _Counters(dict[int, memoryview]):
         self._knows = knows
         self._shared = RaftStateWriter(shm)
         self.heard: dict[int, memoryview] = {}
-        """For each peer that has a row, the one slot that holds when it was last heard."""
+        """For each peer that has a row, the slots of when it was last heard, and of its bytes."""
         for row in self._rows:  # clear the counts left by the previous incarnation
             row[DirectMetric.OUTBOUND] = row[DirectMetric.INBOUND] = 0
 
@@ -139,6 +140,8 @@ class PeerConnections:
         self._received = owner.received
         self._poll = poll
         self._identity = identity
+        self._timing = timing
+        self._peers = PeerStatus(shm)
         self._counters = _Counters(shm, owner.knows)
         self._addresses: tuple[PeerAddress, ...] = ()
         self._lanes: dict[int, list[_LaneState]] = defaultdict(
@@ -152,8 +155,8 @@ class PeerConnections:
     # ---- sending ----
 
     def reaches(self, member: int) -> bool:
-        """Return whether a peer has direct connections for both appends and control messages."""
-        return all(state.outbound is not None for state in self._lanes[member])
+        """Return whether a peer has a direct connection for appends."""
+        return self._lanes[member][Lane.APPEND].outbound is not None
 
     def send(self, member: int, lane: int, payload: bytes) -> bool:
         """Send or queue a payload. Return False if no direct connection can take it."""
@@ -201,7 +204,7 @@ class PeerConnections:
         """Close a failed outbound connection. Messages in flight on it may be lost.
 
         If the failed connection carried the heartbeats, the peer's connection for appends is closed
-        too. That connection may be busy, and would then take longer to detect the failure itself.
+        too, unless it is making progress. It would take longer to detect the failure itself.
         """
         self._count_sent(member, outbound)
         states = self._lanes[member]
@@ -213,10 +216,11 @@ class PeerConnections:
         state.pause = min(2 * state.pause, PAUSE_SECONDS_MAX)
         self._counters[member][DirectMetric.FAILURES] += 1
         self._count_connections(member)
-        self._owner.broken(member)
-        other = states[Lane.APPEND].outbound
-        if outbound.lane == Lane.CONTROL and other is not None:
-            self._lose(member, other)
+        appends = states[Lane.APPEND].outbound
+        if appends is None:
+            self._owner.broken(member)
+        elif tcp_info.seconds_since_ack(appends.socket) > self._timing.silence_seconds:
+            self._lose(member, appends)
 
     # ---- dialling ----
 
@@ -252,7 +256,8 @@ class PeerConnections:
                 for lane, state in zip(LANES, states, strict=True):
                     if state.outbound is None and not state.is_dialling and now >= state.next_try:
                         state.is_dialling = True
-                        self._handshakes.dial(peer_address, lane)
+                        round_trip = self._peers.round_trip(peer_address.member)
+                        self._handshakes.dial(peer_address, lane, round_trip)
 
     def _handshakes_finished(self) -> None:
         for completed in self._handshakes.completed():
@@ -358,7 +363,8 @@ class PeerConnections:
             counters[DirectMetric.HANDLED] += frames
             counters[DirectMetric.HANDLED_ITEMS] += payloads
             counters[DirectMetric.RECEIVED_BYTES] += size
-            self._counters.heard[inbound.sender][0] = env.monotonic_ns()
+            heard = self._counters.heard[inbound.sender]
+            heard[0], heard[1] = env.monotonic_ns(), heard[1] + size
 
     def _count_connections(self, member: int) -> None:
         counters, states = self._counters[member], self._lanes.get(member, ())

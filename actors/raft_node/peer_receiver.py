@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from trouped.actors.messages import PeerReceived
@@ -53,6 +54,8 @@ class PeerReceiver:
         self._reads = reads
         self._replicator = replicator
         self._reject_log = reject_log
+        self.takes_report: Callable[[int, bytes], bool] = lambda sender, payload: False
+        """Handles a payload for leader placement, and returns whether it was one."""
         self.refuses_entries = False
         """Set while this member has no memory for more entries."""
         self.refuses_catch_up = False
@@ -67,7 +70,7 @@ class PeerReceiver:
         for payload in payloads:
             if message := read_peer(sender, self._own_id, payload):
                 self._observed(self._receive, sender, message, payload)
-            else:
+            elif not self.takes_report(sender, payload):
                 self._reject_log.note(sender, INVALID)
 
     def relayed(self, batch: PeerReceived) -> None:
@@ -77,7 +80,7 @@ class PeerReceiver:
         for sender, payload in zip(batch.senders, batch.payloads, strict=True):
             if message := read_peer(sender, self._own_id, payload):
                 self._receive(sender, message, payload)
-            else:
+            elif not self.takes_report(sender, payload):
                 self._reject_log.note(sender, INVALID)
 
     def _receive(self, sender: int, message: PeerMessage, payload: bytes) -> None:

@@ -12,6 +12,7 @@ from trouped.actors.raft_node.origin_keeper import OriginKeeper
 from trouped.actors.raft_node.peer_receiver import PeerReceiver
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor
+from trouped.actors.shared.peer_status import PeerStatus
 from trouped.base.actor_config import ActorConfig
 from trouped.environment import env
 from trouped.raft.messages import MsgApp, MsgHeartbeat, PeerMessage
@@ -47,6 +48,7 @@ class PeerSender:
         self._node = node
         self._identity = identity
         self._origins = origins
+        self._peers = PeerStatus(actor.shm)
         self.connections: PeerConnections | None = None
         """The direct connections. None until the transport has sent the peers' addresses."""
         self.faulty: FaultyConnections | None = None
@@ -71,6 +73,16 @@ class PeerSender:
         if rest:
             members, lanes, payloads = zip(*rest, strict=True)
             self._relay(PeerMessages(list(members), list(lanes), list(payloads)))
+
+    def send_payload(self, member: int, lane: int, payload: bytes) -> None:
+        """Send a payload that is not a Raft message, by the same route.
+
+        It does not wait for a silent peer, which may return with a release that cannot read it.
+        """
+        if self.connections is not None and self.connections.send(member, lane, payload):
+            return
+        if self._peers.active_since().get(member):
+            self._relay(PeerMessages([member], [int(lane)], [payload]))
 
     def _relay(self, batch: PeerMessages) -> None:
         if not self._send_to_transport(batch, len(batch.to)):

@@ -124,6 +124,14 @@ class GatewayState(SharedState):
     )
     """The oldest revision from which this gateway has yet to read a write's response; or 0."""
 
+    wait_ns = Slot(
+        Cell.SHARED + 9,
+        ordering=Ordering.NONE,
+        if_stale="One sample of many counts twice, or not at all.",
+        why_shared="A message would wake the raft node at each of the gateway's ticks.",
+    )
+    """How long a request has waited for Raft since the gateway's previous tick; 0 if none has."""
+
 
 class GatewayStateWriter(GatewayState, Writer):
     """Writable view of one gateway's shared-memory values. Only that gateway may create one."""

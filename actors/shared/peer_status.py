@@ -42,6 +42,14 @@ class PeerStatus:
         indexes = {peer.id: peer.applied_index for peer in self._transport.peers()}
         return indexes.get(member, 0)
 
+    def round_trip(self, member: int) -> float:
+        """Return the round-trip time to a peer in seconds, or 0.0 if it is unknown."""
+        return sum(one.round_trip_ns for one in self._transport.peers() if one.id == member) / 1e9
+
+    def window_bytes(self, member: int) -> int:
+        """Return how much may be in flight to a peer, or 0 if that is unknown."""
+        return sum(one.window_kib for one in self._transport.peers() if one.id == member) << 10
+
     def longest_round_trip(self) -> float:
         """Return the longest round-trip time to any peer, in seconds."""
         return max((peer.round_trip_ns for peer in self._transport.peers()), default=0) / 1e9

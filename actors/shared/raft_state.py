@@ -11,10 +11,10 @@ from trouped.actors.metrics.layout import PEER_SLOTS
 from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
 from trouped.transport.shm.table import Cell
 
-HEARD_ROWS: Final = range(Cell.SHARED + 16, Cell.SHARED + 16 + 2 * PEER_SLOTS, 2)
+HEARD_ROWS: Final = range(Cell.SHARED + 16, Cell.SHARED + 16 + 3 * PEER_SLOTS, 3)
 """The shared-memory offsets of a table with one row for each directly connected peer.
 
-A row holds the peer's ID and the time at which the raft node last received a frame from that peer.
+A row holds the peer's ID, when its last frame arrived, and the bytes received from it.
 """
 
 
@@ -119,6 +119,14 @@ class RaftState(SharedState):
     )
     """When the sync in progress began (CLOCK_MONOTONIC), or 0."""
 
+    sync_ns = Slot(
+        Cell.SHARED + 15,
+        ordering=Ordering.NONE,
+        if_stale="The leader's window for this member adapts one ping later.",
+        why_shared="Changes with every batch.",
+    )
+    """How long the last sync took."""
+
     wal_bytes = Slot(
         Cell.SHARED + 9,
         ordering=Ordering.NONE,
@@ -170,14 +178,19 @@ class RaftState(SharedState):
         cells = self.cells
         return next((cells[row + 1] / 1e9 for row in HEARD_ROWS if cells[row] == member), 0.0)
 
+    def received_bytes(self, member: int) -> int:
+        """Return the bytes from a peer's direct connections. A stale value lowers one estimate."""
+        cells = self.cells
+        return next((cells[row + 2] for row in HEARD_ROWS if cells[row] == member), 0)
+
 
 class RaftStateWriter(RaftState, Writer):
     """Writable view of the raft node's shared-memory values. Only the raft node may create one."""
 
     def heard_slot(self, row: int, member: int) -> memoryview:
-        """Give entry `row` of HEARD_ROWS to a peer; return a view of the slot for its time."""
+        """Give entry `row` of HEARD_ROWS to a peer; return a view of its time and its bytes."""
         first = HEARD_ROWS[row]
         if self.cells[first] != member:
-            self.cells[first + 1] = 0
+            self.cells[first + 1] = self.cells[first + 2] = 0
             self.cells[first] = member
-        return self.cells[first + 1 : first + 2]
+        return self.cells[first + 1 : first + 3]

@@ -24,10 +24,30 @@ class PeerStatus(NamedTuple):
     applied_index: int = 0
     answered_ns: int = 0
     """When the peer last answered a ping (CLOCK_MONOTONIC, ns)."""
+    window_kib: int = 0
+    """How much may be in flight to the peer (policy/link_estimate.py); 0 if that is unknown."""
+    release: int = 0
+    """1 + the feature level that the peer has last reported; 0 if it has never been heard."""
 
 
-_ROW: Final = len(PeerStatus._fields)
+_ROW: Final = 5
+_WINDOW_SHIFT: Final = 40
+_RELEASE_SHIFT: Final = 56
+"""The block has no room for longer rows, so two fields use the high bits of the round trip."""
+_ROUND_TRIP_NS_MAX: Final = (1 << _WINDOW_SHIFT) - 1
 PEER_ROWS: Final = range(Cell.SHARED + 8, Cell.SHARED + 8 + _ROW * PEER_SLOTS, _ROW)
+
+
+def _to_row(peer: PeerStatus) -> tuple[int, ...]:
+    link = min(peer.round_trip_ns, _ROUND_TRIP_NS_MAX) | peer.window_kib << _WINDOW_SHIFT
+    link |= min(peer.release, 0xFF) << _RELEASE_SHIFT
+    return peer.id, peer.active_since_ns, link, peer.applied_index, peer.answered_ns
+
+
+def _from_row(member: int, since_ns: int, link: int, applied: int, answered_ns: int) -> PeerStatus:
+    round_trip_ns, window_kib = link & _ROUND_TRIP_NS_MAX, link >> _WINDOW_SHIFT & 0xFFFF
+    release = link >> _RELEASE_SHIFT
+    return PeerStatus(member, since_ns, round_trip_ns, applied, answered_ns, window_kib, release)
 
 
 class TransportState(SharedState):
@@ -117,8 +137,8 @@ class TransportState(SharedState):
         The status is in shared memory rather than in a message because it changes with every ping,
         and must be readable while the transport is down.
         """
-        rows = (PeerStatus(*self.cells[row : row + _ROW]) for row in PEER_ROWS)
-        return [peer for peer in rows if peer.id]
+        cells = self.cells
+        return [_from_row(*cells[row : row + _ROW]) for row in PEER_ROWS if cells[row]]
 
 
 class TransportStateWriter(TransportState, Writer):
@@ -127,6 +147,6 @@ class TransportStateWriter(TransportState, Writer):
     def set_peers(self, peers: Sequence[PeerStatus]) -> None:
         """Replace the peer table; peers beyond PEER_SLOTS are left out."""
         for number, row in enumerate(PEER_ROWS):
-            peer = peers[number] if number < len(peers) else PeerStatus(0)
-            for cell, value in enumerate(peer, row):
+            values = _to_row(peers[number]) if number < len(peers) else (0,)
+            for cell, value in enumerate(values, row):
                 self.cells[cell] = value

@@ -42,6 +42,7 @@ from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.runtime.main import run
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.egress import Egress
+from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
 from trouped.actors.snapshotter.peer_messages import (
@@ -281,6 +282,7 @@ class Snapshotter(Actor):
             self._sending_finished,
             is_reset_overdue=long_reads_rest(self.shm),
             room_bytes=lambda: self._applier.room_bytes,
+            window_bytes=PeerStatus(self.shm).window_bytes,
         )
         self._receiver = SnapshotReceiver(
             self._directory,

@@ -9,11 +9,12 @@
 
 Rules:
 1. Any message may be lost. While the transfer makes no progress the sender repeats its Offer, and
-   the receiver, even after a restart, answers with an Accept that says where to resume.
+   the receiver, even after a restart, answers with an Accept that says where to resume. The
+   sender goes back only if that is before what it had sent ahead of the Offer.
 2. A chunk is stored only if it starts where the previous one ended, has the right CRC and fits the
    file size. Any other chunk is counted and dropped. The receiver answers a chunk after a gap or a
    damaged chunk with an Accept, and a duplicate with an Ack.
-3. At most WINDOW_CHUNKS chunks are unacknowledged. This window is the only backpressure.
+3. At most WINDOW_CHUNKS chunks are unacknowledged. Their size follows the link's window.
 4. The file is trusted only if its SHA-256 and its contents match the Offer
    (storage.maintenance.snapshot.verify).
 5. A receiver that has part of any snapshot starts at 0, and the sender omits the blocks that are
@@ -69,7 +70,7 @@ class Offer:
 class Accept:
     """Receiver to sender: start or resume sending the snapshot file at byte `offset`.
 
-    The sender must go back to `offset` even if it has already sent later bytes.
+    The sender goes back to `offset`, unless the later bytes are still on their way (rule 1).
     """
 
     id: int

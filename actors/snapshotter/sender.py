@@ -22,6 +22,7 @@ Invariants:
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Generator
 from dataclasses import field
 from pathlib import Path
@@ -31,7 +32,7 @@ from zlib import crc32
 from google_crc32c import value as crc32c
 
 from trouped.actors.peering.codec import encode_peer
-from trouped.actors.snapshotter.delta import omit_known
+from trouped.actors.snapshotter.delta import BLOCK_BYTES, omit_known
 from trouped.actors.snapshotter.peer_messages import (
     CHUNK_BYTES,
     CHUNK_BYTES_MAX,
@@ -60,12 +61,6 @@ RATE_BYTES_MAX: Final = 512 << 20
 
 The limit leaves room for Raft on a 10 Gbit/s link. On a slower link, the send window keeps the
 queue short.
-"""
-FAST_BYTES: Final = 8 << 20
-FAST_SECONDS: Final = 0.5
-"""A transfer that moves FAST_BYTES within this time uses the largest chunks, which cost less CPU.
-
-On a slow link, a large chunk would not be acknowledged before the retry timer fires.
 """
 BURST_SECONDS: Final = 0.01
 SPILL_SECONDS: Final = 5.0
@@ -119,9 +114,8 @@ class _Transfer:
     """The checksums of the blocks that the peer has from `acked` on."""
     knows_crc32c: bool = False
     chunk_bytes: int = CHUNK_BYTES
-    timed_at: float = 0.0
-    timed_bytes: int = 0
-    """The bytes acknowledged since `timed_at`, which show the speed of the link."""
+    offered_at: Counter[int] = field(default_factory=Counter)
+    """The values of `sent` at the unanswered Offers. An Offer travels behind those chunks."""
     pause: float = RETRY_SECONDS
 
 
@@ -150,6 +144,7 @@ class SnapshotSender:
         *,
         is_reset_overdue: Callable[[], bool],
         room_bytes: Callable[[], int],
+        window_bytes: Callable[[int], int] = lambda _: 0,
         rate: int = RATE_BYTES_MAX,
     ) -> None:
         """Create a sender for the database in `directory`.
@@ -158,6 +153,7 @@ class SnapshotSender:
         - `finished(to, index, ok, reason)` reports the result of a SendSnapshot.
         - `is_reset_overdue()` says whether the applier is waiting to reset the SQLite WAL.
         - `room_bytes()` is the space that may be taken before the member refuses writes.
+        - `window_bytes(to)` is how much may be in flight to a peer, or 0 if that is unknown.
         """
         self._directory = directory
         self._files = files
@@ -165,6 +161,7 @@ class SnapshotSender:
         self._finished = finished
         self._is_reset_overdue = is_reset_overdue
         self._room_bytes = room_bytes
+        self._window_bytes = window_bytes
         self._rate = rate
         self._ids = env.random()
         self._sources: list[_Source] = []
@@ -324,7 +321,6 @@ class SnapshotSender:
             last_heard=now,
             advanced=now,
             repeat_at=now,
-            timed_at=now,
         )
         self._transfers[message.to] = transfer
         self._run_timers(transfer, now)
@@ -339,13 +335,15 @@ class SnapshotSender:
             self._end(transfer, False, "the receiver has restarted; the transfer will resume", now)
             return
         transfer.sums, transfer.knows_crc32c = accept.sums, accept.knows_crc32c
+        has_lost_nothing = transfer.offered_at[offset] > 0
+        transfer.offered_at -= Counter([offset])
         if not transfer.accepted or offset != transfer.acked:
             # The offset may be below `acked` if the receiver has restarted.
             transfer.accepted = True
             transfer.acked = transfer.sent = offset
             transfer.reached = max(transfer.reached, offset)
             self._advanced(transfer, now)
-        elif not transfer.rewound:  # every chunk after a gap causes an Accept; rewind only once
+        elif not (has_lost_nothing or transfer.rewound):  # each chunk after a gap has an Accept
             transfer.rewound = True
             if transfer.sent > offset:
                 self.counts.repeated += 1
@@ -358,8 +356,6 @@ class SnapshotSender:
         if not transfer.accepted or not transfer.acked <= offset <= transfer.reached:
             self.counts.ignored += 1
         elif offset > transfer.acked:
-            if not transfer.sums:  # omitted blocks say nothing about the speed of the link
-                _adapt_chunks(transfer, offset - transfer.acked, now)
             transfer.acked, transfer.sums = offset, ack.sums
             transfer.sent = max(transfer.sent, offset)
             self._advanced(transfer, now)
@@ -367,6 +363,7 @@ class SnapshotSender:
 
     def _advanced(self, transfer: _Transfer, now: float) -> None:
         transfer.advanced = now
+        transfer.chunk_bytes = _chunk_bytes(transfer, self._window_bytes(transfer.to))
         transfer.rewound = False
         transfer.pause = RETRY_SECONDS
         transfer.repeat_at = now + transfer.pause
@@ -383,7 +380,7 @@ class SnapshotSender:
             transfer.repeat_at = now + transfer.pause
             transfer.pause = min(2 * transfer.pause, RETRY_SECONDS_MAX)
             transfer.rewound = False
-            transfer.chunk_bytes = CHUNK_BYTES
+            transfer.offered_at[transfer.sent] += 1
             offer = Offer(
                 transfer.id,
                 snapshot.size,
@@ -445,12 +442,10 @@ def _fits(snapshot: SnapshotSource, message: MsgSnap) -> bool:
     return is_recent and snapshot.holds_member(message.to) and snapshot.can_read(0)
 
 
-def _adapt_chunks(transfer: _Transfer, acked_bytes: int, now: float) -> None:
-    transfer.timed_bytes += acked_bytes
-    if transfer.timed_bytes >= FAST_BYTES:
-        is_fast = now - transfer.timed_at <= FAST_SECONDS
-        transfer.chunk_bytes = CHUNK_BYTES_MAX if is_fast else CHUNK_BYTES
-        transfer.timed_at, transfer.timed_bytes = now, 0
+def _chunk_bytes(transfer: _Transfer, window_bytes: int) -> int:
+    """Divide a window into chunks of whole blocks. Omitted blocks take none of the window."""
+    size = window_bytes // WINDOW_CHUNKS // BLOCK_BYTES * BLOCK_BYTES
+    return min(CHUNK_BYTES_MAX, size if size and not transfer.sums else max(size, CHUNK_BYTES))
 
 
 def _may_send(transfer: _Transfer) -> bool:

@@ -87,6 +87,7 @@ if TYPE_CHECKING:
 RETRY_SECONDS: Final = 0.01
 MEMBERS_SECONDS: Final = 1.0
 UNHEALTHY_SECONDS: Final = 5.0
+SYNC_US_MAX: Final = 60_000_000
 NOTICE_SECONDS: Final = 0.15
 """The time that an exit notice gets to leave, before closing the sockets discards it."""
 ACTOR_OF_LANE: Final = {
@@ -304,6 +305,7 @@ class Transport(Actor):
         if self._peers is None:
             return
         self._peers.applied_index = self._applier.applied_index
+        self._peers.sync_us = min(self._raft.sync_ns // 1000, SYNC_US_MAX)
         if self._state_check is not None:
             self._check_state(self._state_check, self._peers, now)
         self._peers.tick(now)
@@ -323,6 +325,7 @@ class Transport(Actor):
 
     def _check_state(self, check: StateCheck, peers: Peers, now: float) -> None:
         reports = {member: link.state_report for member, link in peers.links.items()}
+        check.allow_for(max((link.round_trip_seconds for link in peers.active()), default=0.0))
         peers.state_report = check.exchange(reports, now)
         # Release 0.5 takes any difference in hashes for one in data.
         peers.state_report_release = 0 if check.has_baseline else REHASH_RELEASE
@@ -484,6 +487,7 @@ class Transport(Actor):
             self._peers = Peers(settings, self.actor_inbox, self.log, faults)
             self._peers.token_key_check = config.token_key_check
             self._peers.heard_directly = self._raft.heard_seconds
+            self._peers.received_directly = self._raft.received_bytes
             run_dir, data_dir = self.context.run_dir, self.context.data_dir
             self._peers.origins.read = lambda: read_origin(data_dir)
             serve = DebugService(self.context, self.shm, self.log).serve
@@ -564,6 +568,8 @@ class Transport(Actor):
                 int(link.round_trip_seconds * 1e9),
                 link.applied_index,
                 int(link.answered * 1e9),
+                link.estimate.window_bytes >> 10,
+                0 if link.last_release is None else link.last_release + 1,
             )
             for link in links
         ]

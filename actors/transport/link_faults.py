@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import ceil
 from typing import Any
 
 from trouped.actors.runtime.faults import REFUSED, BadFaultError, count_of, number_of, seconds_of
 from trouped.actors.runtime.matching import RAFT_TYPES, Match
-from trouped.faults.verbs import DELAY_SECONDS_MAX
+from trouped.faults.verbs import DELAY_SECONDS_MAX, HOG_BYTES_MAX, THROTTLE_BYTES
 from trouped.transport.local.control import Handler
 from trouped.transport.local.fault_ledger import LedgerError, new_id
 from trouped.transport.peers.faults import VERBS
@@ -70,6 +71,8 @@ def _selection(request: dict[str, Any]) -> dict[str, Any]:
 def _options(verb: str, request: dict[str, Any]) -> dict[str, Any]:
     if verb == "delay":
         return {"ms": round(1000 * number_of(request, "seconds", 0.1, DELAY_SECONDS_MAX), 6)}
+    if verb == "throttle":
+        return {"bytes": ceil(number_of(request, "bytes", THROTTLE_BYTES, HOG_BYTES_MAX))}
     if verb in ("drop", "duplicate"):
         return {"ratio": number_of(request, "ratio", 1.0, 1.0)}
     if verb == "cut" and request.get("direction") in ("in", "out"):

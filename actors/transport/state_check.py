@@ -23,6 +23,7 @@ from trouped.kv.store import NO_REHASH, Rehash
 from trouped.policy.copies import Confirmation, Copy
 from trouped.policy.egress import Trust, archivable_index
 from trouped.policy.hash_baseline import FROM_THE_START, Baseline
+from trouped.policy.link_estimate import patience
 from trouped.policy.origin.identity import UNKNOWN, Origin
 from trouped.policy.state_comparison import ALARM_ID, Sample, StateComparison, Verdict
 from trouped.policy.state_report import StateReport, compares, decode_report
@@ -69,6 +70,7 @@ class StateCheck:
         self._shared = TransportStateWriter(shm)
         self._log = log
         self.grace_seconds = GRACE_PINGS * PING_HEARTBEATS * timing.unit_ms / 1000
+        self._local_grace_seconds = self.grace_seconds
         self._comparison = StateComparison(own_id, self.grace_seconds)
         self._proposals = StateProposals(propose, self.grace_seconds)
         self._cluster = ClusterFacts()
@@ -83,6 +85,13 @@ class StateCheck:
         self._named: set[int] = set()
         self._alarm_seen_at = 0  # an applied index, or 0 without the alarm
         self._saved_opponents: dict[int, int] = {}
+
+    def allow_for(self, round_trip_seconds: float) -> None:
+        """Extend the grace period, so that the most distant peer's samples arrive within it."""
+        seconds = patience(self._local_grace_seconds, round_trip_seconds)
+        self.grace_seconds = self._comparison.grace_seconds = seconds
+        if self._copy is not None:
+            self._copy.grace_seconds = seconds
 
     def set_cluster(self, cluster: ClusterFacts) -> None:
         """Take the latest facts."""

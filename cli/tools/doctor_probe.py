@@ -29,9 +29,12 @@ from trouped.net.client.errors import CallError
 from trouped.net.client.session import STALE_TOKEN, Session
 from trouped.net.grpc.client import GrpcClientConnection
 from trouped.observe.probe import SLOW_SECONDS, Outcome, Probe, Step
+from trouped.policy.link_estimate import ROUND_TRIP_SECONDS_MAX
 
 SECONDS_MIN: Final = 4.0
 """The least time that a probe gets. An election is over by then."""
+ROUND_TRIPS: Final = 20
+"""An attempt from another site takes ten, and is repeated after half of its time."""
 TIMINGS_MAX: Final = 5
 RESPONSE_BYTES_MAX: Final = 1 << 20
 READ: Final = pb.RangeRequest(key=b"health", count_only=True)
@@ -56,10 +59,13 @@ class Prober:
         self._flags = flags
         self._seconds = max(SECONDS_MIN, config.command_seconds - 1)
 
-    def probe(self, member_id: str, url: str, endpoint: Endpoint | None = None) -> Probe:
+    def probe(
+        self, member_id: str, url: str, endpoint: Endpoint | None = None, peer_seconds: float = 0.0
+    ) -> Probe:
         """Probe a member at a URL that it advertises, or else at the `endpoint` with that text.
 
         A probe that fails is repeated once. A slow one is repeated, and its best times count.
+        `peer_seconds` is the longest round trip between the members.
         """
         blank = Probe(member_id, url, is_advertised=endpoint is None)
         try:
@@ -83,12 +89,13 @@ class Prober:
             return next((one.timed_out() for one in attempts if one.has_connected), found)
 
         deadline = time.monotonic() + self._seconds
-        probe = run(self._seconds)
+        distance = ROUND_TRIPS * min(peer_seconds, ROUND_TRIP_SECONDS_MAX)
+        probe = run(self._seconds + distance)
         for _ in range(TIMINGS_MAX - 1):
             left = deadline - time.monotonic()
             if probe.has_failed or not SLOW_SECONDS <= max([0, *probe.seconds.values()]) < left:
                 break
-            for step, seconds in run(left).seconds.items():
+            for step, seconds in run(left + distance).seconds.items():
                 probe.seconds[step] = min(seconds, probe.seconds.get(step, seconds))
         return probe
 

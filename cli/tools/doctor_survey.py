@@ -59,6 +59,7 @@ class Survey:
         self._answers: dict[Source, Report | DebugError] = {
             source: DebugError(source.endpoint, "no response in time") for source in sources
         }
+        self._peer_seconds = 0.0
         self._probes: dict[tuple[str, str], Future[Probe]] = {}
 
     def run(self) -> Report:
@@ -111,7 +112,10 @@ class Survey:
 
     def _start_probes(self, endpoint: Endpoint, view: Report) -> None:
         """Probe the advertised URLs, and also the endpoint, in case those are out of reach."""
-        advertised = Cluster(view["members"]).replicated.get("client_urls", {})
+        cluster = Cluster(view["members"])
+        for link in (link for member in cluster.answering for link in member.links.values()):
+            self._peer_seconds = max(self._peer_seconds, (link.get("round_trip_min_us") or 0) / 1e6)
+        advertised = cluster.replicated.get("client_urls", {})
         for member_id, urls in advertised.items():
             for url in urls:
                 self._start_probe(member_id, url)
@@ -120,7 +124,7 @@ class Survey:
 
     def _start_probe(self, member_id: str, url: str, endpoint: Endpoint | None = None) -> None:
         if (member_id, url) not in self._probes:
-            probe = partial(self._prober.probe, member_id, url, endpoint)
+            probe = partial(self._prober.probe, member_id, url, endpoint, self._peer_seconds)
             self._probes[member_id, url] = in_background(probe)
 
     def _results(self) -> list[Probe]:

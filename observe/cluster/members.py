@@ -17,11 +17,12 @@ from trouped.base.records import frozen
 from trouped.observe import peers
 from trouped.observe.cluster.queries import MemberQueries, Privilege
 from trouped.observe.member_view import MemberView, ObserveError, can_answer
+from trouped.policy.link_estimate import patience
 from trouped.transport.peers.debug_relay import NO_ANSWER, QUERY_BYTES_MAX, Answer, DebugClient
 from trouped.transport.shm.table import Cell
 
 ANSWER_SECONDS: Final = 0.7
-"""How long to wait for members. A frozen one delays the page by this much."""
+"""How long to wait for nearby members. A frozen one delays the page by this much."""
 SLOW_ANSWER_SECONDS: Final = 4.0
 """How long to wait for a query that itself waits for an actor."""
 NO_TRANSPORT: Final = "unreachable while the local transport actor is down"
@@ -79,7 +80,9 @@ class Members:
     def refresh(self) -> None:
         """Read the list of members again."""
         self.local_id = f"{self._view.raft('member'):x}"
-        names = {one.id: one.name or one.id for one in peers.samples(self._view).values()}
+        links = peers.samples(self._view).values()
+        self._round_trip = max((one.round_trip_ns or 0 for one in links), default=0) / 1e9
+        names = {one.id: one.name or one.id for one in links}
         names[self.local_id] = self._view.info["name"]
         self.names = dict(sorted(names.items(), key=lambda pair: pair[::-1]))
 
@@ -117,6 +120,7 @@ class Members:
                 for one in ids
             ]
         body = encode_query(query, self._privilege, arguments, self._detail)
+        seconds = patience(seconds, self._round_trip)
         until = time.monotonic() + seconds
         with closing(DebugClient(self._view.run_dir)) as client:
             for member in remote:

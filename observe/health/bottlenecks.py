@@ -30,9 +30,17 @@ _CHECK_DISK: Final = "Check the disk with `iostat -x 1`. Move {} to a faster or 
 def find(cluster: Cluster, delay: float) -> list[Finding]:
     """Explain requests that take `delay` seconds. If that is infinite, report only plain faults."""
     members, limit = cluster.answering, DELAY_SHARE * delay
-    specific = [found for one in members for found in (*_syncs(one, limit), *_blocked(one, limit))]
+    specific: list[Finding] = []
+    for member in members:
+        specific += (*_syncs(member, _limit_of(limit, member)), *_blocked(member, limit))
     specific += _links(cluster, limit)
     return specific or _cores(members, delay) or _stage(members, limit)
+
+
+def _limit_of(limit: float, *members: Member) -> float:
+    """Lower the limit for members that have given up leadership, since that hides their fault."""
+    moves = [move for member in members for move in member.vitals.get("moves", [])[-1:]]
+    return min([limit, *(DELAY_SHARE * (move["write_seconds"] or inf) for move in moves)])
 
 
 def slowness(
@@ -103,7 +111,7 @@ def innocence(end: Member, pairs: Iterable[tuple[Member, Member]]) -> tuple[int,
 
 def _links(cluster: Cluster, limit: float) -> Iterator[Finding]:
     pairs = combinations(cluster.answering, 2)
-    bad = {pair: found for pair in pairs if (found := _link(*pair, limit))}
+    bad = {pair: found for pair in pairs if (found := _link(*pair, _limit_of(limit, *pair)))}
     for pair, (kind, cause) in bad.items():
         one, other = sorted(pair, key=lambda end: innocence(end, bad))
         remedy = f"Check {one.name}'s network for loss and saturation, with `ss -ti` and `mtr`. "

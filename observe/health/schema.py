@@ -312,6 +312,16 @@ class Joiner(TypedDict):
     reason: str
 
 
+class LeaderMove(TypedDict):
+    """A leadership transfer that the member has started by itself."""
+
+    ts: float
+    to: str
+    reason: str
+    write_seconds: float | None
+    """The time of a typical write before it; None if the member was stalled."""
+
+
 class MemberVitals(TypedDict, total=False):
     """What observe/vitals.py collects. A part is missing if its process did not answer in time."""
 
@@ -320,6 +330,7 @@ class MemberVitals(TypedDict, total=False):
     is_stopping: bool
     leaderless_seconds: float
     elections: Elections
+    moves: list[LeaderMove]
     behind_seconds: float
     catch_up: CatchUp | None
     raft_heard: list[str]

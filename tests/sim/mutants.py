@@ -27,7 +27,6 @@ from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.sole_voter import SoleVoter
-from trouped.actors.raft_node.stalls import Stalls
 from trouped.actors.shared.egress import Egress
 from trouped.actors.transport.actor import Transport
 from trouped.actors.transport.state_check import StateCheck
@@ -41,6 +40,7 @@ from trouped.policy.join.protocol import JoinReport
 from trouped.policy.join.steps import JoinSteps
 from trouped.policy.join.survey import Survey, Verdict
 from trouped.policy.origin import gate
+from trouped.policy.placement.decision import Placement
 from trouped.raft.messages import MsgAppResp, MsgVoteResp
 from trouped.storage.maintenance import kept_databases
 
@@ -320,7 +320,7 @@ def live_members_are_replaced() -> list[Change]:
 
 def stalled_leaders_stay() -> list[Change]:
     """A leader whose applier hangs keeps sending heartbeats, and nothing else happens."""
-    return [(Stalls, "_hand_over", lambda *_: None)]
+    return [(Placement, "_escape", lambda *_: None)]
 
 
 def slow_followers_are_impatient() -> list[Change]:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from trouped.actors.json_form import to_json
 from trouped.actors.peering.codec import decode_peer
+from trouped.actors.raft_node.placement.codec import decode
 from trouped.actors.simulated.scheduler import Scheduler
 from trouped.net.containment import LOG_MESSAGE
 from trouped.transport.peers.frame import decode_header, decode_payloads
@@ -69,6 +70,6 @@ def _packet(data: bytes) -> str:
             continue
         payloads = decode_payloads(frame, header.payload_count)
         if payloads and header.lane in (Lane.CONTROL, Lane.APPEND):
-            return " ".join(str(decode_peer(payload)) for payload in payloads)
+            return " ".join(str(decode(payload) or decode_peer(payload)) for payload in payloads)
         return f"{len(data)} bytes on lane {header.lane}"
     return f"{len(data)} bytes"

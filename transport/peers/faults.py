@@ -1,9 +1,10 @@
-"""Network faults injected between members: cuts, delays, losses, duplicates and pauses.
+"""Network faults injected between members: cuts, delays, losses, duplicates, pauses and throttles.
 
 A cut drops traffic silently, like a firewall. `cut_out` drops outgoing frames and `cut_in` drops
 incoming ones, so a cut can be one-way. A pause holds outgoing messages in the send queue, for at
 most one election timeout. Only a pause affects the DEBUG lane, so that a member that is cut off can
-still be watched and healed from the status page of another.
+still be watched and healed from the status page of another. A throttle limits the bytes per second
+of each of a link's three connections, so heartbeats do not queue behind entries.
 
 The faults are entries of the ledger (transport/local/fault_ledger.py), one for each peer. The
 transport applies them to its ZeroMQ links, and the raft node to its direct connections, so they
@@ -13,14 +14,16 @@ outlast a restart of either. Without faults, the only overhead is a check that t
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from trouped.base.records import frozen
 from trouped.environment import env
 from trouped.transport.local.fault_ledger import REPLACED, Entry, Ledger, Record, open_entry
+from trouped.transport.peers.frame import CONNECTION_OF_LANE
 
-VERBS: Final = ("cut", "pause", "delay", "drop", "duplicate")
+VERBS: Final = ("cut", "pause", "delay", "drop", "duplicate", "throttle")
 SELECTING: Final = ("type", "prefix")
 Matches = Callable[[Mapping[str, Any], int, bytes], bool]
 """Returns whether a fault with these options applies to a payload on this lane."""
@@ -46,6 +49,7 @@ class Fault:
     delay_seconds: float = 0.0
     drop_ratio: float = 0.0
     duplicate_ratio: float = 0.0
+    bytes_per_second: int = 0
     entries: Mapping[str, _Injected] = MappingProxyType({})
 
     def copies_to_send(self) -> int:
@@ -77,6 +81,8 @@ def _fields(record: Record) -> dict[str, Any]:
             return {f"cut_{side}": True for side in ("in", "out") if direction in (side, "both")}
         case "pause":
             return {"paused": True}
+        case "throttle":
+            return {"bytes_per_second": options["bytes"]}
         case "delay":
             return {"delay_seconds": options["ms"] / 1000}
     return {f"{record.verb}_ratio": options["ratio"]}
@@ -95,6 +101,7 @@ class Faults:
         self._ledger = ledger
         self._matches = matches
         self._version = b""
+        self._busy_until: dict[Path, dict[int, float]] = {}  # by throttle and connection
         self.refresh()
 
     def of(self, peer: int, now: float, lane: int = 0, payload: bytes = b"") -> Fault | None:
@@ -109,11 +116,24 @@ class Faults:
                 entries |= dict.fromkeys(one.fields, one)
         return Fault(**values, entries=entries) if values else None
 
+    def due(self, fault: Fault, now: float, lane: int, size: int) -> float:
+        """Return when a message of `size` bytes may be sent. Counts the hits of a throttle."""
+        if fault.bytes_per_second:
+            entry, connection = fault.entries["bytes_per_second"].entry, CONNECTION_OF_LANE[lane]
+            entry.hit(1)
+            busy = self._busy_until.setdefault(entry.path, {})
+            now = max(now, busy.get(connection, now)) + size / fault.bytes_per_second
+            busy[connection] = now
+        return now + fault.delay_seconds
+
     def longest_delay(self, peer: int, now: float) -> float:
         """Return the seconds for which a message to a peer may still be held."""
-        return max(
-            (one.fields.get("delay_seconds", 0) for one in self._active(peer, now)), default=0
-        )
+        delay = backlog = 0.0
+        for one in self._active(peer, now):
+            delay = max(delay, one.fields.get("delay_seconds", 0))
+            for until in self._busy_until.get(one.entry.path, {}).values():
+                backlog = max(backlog, until - now)
+        return delay + backlog
 
     def verbs(self, peer: int, now: float) -> list[str]:
         """Return the verbs of the faults that are active on the link to a peer."""
@@ -138,6 +158,8 @@ class Faults:
                 injected = _Injected(record.verb, _fields(record), entry, selection, count)
                 table.setdefault(peer, []).append(injected)
         self.table = table
+        paths = (one.entry.path for faults in table.values() for one in faults)
+        self._busy_until = {path: self._busy_until.get(path, {}) for path in paths}
 
     def add(
         self, fault_id: str, verb: str, peer: tuple[int, str], seconds: float, **options: Any

@@ -47,7 +47,7 @@ ASK is absent because it does not belong to a link: every sender gets the same r
 """
 _LENGTH_BYTES: Final = 4
 NO_STATE_REPORT: Final = bytes(192)
-_PROBE: Final = struct.Struct(f"<QIIIQIIIII{len(NO_STATE_REPORT)}sI{ORIGIN_BYTES}si")
+_PROBE: Final = struct.Struct(f"<QIIIQIIIII{len(NO_STATE_REPORT)}sI{ORIGIN_BYTES}siQI16s")
 _PROBE_BYTES_MIN: Final = 16  # the fields before `membership_status`
 
 
@@ -109,6 +109,8 @@ class Probe(NamedTuple):
     its state hash (actors/transport/state_check.py), padded with zeros. `has_run` is 1 if its own
     database lists it as BOOTSTRAPPED. `encoded_origin` identifies its history (policy/origin/).
     `token_key_check` is the check value of its JWT key (api/auth/jwt_tokens.py), or 0.
+    `received_bytes` is what it has received from the receiver, and `sync_us` how long its last sync
+    took (policy/link_estimate.py). `address_hint` is described in address_hint.py.
 
     In a notice of removal, `has_successor` is 1 if another member now has the receiver's peer URL.
     """
@@ -127,6 +129,9 @@ class Probe(NamedTuple):
     has_run: int = 0
     encoded_origin: bytes = UNKNOWN.encode()
     token_key_check: int = 0
+    received_bytes: int = 0
+    sync_us: int = 0
+    address_hint: bytes = bytes(16)
 
     @property
     def origin(self) -> Origin:

@@ -10,6 +10,9 @@ from enum import StrEnum
 from typing import Final
 from urllib.parse import urlsplit
 
+from trouped.net import tcp_info
+from trouped.policy.link_estimate import ROUND_TRIP_SECONDS_MAX
+
 TRIAL_SECONDS: Final = 1.0
 TIMED_OUT: Final = "timed out"
 
@@ -39,11 +42,13 @@ def failure_of(error: str) -> Failure:
 class ConnectTrial:
     """Repeats a failed connection attempt to learn its error, which libzmq does not report.
 
+    A trial also outwaits libzmq, so it measures a link that is too long for the current timeouts.
     It opens at most one connection in TRIAL_SECONDS, sends nothing, and never blocks.
     """
 
     def __init__(self) -> None:
         self.error = ""
+        self._round_trip_seconds = 0.0
         self._socket: socket.socket | None = None
         self._next_trial = 0.0
 
@@ -53,6 +58,9 @@ class ConnectTrial:
         if now < self._next_trial:
             return
         if self._socket is not None:
+            self.error = TIMED_OUT
+            if now < self._next_trial + ROUND_TRIP_SECONDS_MAX:
+                return
             self.end(TIMED_OUT)
         self._next_trial = now + TRIAL_SECONDS
         try:
@@ -61,6 +69,11 @@ class ConnectTrial:
             self._collect()
         except OSError as error:
             self.end(error.strerror or str(error))
+
+    def take_round_trip(self) -> float:
+        """Return the round trip of an attempt that has succeeded since the last call, or 0."""
+        seconds, self._round_trip_seconds = self._round_trip_seconds, 0.0
+        return seconds
 
     def end(self, error: str = "") -> None:
         """End the running attempt with this result."""
@@ -88,4 +101,5 @@ class ConnectTrial:
         poller.register(self._socket, select.POLLOUT)
         if poller.poll(0):
             number = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            self._round_trip_seconds = 0.0 if number else tcp_info.round_trip_seconds(self._socket)
             self.end(os.strerror(number) if number else "")

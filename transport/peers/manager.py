@@ -13,12 +13,12 @@ second.
 Rules:
 
 1. No call blocks. A payload that cannot be sent at once waits in a bounded send queue. If the queue
-   overflows, or the payload has waited for an election timeout, the payload is dropped and the peer
+   overflows, or the link has been down for an election timeout, the payload is dropped and the peer
    is reported as unreachable.
 2. The payloads of one traffic class (a *lane*, see lanes.py) stay in order for as long as the
    sender's link exists. A frame older than one already accepted from that link is rejected, so
    nothing is delivered twice.
-3. libzmq's liveness timeouts are derived from the heartbeat interval. With libzmq's default
+3. Timeouts are derived from the heartbeat interval and the round trip. With libzmq's default
    timeouts, a link would stay down for seconds after a partition has healed.
 4. A peer is *lost* when it closes a live control connection and then refuses a new one, which means
    that its process is gone. A member that restarts only its transport actor keeps its port open,
@@ -44,9 +44,11 @@ from trouped.base.records import slotted
 from trouped.environment import env
 from trouped.kv.migration.state import MIGRATION_RELEASE
 from trouped.kv.version import RELEASE, VERSION
+from trouped.policy.link_estimate import LinkEstimate, patience
 from trouped.policy.origin.gate import heeds_announcement, heeds_removal
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.address import Resolver, split_urls
+from trouped.transport.peers.address_hint import NO_HINT, encode_hint, hinted_host
 from trouped.transport.peers.faults import Fault, Faults
 from trouped.transport.peers.frame import (
     ASK,
@@ -140,11 +142,16 @@ class Peers:
         """Whether this member has been removed, and the cluster expects another at its address."""
         self.heard_directly: Callable[[int], float] = lambda _: 0.0
         """Returns when the raft node last heard from a peer on a direct connection."""
+        self.received_directly: Callable[[int], int] = lambda _: 0
+        """Returns the bytes that the raft node has received from a peer on direct connections."""
+        self.sync_us = 0
+        """The duration of the raft node's last sync, which pings report."""
         self.answer_join: Callable[[MemberListRequest, bytes], bytes] | None = None
         """Returns the reply to a JoinRequest, given the sender's CURVE key. Raises ValueError."""
         self._version = pack_version(VERSION)
         self._poll = poll
         self._resolver = Resolver()
+        self._own_host, self._address_hint = "", NO_HINT
         self._names: list[str] = []
         self._listed: set[int] = set()  # the members in the database, without unknown peers
         self._accepts_http_peers = settings.tls is not None and settings.tls.accepts_http_peers
@@ -206,6 +213,7 @@ class Peers:
         self._announcement = b""
         if self.settings.member_id in wanted:
             listed = tuple(wanted.values())
+            self._own_host = hinted_host(wanted[self.settings.member_id].urls)
             self.origins.has_run = wanted[self.settings.member_id].bootstrapped
             self._announcement = MemberAnnouncement(
                 index, listed, self.cluster_version, origin=self.origins.own
@@ -261,7 +269,7 @@ class Peers:
         return self.settings.cluster_id, self.settings.member_id, member_id, session
 
     def _new_link(self, member: PeerMember) -> Link:
-        settings = self.settings
+        settings, estimate = self.settings, LinkEstimate()
         route, owner = self._route(member.id), _LinkOwner(self, member.id)
         return Link(
             member,
@@ -275,6 +283,7 @@ class Peers:
                     keys=settings.keys,
                     tunnel=self._tunnel,
                     route=route,
+                    estimate=estimate,
                 )
                 for channel in CHANNELS
             ],
@@ -282,6 +291,9 @@ class Peers:
 
     def _dial(self, now: float) -> None:
         self._next_dial = now + DIAL_SECONDS
+        if self._own_host and len(self.active()) < len(self.links):
+            self._resolver.refresh(self._own_host, now)
+            self._address_hint = encode_hint(self._resolver.find(self._own_host, now))
         for link in self.links.values():
             link.dial(self._resolver, self.settings.keys, self._names, now)
 
@@ -377,8 +389,8 @@ class Peers:
             copies = fault.copies_to_send()
             if not copies:
                 return None
-            if fault.delay_seconds:
-                now += fault.delay_seconds
+            if (due := self.faults.due(fault, now, lane, copies * len(payload))) > now:
+                now = due
                 self._poll.wake_at(now)
         for _ in range(copies):
             dropped = connection.put(now, lane, payload)
@@ -423,24 +435,25 @@ class Peers:
             connection.flush(now)
 
     def connection_down(self, member_id: int, connection: Connection) -> None:
-        """Handle a closed connection: mark the peer as unreachable, as buffered frames are lost.
+        """Handle a closed connection, whose buffered frames are lost.
 
-        If the control connection, which carries heartbeats, has closed, the peer's append and
-        snapshot connections are redialled as well. A connection that is still in its TLS handshake
-        is not redialled, because it was started recently and the handshake would be costly to
-        repeat.
+        If the control connection to a silent peer has closed, the peer's append and snapshot
+        connections are redialled as well. A connection that is still in its TLS handshake is not
+        redialled, because it was started recently and the handshake would be costly to repeat.
         """
         link = self.links[member_id]
         link.failures += 1
-        link.unreachable = True
         if connection is not link.connections[0]:
+            link.unreachable |= connection is link.connections[Lane.APPEND]
             return
         now = env.monotonic()
+        link.forget()
+        link.takes_debug = False
         silence = self.settings.timing.silence_seconds
         if now - max(link.heard, self.heard_directly(member_id)) < 0.75 * silence:
             link.closed_at = now
-        link.forget()
-        link.takes_debug = False
+            return
+        link.unreachable = True
         for other in link.connections[1:]:
             if other.target is not None and (other.up or not other.target.is_secure):
                 other.dial(other.target)
@@ -595,6 +608,9 @@ class Peers:
             has_run=self.origins.has_run,
             encoded_origin=self.origins.own.encode(),
             token_key_check=self._token_key_check_for(link),
+            received_bytes=link.received_bytes + self.received_directly(link.member.id),
+            sync_us=self.sync_us,
+            address_hint=self._address_hint,
         ).encode()
         self._send_control(link, lane, body, now)
 
@@ -631,12 +647,14 @@ class Peers:
             link.applied_index, link.release = probe.applied_index, probe.release
             link.takes_direct, link.tls_only = bool(probe.takes_direct), bool(probe.tls_only)
             link.takes_debug, link.state_report = bool(probe.takes_debug), probe.state_report
+            link.last_release, link.address_hint = probe.release, probe.address_hint
             checks = {self.token_key_check, probe.token_key_check}
             link.token_key_differs = None if 0 in checks else len(checks) > 1
             if header.lane == PING:
                 self._probe(link, PONG, probe.sent_ns, now)
             else:
                 link.answer(now, max(0.0, (env.monotonic_ns() - probe.sent_ns) / 1e9))
+                link.estimate.delivered(probe.received_bytes, probe.sync_us / 1e6, now)
                 link.history.answered(header.session, now)
                 link.membership_status = probe.membership_status
 
@@ -689,20 +707,10 @@ class Peers:
         if ping_all:
             self.next_round = now + PING_HEARTBEATS * timing.heartbeat_seconds
         timeout = ACTIVE_HEARTBEATS * max(timing.heartbeat_seconds, 0.1)
-        for member_id, link in self.links.items():
-            for connection in link.connections:
-                dropped = connection.outbox.expire(now)
-                if dropped:
-                    self._note_dropped(link, dropped)
-                fault = self.faults.of(member_id, now) if self.faults.table else None
-                if fault is None or not fault.paused:
-                    if connection.outbox:
-                        connection.outbox.hasten(now + self.faults.longest_delay(member_id, now))
-                    connection.flush(now)
-                    due = connection.outbox.next_due()
-                    if self.faults.table and due is not None and due > now:
-                        self._poll.wake_at(due)
-            if link.active_since is not None and now - link.answered > timeout:
+        for link in self.links.values():
+            self._serve_outboxes(link, now)
+            is_silent = now - link.answered > patience(timeout, link.round_trip_seconds)
+            if link.active_since is not None and is_silent:
                 link.forget()
             if ping_all or (ping and link.active_since is None):
                 self._ping(link, now)
@@ -716,6 +724,23 @@ class Peers:
             self._one_shots.tick(now)
         self._limit_plaintext()
         self._listener.tick(now)
+
+    def _serve_outboxes(self, link: Link, now: float) -> None:
+        """Drop the payloads that have expired, and send those that are due."""
+        fault = self.faults.of(link.member.id, now) if self.faults.table else None
+        is_paused = fault is not None and fault.paused
+        for connection in link.connections:
+            if not (outbox := connection.outbox):
+                continue
+            if connection.up and not is_paused:  # TCP closes a connection without progress
+                outbox.progressed_at = now if link.active_since else link.answered
+            self._note_dropped(link, outbox.expire(now))
+            if not is_paused:
+                outbox.hasten(now + self.faults.longest_delay(link.member.id, now))
+                connection.flush(now)
+                due = outbox.next_due()
+                if self.faults.table and due is not None and due > now:
+                    self._poll.wake_at(due)
 
     def _notify_removed(self, member_id: int, key: bytes) -> None:
         """Send a removal notice to a former member that is still sending frames.

@@ -1,8 +1,8 @@
 """The send queue (outbox) of one peer connection, bounded in bytes and in time.
 
 When the queue is full, its oldest messages are dropped. A message is also dropped once it has
-waited an election timeout for a connection or for buffer space. By then the sender has repeated the
-request in that message, so the late copy would be useless to Raft and might do harm.
+waited an election timeout for a connection that is down or makes no progress. By then the sender
+has repeated the request in that message, so the late copy would be useless and might do harm.
 
 Invariants: entries leave in arrival order. `waiting_bytes` is the total size of the entries, and
 exceeds `bytes_max` only when a single oversized entry is queued.
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from math import inf
 from typing import Final
 
 ENTRY_BYTES: Final = 128
@@ -25,6 +26,8 @@ class Outbox:
         self._entries: deque[tuple[float, int, bytes]] = deque()
         self._bytes_max = bytes_max
         self._seconds_max = seconds_max
+        self.progressed_at = -inf
+        """When the connection was last seen to carry data."""
         self.waiting_bytes = 0
 
     def __len__(self) -> int:
@@ -49,7 +52,7 @@ class Outbox:
         """Drop the entries that have waited too long, and return their lanes (traffic classes)."""
         dropped: list[int] = []
         entries = self._entries
-        while entries and entries[0][0] + self._seconds_max < now:
+        while entries and max(entries[0][0], self.progressed_at) + self._seconds_max < now:
             dropped.append(self._drop())
         return dropped
 

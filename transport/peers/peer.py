@@ -9,27 +9,20 @@ from urllib.parse import urlsplit
 
 from trouped.base.records import frozen
 from trouped.environment import env
+from trouped.policy.link_estimate import patience
 from trouped.policy.origin.gate import Refusal
 from trouped.transport.peers.address import Resolver, split_urls
+from trouped.transport.peers.address_hint import NO_HINT, hinted_host, with_hint
 from trouped.transport.peers.frame import MembershipStatus, unpack_version
 from trouped.transport.peers.history import History
 from trouped.transport.peers.lanes import CHANNELS
-from trouped.transport.peers.link_failure import TRIAL_SECONDS, ConnectTrial, Failure, failure_of
+from trouped.transport.peers.link_failure import Failure, failure_of
 from trouped.transport.peers.tcp.connection import PeerAddress
 from trouped.transport.peers.zeromq.connection import Connection, Target, next_target, targets_of
 from trouped.transport.peers.zeromq.curve import Keys
 
 SESSIONS_MAX: Final = 64
-FALLING_WEIGHT: Final = 0.2
-RISING_WEIGHT: Final = 0.5
-"""The weight of a new round-trip time sample that is above the current moving average.
-
-A lower sample gets the smaller FALLING_WEIGHT, so the estimate rises faster than it falls. An
-estimate that is too low would make a Raft candidate stop waiting for votes too early.
-"""
 ROUND_TRIPS_KEPT: Final = 64
-RECENT_ROUND_TRIPS: Final = 6
-"""The shortest of this many round trips shows the link's delay, without that of busy CPUs."""
 UNANSWERED_SECONDS: Final = (2.0, 6.0)
 """The range of the time after which an address that answers no ping is left for the peer's next.
 
@@ -109,13 +102,15 @@ class Link:
         self.active_since: float | None = None
         self.closed_at: float | None = None
         self.unreachable = False
-        self.round_trip_seconds = 0.0
+        self.estimate = connections[0].estimate
         self.round_trips: deque[float] = deque(maxlen=ROUND_TRIPS_KEPT)
         """Round-trip times in seconds that have not yet been added to the metrics."""
-        self._recent_round_trips: deque[float] = deque(maxlen=RECENT_ROUND_TRIPS)
+        self.address_hint = NO_HINT
         self.version = 0
         self.cluster_version = 0
         self.release = 0
+        self.last_release: int | None = None
+        """The release that the peer has last reported. It outlasts silence."""
         self.takes_direct = False
         """Whether the peer reports that its raft node accepts direct connections."""
         self.takes_debug = False
@@ -141,7 +136,6 @@ class Link:
         self.token_key_differs: bool | None = None  # None if the keys were not compared
         """Whether the peer verifies JWTs with another key or method than this member."""
         self.history = History()
-        self._trial = ConnectTrial()
         self._lookup_error = ""
 
     @property
@@ -177,13 +171,15 @@ class Link:
         is_healthy = self.active_since is not None and not self.unreachable
         return is_healthy and all(each.up and not each.outbox for each in self.connections)
 
+    @property
+    def round_trip_seconds(self) -> float:
+        """The estimated round trip."""
+        return self.estimate.round_trip_seconds
+
     def answer(self, now: float, seconds: float) -> None:
         """Record a ping response with a round-trip time of `seconds`."""
         self.round_trips.append(seconds)
-        self._recent_round_trips.append(seconds)
-        before = self.round_trip_seconds or seconds
-        weight = RISING_WEIGHT if seconds > before else FALLING_WEIGHT
-        self.round_trip_seconds = before + weight * (seconds - before)
+        self.estimate.answered(seconds)
         self.answered = now
         if self.active_since is None:
             self.active_since = now
@@ -205,7 +201,7 @@ class Link:
             return Failure.OTHER, f"{text}: the peer's URL or CURVE key is unusable"
         if connection.up:
             return Failure.SILENT, f"{target.endpoint} does not answer pings"
-        why = connection.last_error or self._trial.error
+        why = connection.last_error or connection.trial.error
         text = f"no connection to {target.endpoint}{f': {why}' if why else ''}"
         if connection.is_rejected:
             return Failure.TLS, text
@@ -235,7 +231,14 @@ class Link:
         self, resolver: Resolver, keys: Keys | None, names: Collection[str], now: float
     ) -> list[Target]:
         """Return the endpoints at which the peer can be dialled, as far as they are resolved."""
-        return targets_of(self.member.urls, self._valid_keys(keys, names), resolver, now)
+        is_recent = now < self.heard + max(UNANSWERED_SECONDS)
+        hinted = hinted_host(self.member.urls) if is_recent else ""
+
+        def addresses_of(host: str) -> tuple[str, ...]:
+            known = resolver.find(host, now)
+            return with_hint(known, self.address_hint) if host == hinted else known
+
+        return targets_of(self.member.urls, self._valid_keys(keys, names), addresses_of)
 
     def dial(
         self,
@@ -259,13 +262,15 @@ class Link:
         if control.up and self.active_since is not None:
             control.tries, target = 0, control.target
         else:
-            if self.answered < now - self._patience_seconds:
-                control.doubt(now - self._patience_seconds)
+            since = now - patience(self._patience_seconds, self.round_trip_seconds)
+            if self.answered < since:
+                control.doubt(since)
             target = next_target(self.targets(resolver, keys, names, now), control)
         for connection in self.connections:
             if target is not None and connection.needs(target):
                 self._patience_seconds = env.random().uniform(*UNANSWERED_SECONDS)
                 connection.dial(target)
+            connection.retune()
         self._examine(resolver, now)
 
     def _examine(self, resolver: Resolver, now: float) -> None:
@@ -275,14 +280,10 @@ class Link:
             hosts = [host for host, _ in split_urls(self.member.urls)]
             errors = [resolver.error(host) for host in hosts if not resolver.find(host, now)]
             self._lookup_error = "; ".join(errors)
-        if control.target and control.is_unreachable and now > self.created + TRIAL_SECONDS:
-            self._trial.advance(control.target.endpoint, now)
-        else:
-            self._trial.end()
+        control.examine(now)
 
     def close(self) -> None:
         """Close all connections."""
-        self._trial.end()
         for connection in self.connections:
             connection.close()
 
@@ -298,7 +299,7 @@ class Link:
             "active_seconds": round(now - active, 3) if active is not None else 0.0,
             "last_seen_seconds": round(now - self.heard, 3) if self.heard else None,
             "round_trip_us": round(self.round_trip_seconds * 1e6),
-            "round_trip_min_us": round(min(self._recent_round_trips.copy(), default=0) * 1e6),
+            "round_trip_min_us": round(self.estimate.least_round_trip_seconds * 1e6),
             "error": error,
             "failure": str(failure),
             "history": self.history.table(now) | {"unanswered_seconds": round(unanswered, 1)},

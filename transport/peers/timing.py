@@ -1,10 +1,11 @@
-"""Timeouts of peer connections, derived from the heartbeat interval and the election timeout."""
+"""Timeouts of peer connections, derived from Raft's timers and the round trip to the peer."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from trouped.base.records import frozen
+from trouped.base.records import frozen, replaced
+from trouped.policy.link_estimate import patience
 
 DIRECT_LINKS_FACTOR: Final = 10
 PING_HEARTBEATS: Final = 5
@@ -22,6 +23,19 @@ class Timing:
     election_seconds: float = 1.0
     has_direct_links: bool = False
     """Whether Raft normally bypasses the ZeroMQ connections."""
+    round_trip_seconds: float = 0.0
+
+    def at(self, round_trip_seconds: float) -> Timing:
+        """Return the timeouts for a link with this round trip."""
+        return replaced(self, round_trip_seconds=round_trip_seconds)
+
+    def extended_ms(self, milliseconds: int) -> int:
+        """Extend a timeout that suits a local network for this link."""
+        return round(1000 * patience(milliseconds / 1000, self.round_trip_seconds))
+
+    def user_timeout_ms(self, timeout_factor: int) -> int:
+        """Return for how long TCP may make no progress before it closes the connection."""
+        return self.extended_ms(5 * self.unit_ms * timeout_factor)
 
     @property
     def unit_ms(self) -> int:
@@ -39,12 +53,15 @@ class Timing:
 
     @property
     def silence_seconds(self) -> float:
-        """How long the connection for heartbeats may be silent before it counts as dead."""
-        return 3 * self.unit_ms / 1000
+        """How long the connection for heartbeats may be silent before it counts as dead.
+
+        It is also the timeout of a connection attempt, so a healed link is noticed as quickly.
+        """
+        return self.extended_ms(3 * self.unit_ms) / 1000
 
     @property
     def handshake_seconds(self) -> float:
-        """The timeout of an inbound TLS handshake; 10 s by default, as in etcd.
+        """The timeout of an inbound handshake; 10 s by default, as in etcd.
 
         A shorter timeout would gain nothing: on a machine that is too busy to meet it, every retry
         would time out as well.

@@ -20,7 +20,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from trouped.actors.gateway.kv.write_queue import Queued, Receiver, WriteQueue
@@ -39,13 +39,15 @@ from trouped.kv.errors import (
 from trouped.kv.operations import operations_of
 from trouped.kv.session import CLOSED
 from trouped.kv.store import Deferred
+from trouped.policy.link_estimate import patience
 from trouped.policy.write_window import REQUEST_COST, WriteWindow
 
 CREDIT_REQUESTS: Final = 5000
 CREDIT_BYTES: Final = 64 << 20
 BATCH_REQUESTS_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 1 << 20
-LARGE_BATCH_BYTES: Final = 64 << 10
+RESEND_BYTES_MAX: Final = 4 << 10
+"""With more than this in flight, a batch is proposed again only once it is known to be lost."""
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 4.0
 _AUTH_CHANGED: Final = -AUTH_OLD_REVISION.number
@@ -69,8 +71,10 @@ class _Batch:
     work_before_ns: int
     in_window: bool = True
     pause: float = RETRY_SECONDS
-    awaited_index: int = 0
-    """The index that must be applied before a large batch is proposed again."""
+    probe_id: int = 0
+    """The first probe that was proposed after it, or 0."""
+    is_overtaken: bool = False
+    """Whether such a probe has been applied."""
 
 
 class Proposals:
@@ -128,6 +132,7 @@ class Proposals:
         self._outstanding = 0
         self._outstanding_bytes = 0
         self._mark_sent = 0
+        self._last_seconds = 0.0
         self._idle_since: float | None = None
         self._window = BatchWindow()
 
@@ -279,6 +284,8 @@ class Proposals:
         """
         batch = self._batches.get(first_id)
         if batch is None:
+            if not results:
+                self._probe_applied(first_id)
             return
         if results[0] == CLOSED:
             self.check(results)
@@ -289,7 +296,8 @@ class Proposals:
         self._outstanding -= count
         self._outstanding_bytes -= len(batch.message.batch)
         work_seconds = (self._applier_work_ns() - batch.work_before_ns) / 1e9
-        self._limit.adapt(batch.charged, self._clock() - batch.proposed_at, work_seconds)
+        self._last_seconds = seconds = self._clock() - batch.proposed_at
+        self._limit.adapt(batch.charged, seconds, work_seconds)
         self._leave_window(batch)
         needs_requests = False
         for answer, result in zip(batch.answers, results, strict=True):
@@ -346,7 +354,7 @@ class Proposals:
         return self._outstanding
 
     def _resend(self, batch: _Batch, now: float) -> None:
-        batch.next_try = now + batch.pause
+        batch.next_try, batch.probe_id, batch.is_overtaken = now + batch.pause, 0, False
         self._send(batch.message)
 
     def check_overdue(self, now: float) -> list[tuple[int, int]]:
@@ -375,23 +383,36 @@ class Proposals:
             for answer in waiting:
                 answer.fail(status)
 
-    def retry(self, first_id: int, now: float, *, applied: int = 0, committed: int = 0) -> None:
-        """Propose one batch again, after its results were not found in the database.
+    def retry(self, first_ids: Iterable[int], now: float, round_trip_seconds: float = 0.0) -> None:
+        """Recover overdue batches whose results were not found in the database.
 
-        A large batch waits until the member has applied what was committed when it became overdue.
-        It is probably among those entries, and its copies could fill the disk. An empty batch goes
-        in its place, which reveals to the applier any entries that were lost on their way to it.
+        They may still be on a slow link, or waiting to be applied, where copies would add to the
+        delay. Unless they are small and the leader is near, a *probe* goes in their place. That is
+        an empty batch, which takes the same path in order, so it can only overtake a lost one. It
+        also reveals to the applier any entries that were lost on their way to it.
         """
-        batch = self._batches.get(first_id)
-        if batch is None:
-            return
-        if len(batch.message.batch) >= LARGE_BATCH_BYTES:
-            batch.awaited_index = batch.awaited_index or committed
-            if applied < batch.awaited_index:
-                self._propose_mark()
-                return
-        batch.awaited_index = 0
-        self._resend(batch, now)
+        is_near = patience(0.0, round_trip_seconds) < RETRY_SECONDS
+        is_cheap = is_near and self._outstanding_bytes <= RESEND_BYTES_MAX
+        needs_probe = False
+        for batch in filter(None, map(self._batches.get, first_ids)):
+            if is_cheap or batch.is_overtaken:
+                self._resend(batch, now)
+            else:
+                batch.probe_id, needs_probe = batch.probe_id or self._next_id, True
+        if needs_probe:
+            self._propose_empty(self._next_id)
+            self._next_id += 1
+
+    def _probe_applied(self, probe_id: int) -> None:
+        for batch in self._batches.values():
+            if 0 < batch.probe_id <= probe_id:
+                batch.is_overtaken, batch.next_try, batch.pause = True, 0.0, RETRY_SECONDS
+
+    def take_wait_seconds(self, now: float) -> float:
+        """Return how long a write has waited since the last call; 0.0 if there was none."""
+        oldest = next(iter(self._batches.values()), None)
+        seconds, self._last_seconds = self._last_seconds, 0.0
+        return max(seconds, now - oldest.proposed_at) if oldest else seconds
 
     def propose_mark_if_idle(self, now: float) -> None:
         """After one second without writes, let the state machine delete this session's results.
@@ -407,8 +428,8 @@ class Proposals:
             self._idle_since = now
         elif now - self._idle_since >= 1.0:
             self._mark_sent = self._next_id
-            self._propose_mark()
+            self._propose_empty(0)
 
-    def _propose_mark(self) -> None:
-        batch = encode_batch(self.session, self.mark, 0, b"", [])
-        self._send(Propose(self.session, 0, 0, batch))
+    def _propose_empty(self, number: int) -> None:
+        batch = encode_batch(self.session, self.mark, number, b"", [])
+        self._send(Propose(self.session, number, 0, batch))

@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.actors.gateway.kv.own_requests import Outcome
-from trouped.actors.gateway.kv.proposals import LARGE_BATCH_BYTES, Proposals
+from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.api.backend import Answer, Waiter
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType
 from trouped.kv.batch import Op
@@ -36,6 +36,7 @@ from trouped.policy.volume import in_flight_limit_bytes
 from trouped.storage.db.volume import available_bytes
 from trouped.storage.read.reader import Reader
 
+LARGE_WRITE_BYTES: Final = 64 << 10
 NEAR_BYTES: Final = 1 << 20  # more than the error in the estimate for one request
 WAITING_MAX: Final = 10_000
 NO_LIMIT: Final = 1 << 60
@@ -95,7 +96,7 @@ class SpaceQuota:
         if not wanted:
             return False
         _, used = self._reader.sizes()
-        is_large = wanted >= LARGE_BATCH_BYTES
+        is_large = wanted >= LARGE_WRITE_BYTES
         if is_large:
             self._is_alarmed = bool(self._alarmed_members())
         self._estimate(used)

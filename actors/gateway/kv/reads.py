@@ -244,6 +244,10 @@ class Reads:
                 reads += waiting.popleft().reads
         fail_all(reads, status)
 
+    def wait_seconds(self, now: float) -> float:
+        """Return how long the oldest unconfirmed read has waited; 0.0 if there is none."""
+        return now - (self._rounds[0].deadline - self.timeout) if self._rounds else 0.0
+
     def check_overdue(self, now: float) -> int:
         """Fail the reads that have timed out, and resend a ReadIndex whose response is overdue.
 
@@ -260,7 +264,8 @@ class Reads:
             fail_all(self.parked.popleft().reads, TIMEOUT)
         if self._rounds and now - self._rounds[-1].asked >= RETRY_SECONDS:
             self._rounds[-1].asked = now
-            self.ask_again()
+            self._next_id += 1  # the round keeps its id, since its answer may only be late
+            self.ask(self._next_id)
             return 1
         return 0
 

@@ -69,20 +69,17 @@ def retry_late(
     found: Found,
     *,
     applier_busy: bool,
-    applied: int = 0,
-    committed: int = 0,
+    round_trip: Callable[[], float] = lambda: 0.0,
 ) -> int:
     """Answer the overdue batches from the database or resend them. Return how many were due.
 
     While the applier is busy with one long message, nothing is resent and the result is 0. The
     batches are then probably delayed and not lost, and a duplicate would add to the applier's work:
-    a txn over a large range would take as long a second time. `applied` and `committed` are the
-    member's indexes, for `Proposals.retry`.
+    a txn over a large range would take as long a second time. `round_trip()` is that to the leader.
     """
     due = proposals.check_overdue(now)
     answer_from_database(reader, proposals, due, found)
-    if applier_busy:
+    if applier_busy or not due:
         return 0
-    for first_id, _ in due:
-        proposals.retry(first_id, now, applied=applied, committed=committed)
+    proposals.retry([first_id for first_id, _ in due], now, round_trip())
     return len(due)

@@ -341,3 +341,15 @@ def test_nothing_is_shown_without_credentials(cluster: Cluster, browser: Browser
     browser.evaluate("document.getElementById('password').value = 'pass'")
     browser.click("#sign-in button")
     browser.until(f"{count('#diagrams svg')} === 3")
+
+
+def test_the_events_say_why_the_leadership_has_moved(tmp_path: Path, browser: Browser) -> None:
+    with Cluster(tmp_path, flags=["--enable-faults"]) as cluster:
+        leader, (cut_off, bridge) = cluster.leader(), cluster.followers()
+        ids = open_page(browser, bridge)
+
+        fault(leader, leader.name, verb="cut", target=cut_off.name, **{"for": 120})
+
+        browser.until(shows("#events", f"{leader.name} began to hand leadership to {bridge.name}"))
+        browser.until(shows("#events", f"writes through {ids[cut_off.name]} do not commit"))
+        cluster.client(cut_off).put(b"served", b"")

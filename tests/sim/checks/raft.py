@@ -7,7 +7,7 @@ sent only after its sync, and survives every crash.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -23,6 +23,8 @@ class RaftCheck:
     def __init__(self) -> None:
         self.leaders: dict[int, Member] = {}
         """By term."""
+        self.crossings: Counter[tuple[Member, int, tuple[int, int]]] = Counter()
+        """How often a member has sent a peer the entry with an index and a term."""
         self._cluster_id = 0
         self._entries: dict[tuple[int, int], tuple[int, bytes, int]] = {}
         self._committed: dict[int, tuple[int, int]] = {}
@@ -76,6 +78,8 @@ class RaftCheck:
             previous_term = entry.term
 
     def sending(self, member: Member, message: Message) -> None:
+        for entry in message.entries if isinstance(message, MsgApp) else ():
+            self.crossings[member, message.to, (entry.index, entry.term)] += 1
         node = member.node
         if isinstance(message, MsgVoteResp) and not message.reject:
             first = self._votes[_promiser(member)].setdefault(message.term, message.to)

@@ -9,6 +9,7 @@ import msgpack
 
 from trouped.actors.messages import Apply, PeerReceived
 from trouped.actors.peering.codec import decode_peer, encode_peer, stamp_of, stamped_origin
+from trouped.actors.raft_node.placement.codec import decode
 from trouped.actors.simulated.scheduler import Process
 from trouped.base.records import replaced
 from trouped.raft.messages import MsgApp, MsgProp
@@ -93,14 +94,14 @@ class Traps:
             is_delayed = draw() < weather.delay
             if is_delayed or draw() < weather.repeat:
                 self._late.append((now + self._chance.choice((0.1, 0.6, 3, 12)) * draw(), packet))
-            if draw() < weather.echo and isinstance(decode_peer(whole), MsgProp):
+            if draw() < weather.echo and isinstance(decode(whole) or decode_peer(whole), MsgProp):
                 self._late.append((now + self._chance.uniform(0.4, 2.0), packet))
             if not is_delayed and draw() >= weather.loss:
                 packets.append(packet)
         return packets
 
     def _shorten(self, payload: bytes) -> bytes:
-        append = decode_peer(payload)
+        append = decode(payload) or decode_peer(payload)
         if not isinstance(append, MsgApp) or not append.entries:
             return payload
         self._world.note("append shortened", self._member)

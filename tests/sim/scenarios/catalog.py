@@ -31,6 +31,7 @@ RARE_STEPS = (
     *(f"struck before a {step}" for step in ("create", "rename", "deletion")),
     "struck in a turn of snapshotter",
 )
+MOVED = "LOG another member would serve clients better, transferring leadership"
 SCENARIOS = {
     "general": Listing("general:General", 60, GENERAL_EVENTS),
     "storm": Listing("consensus:Storm", 60, STORM_EVENTS),
@@ -48,6 +49,8 @@ SCENARIOS = {
     "shrinking": Listing("consensus:Shrinking", 8),
     "leader-stalls": Listing("stalls:LeaderStalls", 6, allows_tiny=False),
     "slow-disks": Listing("stalls:SlowDisks", 6, allows_tiny=False),
+    "uneven-sites": Listing("placement:UnevenSites", 10, (MOVED,), allows_tiny=False),
+    "even-sites": Listing("placement:EvenSites", 4, allows_tiny=False),
     "wrong-data": Listing(
         "wrong_data:WrongData", 12, ("read from a wrong copy", "member replaced itself")
     ),

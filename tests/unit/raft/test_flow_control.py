@@ -216,3 +216,29 @@ def test_next_stays_above_every_acknowledgement() -> None:
 
         assert progress.maybe_update(index) is (index > 1)
         assert (progress.match, progress.next) == (max(1, index), max(4, index + 1))
+
+
+@pytest.mark.parametrize(("empty_probes", "repeated"), [(False, [2]), (True, [])])
+def test_a_repeated_probe_need_not_carry_entries(empty_probes: bool, repeated: list[int]) -> None:
+    node = a_leader(empty_probes=empty_probes)
+    node.propose([b"entry"])
+    assert appends(node, 2) == [[2]]
+
+    node.report_unreachable(2)
+    for _ in range(3):
+        node.step(MsgHeartbeatResp(1, 2, 5))
+        assert appends(node, 2) == [repeated]
+    node.step(MsgAppResp(1, 2, 5, 1))
+    assert appends(node, 2) == [[2]]
+
+
+def test_a_window_that_shrinks_stays_full_until_enough_is_acknowledged() -> None:
+    window = Inflights(10, 100)
+    for index in (1, 2, 3):
+        window.add(index, 20)
+
+    window.resize(30)
+    window.free_le(1)
+    assert window.is_full
+    window.free_le(2)
+    assert not window.is_full

@@ -14,6 +14,7 @@ there are several addresses, a delivery that is repeated moves on to the next on
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from trouped.base.records import frozen
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
     from trouped.transport.peers.zeromq.tls_tunnel import TlsTunnel
 
 DELIVERY_SECONDS: Final = 2.0
+SETUP_ROUND_TRIPS: Final = 8
+"""A long link is measured first, and then needs the handshakes of TCP, TLS and ZeroMQ."""
 DELIVERIES_MAX: Final = 16
 
 
@@ -120,7 +123,8 @@ class OneShotSender:
     def tick(self, now: float) -> None:
         """Expire old deliveries, and let the others redial or send a postponed message."""
         for recipient, delivery in list(self._in_flight.items()):
-            if now >= delivery.until:
+            setup_seconds = SETUP_ROUND_TRIPS * delivery.connection.estimate.round_trip_seconds
+            if now >= delivery.until + setup_seconds:
                 delivery.connection.close()
                 del self._in_flight[recipient]
             else:
@@ -160,7 +164,9 @@ class _Delivery:
         connection.doubt(now - DELIVERY_SECONDS)
         if connection.target is not None:  # a restarted container may have a new address
             resolver.refresh(connection.target.host, now)
-        target = next_target(targets_of(self._urls, [self._key], resolver, now), connection)
+        connection.examine(now)
+        targets = targets_of(self._urls, [self._key], partial(resolver.find, now=now))
+        target = next_target(targets, connection)
         if target is not None and connection.needs(target):
             self._sent = False
             connection.dial(target)

@@ -347,6 +347,7 @@ class _Request:
 
         The request is repeated because the member may have been too busy to reply.
         """
+        self.connection.examine(now)
         if self.connection.up:
             self._send(now)
         elif now >= self._began + timeouts.connection:

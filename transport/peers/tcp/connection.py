@@ -30,6 +30,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.base.records import frozen, slotted
+from trouped.net import tcp_info
 from trouped.transport.peers.frame import (
     HEADER,
     MAGIC,
@@ -155,7 +156,7 @@ class Outbound:
     ) -> None:
         """Wrap a blocking socket that has sent GREETING.
 
-        Queued payloads expire after `max_wait_seconds`.
+        Queued payloads expire after `max_wait_seconds` without progress.
         """
         self.socket = connection
         self.lane = lane
@@ -214,7 +215,10 @@ class Outbound:
 
         Returns the number of payloads dropped. Raises OSError if the connection is broken.
         """
+        before = len(self.unsent)
         self._write(memoryview(self.unsent))
+        if len(self.unsent) < before:
+            self._outbox.progressed_at = now
         dropped = self.expire(now)
         while not self.unsent:
             _, payloads = self._outbox.head(now, self._channel.frame_bytes)
@@ -226,6 +230,9 @@ class Outbound:
 
     def expire(self, now: float) -> int:
         """Drop the payloads that have waited too long, and return their number."""
+        # The kernel reports room only once a third of its buffer is free.
+        acknowledged_at = now - tcp_info.seconds_since_ack(self.socket)
+        self._outbox.progressed_at = max(self._outbox.progressed_at, acknowledged_at)
         return len(self._outbox.expire(now))
 
     def _write(self, rest: memoryview) -> None:

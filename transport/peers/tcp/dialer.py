@@ -11,12 +11,14 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
 from trouped.base.records import frozen
 from trouped.environment import env
+from trouped.policy.link_estimate import patience
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.reject_log import INBOUND_REJECTED, PEER_REFUSED, RefusalLog, remote_of
@@ -99,11 +101,10 @@ class Handshakes:
                     found.append(completed)
         return found
 
-    def dial(self, peer_address: PeerAddress, lane: int) -> None:
+    def dial(self, peer_address: PeerAddress, lane: int, round_trip_seconds: float = 0.0) -> None:
         """Start dialling a peer in the background."""
-        self._start(
-            lambda: self._publish(Dialled(peer_address, lane, self._connect(peer_address, lane)))
-        )
+        connect = partial(self._connect, peer_address, lane, self._timing.at(round_trip_seconds))
+        self._start(lambda: self._publish(Dialled(peer_address, lane, connect())))
 
     def take_inbound(self) -> list[Inbound]:
         """Receive the peer connections that the transport actor has passed to this raft node.
@@ -151,9 +152,8 @@ class Handshakes:
         self._results.put(completed)
         os.eventfd_write(self.descriptor, 1)
 
-    def _connect(self, peer_address: PeerAddress, lane: int) -> Outbound | None:
-        unit_ms = self._timing.unit_ms
-        user_timeout_ms = 5 * unit_ms * CHANNELS[lane].timeout_factor
+    def _connect(self, peer_address: PeerAddress, lane: int, timing: Timing) -> Outbound | None:
+        user_timeout_ms = timing.user_timeout_ms(CHANNELS[lane].timeout_factor)
         try:
             outgoing: socket.socket = (env.network or socket).socket(
                 socket.AF_INET6 if ":" in peer_address.address else socket.AF_INET
@@ -161,18 +161,21 @@ class Handshakes:
         except OSError:  # out of descriptors or memory; messages keep going through the transport
             return None
         try:
-            outgoing.settimeout(self._timing.silence_seconds)
+            outgoing.settimeout(timing.silence_seconds)
             outgoing.connect((peer_address.address, peer_address.port))
             outgoing.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             outgoing.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, user_timeout_ms)
-            outgoing.settimeout(self._timing.dial_seconds)
+            outgoing.settimeout(timing.dial_seconds)
             outgoing.sendall(GREETING)
             if peer_address.is_secure:
                 outgoing = self._handshake(outgoing, peer_address.host)
             session = int.from_bytes(env.random_bytes(8), "little")
             route = (*self._identity, peer_address.member, session)
             outbound = Outbound(
-                outgoing, lane, route, max_wait_seconds=self._timing.election_seconds
+                outgoing,
+                lane,
+                route,
+                max_wait_seconds=patience(timing.election_seconds, timing.round_trip_seconds),
             )
             outbound.begin()
         except (OSError, RefusedError) as error:

@@ -12,14 +12,18 @@ failures, the peer's next address is tried. A TLS address is reached through a l
 (tls_tunnel.py). The tunnel accepts every connection from ZeroMQ, and closes it again if the peer is
 unreachable.
 
-On an overloaded machine, ZeroMQ's liveness check can time out although the peer is alive, and each
-TLS reconnect adds a handshake to the load. So a TLS connection that closes soon after it came up is
-redialled with twice the liveness timeout. The timeout is reset after a connection has lasted for
-LASTING_SECONDS.
+Timeouts follow the estimate of the link (policy/link_estimate.py). The estimate cannot rise while
+every connection times out, so there are three ways out of that state:
+
+- A failed attempt is repeated by a patient `ConnectTrial`, which measures the round trip.
+- A handshake that times out is repeated with twice the timeout. A proxy may hide the distance.
+- A connection that closes soon after it came up is redialled with twice the liveness timeout. On an
+  overloaded machine, each TLS handshake adds to the load, so "soon" is longer with TLS.
 """
 
 from __future__ import annotations
 
+import errno
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
@@ -29,9 +33,11 @@ import zmq
 
 from trouped.base.records import frozen
 from trouped.environment import env
-from trouped.transport.peers.address import Resolver, endpoint, is_secure, split_urls
+from trouped.policy.link_estimate import LinkEstimate
+from trouped.transport.peers.address import endpoint, is_secure, split_urls
 from trouped.transport.peers.frame import encode_frame
 from trouped.transport.peers.lanes import Channel
+from trouped.transport.peers.link_failure import TIMED_OUT, ConnectTrial
 from trouped.transport.peers.outbox import Outbox
 from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.curve import Keys
@@ -43,12 +49,15 @@ if TYPE_CHECKING:
 Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
 TRIES_PER_TARGET: Final = 2
 LASTING_SECONDS: Final = 10.0
+HANDSHAKE_SLACK_MAX: Final = 4
 SLACK_MAX: Final = 16
-"""The largest factor by which a TLS connection's liveness timeout grows after repeated drops.
+"""The largest factor by which a connection's liveness timeout grows after repeated drops.
 
 With the default heartbeat interval and without direct links, the control connection's timeout then
 reaches 4.8 s, which is close to etcd's 5 s.
 """
+DISCONNECT_ERRNOS: Final = (errno.ECONNRESET, errno.EPIPE)
+"""The handshake errors that mean only that the other side has closed the connection."""
 _NO_TLS: Final = "the peer requires TLS, but this member has no certificate (set --peer-cert-file)"
 _MONITORED: Final = struct.Struct("=Hi")  # event and value; the endpoint is a separate part
 _HANDSHAKE_FAILED: Final = (
@@ -125,11 +134,16 @@ class Connection:
         keys: Keys | None,
         tunnel: TlsTunnel | None,
         route: tuple[int, int, int, int],
+        estimate: LinkEstimate | None = None,
     ) -> None:
         """Create a connection that has not been dialled yet.
 
-        `route` goes into every frame header: (cluster id, sender, receiver, session id).
+        `route` goes into every frame header: (cluster id, sender, receiver, session id). The
+        connections to one peer share an `estimate`.
         """
+        self.estimate = estimate or LinkEstimate()
+        self.trial = ConnectTrial()
+        self._first_trial = env.monotonic() + timing.silence_seconds
         self.channel = channel
         self.outbox = Outbox(channel.outbox_bytes, timing.election_seconds)
         self.up = False
@@ -149,7 +163,7 @@ class Connection:
         self._dial_error = ""
         self._route = route
         self._counter = 0
-        self._slack = 1
+        self._slack = self._handshake_slack = 1
         self._up_since = 0.0
         self._full = False
         self._socket: zmq.Socket[bytes] | None = None
@@ -160,13 +174,14 @@ class Connection:
 
         If the socket cannot even be set up, the target counts as failed.
         """
-        self.close()
+        self._close_socket()
+        self._timing = self._timing.at(self.estimate.round_trip_seconds)
         self.target = target
         self.tries = 0
         try:
             self._dial(target)
         except (zmq.ZMQError, OSError) as error:  # from libzmq or the TLS tunnel
-            self.close()
+            self._close_socket()
             self.tries = TRIES_PER_TARGET
             self._dial_error = error.strerror or str(error)
 
@@ -183,6 +198,30 @@ class Connection:
         if self.up and self._up_since < up_before:
             self.tries = TRIES_PER_TARGET
 
+    def examine(self, now: float) -> None:
+        """Find out why attempts fail, if they do. Call this regularly."""
+        is_failing = self.is_unreachable or self.last_error == TIMED_OUT
+        if self.target and is_failing and now > self._first_trial:
+            self.trial.advance(self.target.endpoint, now)
+            self.estimate.connected(self.trial.take_round_trip())
+        else:
+            self.trial.end()
+        self.retune()
+
+    def retune(self) -> None:
+        """Give a connection that is down the timeouts of the current estimate."""
+        if not self.up:
+            wanted = self._timing.at(self.estimate.round_trip_seconds)
+            if not 0.5 < wanted.silence_seconds / self._timing.silence_seconds < 2:
+                self._redial()
+
+    def _redial(self) -> None:
+        """Dial the same target again, because libzmq applies options only to a new socket."""
+        if self.target is not None:
+            tries = self.tries
+            self.dial(self.target)
+            self.tries += tries
+
     def _dial(self, target: Target) -> None:
         has_tls = self._tunnel is not None or self._keys is not None
         self._dial_error = _NO_TLS if target.is_secure and not has_tls else ""
@@ -196,7 +235,7 @@ class Connection:
             socket.setsockopt(zmq.HANDSHAKE_IVL, round(2000 * self._timing.dial_seconds))
             destination = (target.host, urlsplit(target.endpoint).hostname or "", target.port)
             self._tunnel_route = self._tunnel.outbound.add_route(
-                destination, self.channel.timeout_factor
+                destination, self.channel.timeout_factor, self._timing.round_trip_seconds
             )
             self._seen_connect_failures = 0
         socket.connect(
@@ -204,25 +243,30 @@ class Connection:
         )
 
     def _set_options(self, socket: zmq.Socket[bytes], target: Target) -> None:
-        unit, timeout_factor = self._timing.unit_ms, self.channel.timeout_factor
-        liveness = self._timing.liveness_ms
+        timing, timeout_factor = self._timing, self.channel.timeout_factor
+        unit = timing.unit_ms
         for option, value in (
             (zmq.LINGER, 0),
             (zmq.IMMEDIATE, 1),
             (zmq.SNDHWM, self.channel.messages_max),
             (zmq.IPV6, int("[" in target.endpoint)),
-            (zmq.HEARTBEAT_IVL, liveness * timeout_factor),
-            (zmq.HEARTBEAT_TIMEOUT, 3 * liveness * max(timeout_factor, self._slack)),
-            (zmq.CONNECT_TIMEOUT, 3 * unit),
+            (zmq.HEARTBEAT_IVL, timing.liveness_ms * timeout_factor),
+            (zmq.HEARTBEAT_TIMEOUT, self._liveness_timeout_ms),
+            (zmq.CONNECT_TIMEOUT, round(1000 * timing.silence_seconds)),
             (zmq.RECONNECT_IVL, unit // 20),  # short: a refusal shows that the peer is gone
             (zmq.RECONNECT_IVL_MAX, unit // 2),
-            (zmq.TCP_MAXRT, 5 * unit * timeout_factor),
-            (zmq.HANDSHAKE_IVL, 10 * unit),
+            (zmq.TCP_MAXRT, timing.user_timeout_ms(timeout_factor)),
+            (zmq.HANDSHAKE_IVL, timing.extended_ms(10 * unit * self._handshake_slack)),
             (zmq.MAXMSGSIZE, 1024),  # the peer never sends in this direction
         ):
             socket.setsockopt(option, value)
         if self._keys is not None:
             self._keys.secure_dialler(socket, target.server_key)
+
+    @property
+    def _liveness_timeout_ms(self) -> int:
+        factor = max(self.channel.timeout_factor, self._slack)
+        return self._timing.extended_ms(3 * self._timing.liveness_ms * factor)
 
     def put(self, at: float, lane: int, payload: bytes) -> list[int]:
         """Queue a payload; return the traffic classes of the payloads dropped to make space."""
@@ -258,6 +302,10 @@ class Connection:
 
     def close(self) -> None:
         """Close the socket without waiting. Unsent payloads stay in the send queue."""
+        self.trial.end()
+        self._close_socket()
+
+    def _close_socket(self) -> None:
         self.up = False
         if self._socket is None:
             return
@@ -293,18 +341,20 @@ class Connection:
         return "curve" if self._keys is not None else ""
 
     def _adapt_slack(self) -> None:
-        """Adjust the liveness timeout after a TLS connection has closed.
-
-        The timeout is doubled, up to a factor of SLACK_MAX, if the connection lasted less than
-        LASTING_SECONDS. Otherwise the timeout returns to its initial value.
-        """
-        if self._tunnel_route is None or self.target is None:
-            return
-        has_lasted = env.monotonic() - self._up_since >= LASTING_SECONDS
-        slack = 1 if has_lasted else min(2 * self._slack, SLACK_MAX)
+        """Double the liveness timeout if the connection has closed soon, and else reset it."""
+        lasted, timeout = env.monotonic() - self._up_since, self._liveness_timeout_ms / 1000
+        has_failed_first_check = timeout < lasted < 1.5 * timeout
+        is_soon = lasted < LASTING_SECONDS if self._tunnel_route else has_failed_first_check
+        slack = min(2 * self._slack, SLACK_MAX) if is_soon else 1
         if slack != self._slack:
             self._slack = slack
-            self.dial(self.target)  # libzmq applies socket options only on connect
+            self._redial()
+
+    def _handshake_timed_out(self) -> None:
+        if self._handshake_slack < HANDSHAKE_SLACK_MAX:
+            self._handshake_slack *= 2
+            self.tries += 1  # for the retry that the closed socket will not report
+            self._redial()
 
     def _on_writable(self) -> None:
         self._clear_full()
@@ -317,12 +367,12 @@ class Connection:
 
     def _on_events(self) -> None:
         while self._monitor is not None and (happened := next_event(self._monitor)):
-            event, _ = happened
+            event, value = happened
             if event != zmq.EVENT_CONNECT_RETRIED:
                 self.is_unreachable = event == zmq.EVENT_CLOSED
             if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 self.up = True
-                self.tries = 0
+                self.tries, self._handshake_slack = 0, 1
                 self._up_since = env.monotonic()
                 self._owner.connection_up(self)
             elif event == zmq.EVENT_DISCONNECTED:
@@ -341,17 +391,19 @@ class Connection:
                 self._owner.connection_failed(self)
             else:
                 self.tries += 1
+                if event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL and value not in DISCONNECT_ERRNOS:
+                    self._handshake_timed_out()
 
 
 def targets_of(
-    urls: Iterable[str], server_keys: Sequence[bytes], resolver: Resolver, now: float
+    urls: Iterable[str], server_keys: Sequence[bytes], addresses_of: Callable[[str], Iterable[str]]
 ) -> list[Target]:
     """Return the targets to try for a peer: each resolved address with each possible CURVE key."""
     return [
         Target(host, port, endpoint(address, port), key, is_secure(url))
         for url in urls
         for host, port in split_urls([url])
-        for address in resolver.find(host, now)
+        for address in addresses_of(host)
         for key in server_keys
     ]
 

@@ -10,7 +10,6 @@ backlog.
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -26,7 +25,7 @@ from trouped.transport.peers.frame import Reason
 from trouped.transport.peers.reject_log import INBOUND_REJECTED
 from trouped.transport.peers.tcp.port_mux import PortMux
 from trouped.transport.peers.timing import Timing
-from trouped.transport.peers.zeromq.connection import Context, Poll, next_event
+from trouped.transport.peers.zeromq.connection import DISCONNECT_ERRNOS, Context, Poll, next_event
 from trouped.transport.peers.zeromq.curve import Keys, PeerKeyError, ZapHandler
 
 if TYPE_CHECKING:
@@ -55,8 +54,6 @@ _EVENTS: Final = (
     | zmq.EVENT_HANDSHAKE_FAILED_AUTH
     | zmq.EVENT_DISCONNECTED
 )
-_DISCONNECT_ERRNOS: Final = (errno.ECONNRESET, errno.EPIPE)
-"""The handshake errors that mean only that the other side has closed the connection."""
 
 
 @frozen
@@ -133,14 +130,14 @@ class Listener:
 
     def open(self) -> None:
         """Start listening. Raises PeerUrlError or PeerBindError."""
-        unit = self._settings.timing.unit_ms
+        timing = self._settings.timing
         for option, value in (
             (zmq.LINGER, 0),
             (zmq.RCVHWM, RECEIVE_HWM),
             (zmq.MAXMSGSIZE, self._settings.frame_bytes_max),
-            (zmq.HANDSHAKE_IVL, 10 * unit),
-            (zmq.HEARTBEAT_IVL, 10 * self._settings.timing.liveness_ms),
-            (zmq.HEARTBEAT_TIMEOUT, 60 * unit),
+            (zmq.HANDSHAKE_IVL, round(1000 * timing.handshake_seconds)),
+            (zmq.HEARTBEAT_IVL, 10 * timing.liveness_ms),
+            (zmq.HEARTBEAT_TIMEOUT, 600 * timing.unit_ms),  # only a whole frame counts as life
             (zmq.BACKLOG, 128),
         ):
             self._socket.setsockopt(option, value)
@@ -157,8 +154,6 @@ class Listener:
         elif self._tunnel is None:
             bind(self._socket, self._settings.urls)
         if self._tunnel is not None:
-            timeout_ms = round(1000 * self._settings.timing.handshake_seconds)
-            self._socket.setsockopt(zmq.HANDSHAKE_IVL, timeout_ms)  # a retry would repeat TLS too
             self._socket.bind(f"ipc://{self._tunnel.zeromq_path}")
             self._tunnel.open()
         self._poll.watch(self._socket, self._on_readable)
@@ -241,7 +236,7 @@ class Listener:
                 self.closed += 1
             elif event != zmq.EVENT_HANDSHAKE_FAILED_AUTH:  # the ZAP handler counts these
                 self.reject(Reason.HANDSHAKE, "invalid or incomplete ZeroMQ handshake")
-                if event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL and value in _DISCONNECT_ERRNOS:
+                if event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL and value in DISCONNECT_ERRNOS:
                     self._logged += 1  # not logged: usually a peer that has timed out
 
 

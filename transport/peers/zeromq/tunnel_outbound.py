@@ -55,13 +55,14 @@ class TunnelRoute:
     """
 
     def __init__(
-        self, path: Path, destination: tuple[str, str, int], user_timeout_ms: int, *, is_bulk: bool
+        self, path: Path, destination: tuple[str, str, int], timing: Timing, timeout_factor: int
     ) -> None:
         self.endpoint = f"ipc://{path}"
         self.path = path
         self.host, self.address, self.port = destination
-        self.user_timeout_ms = user_timeout_ms
-        self.is_bulk = is_bulk
+        self.user_timeout_ms = timing.user_timeout_ms(timeout_factor)
+        self.connect_seconds = timing.silence_seconds
+        self.is_bulk = timeout_factor >= BULK_TIMEOUT_FACTOR
         self.is_open = True
         self.connect_failures = 0
         """How many TCP connection attempts have failed."""
@@ -110,7 +111,12 @@ class OutboundTunnel:
         self._listeners: dict[TunnelRoute, socket.socket] = {}
         self._address_locks: dict[tuple[str, int], threading.Lock] = defaultdict(threading.Lock)
 
-    def add_route(self, destination: tuple[str, str, int], timeout_factor: int) -> TunnelRoute:
+    def add_route(
+        self,
+        destination: tuple[str, str, int],
+        timeout_factor: int,
+        round_trip_seconds: float = 0.0,
+    ) -> TunnelRoute:
         """Create a Unix socket that leads over TLS to `destination`, for ZeroMQ to dial.
 
         `destination` is (host name, IP address, port). `timeout_factor` multiplies the connection's
@@ -121,9 +127,7 @@ class OutboundTunnel:
             self._address_locks.clear()
         path = self._socket_dir / f"tls-{self._routes_created}"
         path.unlink(missing_ok=True)
-        user_timeout_ms = round(5000 * self._unit_seconds * timeout_factor)
-        is_bulk = timeout_factor >= BULK_TIMEOUT_FACTOR
-        route = TunnelRoute(path, destination, user_timeout_ms, is_bulk=is_bulk)
+        route = TunnelRoute(path, destination, self._timing.at(round_trip_seconds), timeout_factor)
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         listener.bind(str(path))
         listener.listen()
@@ -209,7 +213,7 @@ class OutboundTunnel:
 
     def _connect(self, route: TunnelRoute) -> socket.socket:
         remote = socket.socket(socket.AF_INET6 if ":" in route.address else socket.AF_INET)
-        remote.settimeout(3 * self._unit_seconds)
+        remote.settimeout(route.connect_seconds)
         try:
             remote.connect((route.address, route.port))
         except OSError:

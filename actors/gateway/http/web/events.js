@@ -1,4 +1,4 @@
-// The cluster's events (elections, lost peers, and the starts and exits of actors), and one member's crash reports.
+// The cluster's events (elections, leader moves, lost peers, and the starts and exits of actors), and one member's crash reports.
 
 import { ask, every, onSignOut } from "./api.js";
 import { at, members, onChange, shownMember } from "./cluster.js";
@@ -13,9 +13,15 @@ function supervisorEvent(member, { ts, event, actor, ...rest }) {
   return { ts, words: `${actor} of ${member.name} ${event === "stuck" ? "was stuck, so the watchdog killed it" : event}`, details: details.join(", "), kind: event };
 }
 
+function moveEvent(member, { ts, to, reason }) {
+  const successor = members().find(other => other.id === to)?.name ?? to;
+  return { ts, words: `${member.name} began to hand leadership to ${successor}`, details: reason, kind: "move" };
+}
+
 function showEvents() {
   const ofActors = members().flatMap(member => (member.events ?? []).map(event => supervisorEvent(member, event)));
-  const all = [...ofActors, ...marks().filter(mark => mark.kind !== "restart")].sort((a, b) => b.ts - a.ts).slice(0, EVENTS_MAX);
+  const moves = members().flatMap(member => (member.vitals?.moves ?? []).map(move => moveEvent(member, move)));
+  const all = [...ofActors, ...moves, ...marks().filter(mark => mark.kind !== "restart")].sort((a, b) => b.ts - a.ts).slice(0, EVENTS_MAX);
   update($("events"), all.map(({ ts, words, details, kind }) =>
     make("li", [make("time", when(ts)), make(kind === "started" ? "span" : "b", words), details && soft(` · ${details}`)], { "data-kind": kind })));
 }

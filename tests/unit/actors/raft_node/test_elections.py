@@ -221,7 +221,9 @@ def test_a_leader_hands_over_to_a_voter_that_needs_no_snapshot(matches, successo
     node.advance(node.ready())
     node.step(MsgVoteResp(1, 2, 6, reject=False))
     node.raft.tracker.progress[2].match, node.raft.tracker.progress[3].match = matches
-    peers = SimpleNamespace(longest_active=lambda members: min(members, default=0))
+    peers = SimpleNamespace(
+        longest_active=lambda members: min(members, default=0), round_trip=lambda _: 0.0
+    )
 
     assert elections(node).leave(peers) == node.raft.lead_transferee == successor
 

@@ -7,10 +7,14 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.actors.log import KeptLog
-from tests.support.actors.shm import make_shm, set_peer
+from tests.support.actors.shm import context, make_shm, set_peer
 from trouped.actors.metrics.layout import PeerMetric
-from trouped.actors.raft_node.stalls import Stalls
-from trouped.transport.shm.table import Cell
+from trouped.actors.raft_node.placement.condition import Condition
+from trouped.actors.raft_node.placement.exchange import Exchange
+from trouped.actors.raft_node.placement.mover import Mover
+from trouped.actors.shared.transport_state import TransportStateWriter
+from trouped.policy.egress import Trust
+from trouped.transport.shm.table import Cell, State
 
 VOTERS = frozenset({1, 2, 3})
 ADVICE = "; check this member's disk and CPU"
@@ -24,17 +28,26 @@ class Leader:
     def __init__(self, folder) -> None:
         self.shm, self.log, self.transfers = make_shm(folder), KeptLog(), []
         self.transfer_leader = self.transfers.append
-        self.progress = {voter: SimpleNamespace(match=10) for voter in VOTERS}
+        self.progress = {voter: SimpleNamespace(match=10, state=None) for voter in VOTERS}
         config = SimpleNamespace(voters=VOTERS, all_voters=lambda: VOTERS)
         self.raft = SimpleNamespace(
             id=1,
+            term=2,
             election_timeout=10,
             lead_transferee=0,
-            log=SimpleNamespace(committed=10),
+            log=SimpleNamespace(committed=10, conf_indexes=[]),
             tracker=SimpleNamespace(config=config, progress=self.progress),
         )
         self.peers_apply(10, 9)
-        self.stalls = Stalls(self, self, 0.1)
+        self.context = context(folder, "raft-node", {})
+        self.condition = Condition(self, self.raft, 0.1)
+        self.mover = Mover(
+            self,
+            self,
+            self.condition,
+            Exchange(lambda *_: None, lambda _: None, 0.1, 1.0),
+            [].append,
+        )
         self.run(ticks=1)
 
     def peers_apply(self, *indexes: int) -> None:
@@ -46,7 +59,9 @@ class Leader:
         for tick in range(1, ticks + 1):
             for name in set(self.shm.names).difference(stopped):
                 self.shm.set(name, Cell.LOOPS, self.shm.get(name, Cell.LOOPS) + 1)
-            self.stalls.tick(10, applied)
+            self.raft.lead = 1 if self.is_leader else 2
+            self.condition.tick(0.0, applied, 0.0)
+            self.mover.tick(0.0)
             if self.transfers:
                 return tick, self.transfers.pop()
         return None
@@ -73,7 +88,7 @@ def test_a_leader_stays_if_no_other_member_would_do_better(leader) -> None:
     leader.peers_apply(9, 9)
 
     assert leader.run(applied=7) is None
-    assert not leader.stalls.is_applier_behind
+    assert not leader.condition.detector.is_applier_behind
 
 
 def test_a_transfer_needs_a_voter_with_the_entries_and_no_other_transfer(leader) -> None:
@@ -110,3 +125,13 @@ def test_patience_doubles_for_a_while_after_a_transfer(leader, calm_ticks, patie
     leader.run(ticks=1)
 
     assert leader.run("lessor", "transport") == (patience_ticks, 2)
+
+
+@pytest.mark.parametrize("trust", Trust)
+@pytest.mark.parametrize("state", [State.RUNNING, State.STOPPING])
+def test_a_member_offers_to_lead_unless_it_is_in_doubt_or_stopping(leader, trust, state) -> None:
+    TransportStateWriter(leader.shm).trust = trust
+    leader.shm.set("gateway-0", Cell.STATE, state)
+
+    is_fit = (trust, state) == (Trust.UNCONTESTED, State.RUNNING)
+    assert leader.condition.report({}, 0.0).may_lead == is_fit

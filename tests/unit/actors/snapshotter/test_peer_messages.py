@@ -330,18 +330,35 @@ def test_a_transfer_without_progress_times_out(
     assert len(chunks(link)) < 300
 
 
-@pytest.mark.parametrize(("seconds", "largest"), [(60.0, CHUNK_BYTES_MAX), (-1.0, CHUNK_BYTES)])
-def test_only_a_fast_link_gets_large_chunks(
-    start_link: Start, monkeypatch: pytest.MonkeyPatch, seconds: float, largest: int
-) -> None:
-    monkeypatch.setattr("trouped.actors.snapshotter.sender.FAST_BYTES", CHUNK_BYTES)
-    monkeypatch.setattr("trouped.actors.snapshotter.sender.FAST_SECONDS", seconds)
+@pytest.mark.parametrize(
+    ("window", "largest"), [(8 << 20, CHUNK_BYTES_MAX), (0, CHUNK_BYTES), (300_000, 32 << 10)]
+)
+def test_only_a_fast_link_gets_large_chunks(start_link: Start, window: int, largest: int) -> None:
     link = start_link()
+    link.leader.sender._window_bytes = lambda _: window
 
     link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: arrived(link))
 
     assert max(len(chunk.data) for chunk in chunks(link)) == largest
+
+
+def test_no_chunk_is_repeated_on_a_link_that_is_slower_than_the_retries(start_link: Start) -> None:
+    queued = []
+    link = start_link(spoil=lambda to, p: (queued.append(p) or []) if to == FOLLOWER else [p])
+    link.leader.sender._window_bytes = lambda _: 1 << 20
+
+    link.leader.sender.start(snap_request(), link.now)
+    for _ in range(500):
+        link.now += 0.3
+        link.step()
+        if queued and round(link.now) % 2:
+            link.follower.take(LEADER, queued.pop(0), link.now)
+    link.run(lambda: arrived(link))
+
+    offsets = [chunk.offset for chunk in chunks(link)]
+    assert len(offers(link)) > 5
+    assert len(offsets) == len(set(offsets))
 
 
 def test_at_most_one_window_is_in_flight(start_link: Start) -> None:

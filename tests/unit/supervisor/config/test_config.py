@@ -41,6 +41,7 @@ def test_there_are_the_113_flags_of_etcd_its_15_legacy_ones_and_our_own() -> Non
         "gateways",
         "stopped-exit-code",
         "stuck-detection",
+        "leader-placement",
         "state-hash-check",
         "manage-space",
         "manage-space-keep",

@@ -265,12 +265,12 @@ def test_dial_is_retried_after_running_out_of_descriptors(tmp_path: Path) -> Non
         members, world.members = world.members, world.members[:1]
         world.start(1)
         world.members = members
-        world.start(2)
 
         with few_descriptors():
             world[1].set_members(members)
             assert "Too many open files" in world[1].links[2].last_error
 
+        world.start(2)  # only now, because its threads would free descriptors at any moment
         world.connect()
 
 

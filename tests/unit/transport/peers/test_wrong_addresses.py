@@ -90,3 +90,24 @@ def test_a_removed_member_learns_that_a_successor_has_its_address(tmp_path: Path
 
         world.run(lambda: world[2].is_replaced)
         assert world[2].membership_status != MembershipStatus.REMOVED
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_a_member_at_a_new_address_is_reached_if_its_own_resolver_agrees(
+    tmp_path: Path, is_copy: bool
+) -> None:
+    with World(tmp_path, 2, start=[]) as world, pytest.MonkeyPatch.context() as patch:
+        first, second = world.members
+        moved = second.urls[0].replace("127.0.0.1", "127.0.0.3")
+        world.members = [first, replace(second, urls=(moved.replace("127.0.0.3", "m2.test"),))]
+        patch.setattr(address, "resolve", lambda _: ("127.0.0.2",))
+        world.start(1)
+        world.start(2, urls=(moved,))
+        if not is_copy:
+            own = {"m2.test": ("127.0.0.3",), "127.0.0.1": ("127.0.0.1",)}
+            patch.setattr(world[2]._resolver, "find", lambda host, _: own[host])
+            world.connect()
+
+        world.run(lambda: any(world[1].links[2].address_hint))
+        world.run_for(0.6)
+        assert ("127.0.0.3" in world[1].links[2].connections[0].target.endpoint) != is_copy

@@ -185,7 +185,7 @@ def test_a_retry_is_the_same_batch_under_the_same_number(proposals: Proposals, w
 
     assert proposals.check_overdue(0.4) == []
     due = proposals.check_overdue(0.6)
-    proposals.retry(due[0][0], 0.6)
+    proposals.retry([due[0][0]], 0.6)
 
     assert due == [(1, 2)]
     assert wire.sent[1] == wire.sent[0]

@@ -191,6 +191,16 @@ def test_an_unanswered_index_is_asked_for_again_and_counted(harness: Harness) ->
     assert harness.asked == [1, 2, 3]
 
 
+def test_an_index_that_takes_longer_than_the_retry_still_serves_its_read(harness: Harness) -> None:
+    asker = harness.ask()
+    harness.reads.flush(0.0)
+    harness.reads.check_overdue(0.55)
+
+    harness.reads.confirmed(harness.asked[0], 0)
+
+    assert asker.outcomes == [0]
+
+
 def test_a_read_past_its_timeout_fails_and_is_dropped(harness: Harness) -> None:
     unconfirmed = harness.ask()
     harness.reads.flush(0.0)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.actors.gateway_proposals import SESSION, Asker, Wire
 from tests.support.actors.shm import make_shm
 from tests.support.storage.database_driver import filled
-from trouped.actors.gateway.kv.proposals import LARGE_BATCH_BYTES, Proposals
+from trouped.actors.gateway.kv.proposals import RESEND_BYTES_MAX, Proposals
 from trouped.actors.gateway.kv.retry import BUSY_SECONDS, applier_is_busy, retry_late
 from trouped.actors.shared.process_state import ProcessState
 from trouped.kv.batch import Op
@@ -50,14 +52,18 @@ def test_an_overdue_batch_is_proposed_again_unless_the_applier_is_busy(tmp_path:
     driver.close()
 
 
-def test_large_batch_is_not_repeated_while_it_may_be_waiting_to_be_applied() -> None:
+@pytest.mark.parametrize(("size", "round_trip"), [(RESEND_BYTES_MAX, 0.0), (1, 0.6)])
+def test_a_batch_that_may_be_on_its_way_is_repeated_only_once_overtaken(size, round_trip) -> None:
     wire = Wire()
     proposals = Proposals(SESSION, wire, lambda *_: None, timeout=7.0)
     proposals.open = True
-    proposals.add(Op.PUT, bytes(LARGE_BATCH_BYTES), Asker())
+    proposals.add(Op.PUT, bytes(size), Asker())
     proposals.flush(0.0)
 
-    for applied, committed in [(5, 10), (9, 15), (10, 20)]:
-        proposals.retry(1, LATE, applied=applied, committed=committed)
+    for _ in range(2):
+        proposals.retry([1], LATE, round_trip)
+    for probe in wire.sent[1:]:  # the second one has left before the copy, and proves nothing
+        proposals.applied(probe.first_id, [])
+        proposals.retry([1], LATE, round_trip)
 
-    assert [sent.count for sent in wire.sent] == [1, 0, 0, 1]
+    assert [sent.count for sent in wire.sent] == [1, 0, 0, 1, 0]

@@ -1,0 +1,1 @@
+"""Supplies the placement policy (policy/placement/) with measurements, and makes its moves."""

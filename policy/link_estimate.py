@@ -1,0 +1,90 @@
+"""The round trip and the throughput of the link to one peer, and what follows from them.
+
+The transport keeps one estimate for each peer. It times its pings, and each answer says how many
+bytes the peer has received on all connections. Timeouts are extended by some round trips. Entries
+and snapshots are sent within a *window*, which fills the link but keeps its queue short, so that
+heartbeats, reads and keep-alives do not wait behind them in a router.
+
+The throughput is the highest recent delivery rate, as in TCP BBR. A window is more than twice what
+that rate needs, so it grows with each ping until the link is full.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+from typing import Final
+
+PATIENCE_ROUND_TRIPS: Final = 4
+ROUND_TRIP_SECONDS_MAX: Final = 2.0
+"""A longer round trip shows a stalled peer rather than a long link, and extends no timeout."""
+FALLING_WEIGHT: Final = 0.2
+RISING_WEIGHT: Final = 0.5
+"""The estimate rises faster than it falls, because a low one makes members give up too early."""
+RECENT_ROUND_TRIPS: Final = 6
+RECENT_RATES: Final = 10
+RATE_SECONDS_MIN: Final = 0.25
+"""Bytes are counted in bursts, so a shorter interval would overstate the rate."""
+QUEUE_SECONDS: Final = 0.2
+"""How long data may queue on a full link. It also covers the time that the peer's actors need."""
+UNLOADED_BYTES: Final = 16 << 10
+"""With less than this in flight, a long round trip is not this member's own doing."""
+WINDOW_BYTES_MIN: Final = 128 << 10
+WINDOW_BYTES_MAX: Final = 8 << 20
+
+
+def patience(seconds: float, round_trip_seconds: float) -> float:
+    """Extend a timeout that suits a local network for a link with this round trip."""
+    return seconds + PATIENCE_ROUND_TRIPS * min(round_trip_seconds, ROUND_TRIP_SECONDS_MAX)
+
+
+class LinkEstimate:
+    """Turns the measurements of one link into an estimate. The caller supplies the time."""
+
+    def __init__(self) -> None:
+        self.round_trip_seconds = 0.0
+        self._round_trips: deque[float] = deque(maxlen=RECENT_ROUND_TRIPS)
+        self._unloaded_seconds = 0.0
+        self._sync_seconds = 0.0
+        self._rates: deque[float] = deque(maxlen=RECENT_RATES)
+        self._delivered_bytes = 0
+        self._delivered_at = -inf
+
+    def connected(self, round_trip_seconds: float) -> None:
+        """Record the round trip of a TCP handshake, while no ping gets through."""
+        self.round_trip_seconds = max(self.round_trip_seconds, round_trip_seconds)
+
+    def answered(self, round_trip_seconds: float) -> None:
+        """Record the round trip of a ping."""
+        self._round_trips.append(round_trip_seconds)
+        before = self.round_trip_seconds or round_trip_seconds
+        weight = RISING_WEIGHT if round_trip_seconds > before else FALLING_WEIGHT
+        self.round_trip_seconds = before + weight * (round_trip_seconds - before)
+        least = self.least_round_trip_seconds
+        if least < self._unloaded_seconds or least * self.bytes_per_second < UNLOADED_BYTES:
+            self._unloaded_seconds = least
+
+    def delivered(self, total_bytes: int, sync_seconds: float, now: float) -> None:
+        """Record the bytes that the peer has received so far, and the duration of its last sync."""
+        self._sync_seconds = sync_seconds
+        if (passed := now - self._delivered_at) >= RATE_SECONDS_MIN:
+            self._rates.append(max(0, total_bytes - self._delivered_bytes) / passed)
+            self._delivered_bytes, self._delivered_at = total_bytes, now
+
+    @property
+    def least_round_trip_seconds(self) -> float:
+        """The link's recent delay, without that of busy CPUs. Any thread may read it."""
+        return min(self._round_trips.copy(), default=0.0)
+
+    @property
+    def bytes_per_second(self) -> float:
+        """The highest recent delivery rate. Any thread may read it."""
+        return max(self._rates.copy(), default=0.0)
+
+    @property
+    def window_bytes(self) -> int:
+        """How much may be unacknowledged; 0 if the peer's release does not count its bytes."""
+        if self._rates and not self._delivered_bytes:
+            return 0
+        seconds = 2 * (self._unloaded_seconds + self._sync_seconds) + QUEUE_SECONDS
+        return min(max(WINDOW_BYTES_MIN, int(self.bytes_per_second * seconds)), WINDOW_BYTES_MAX)

@@ -1,0 +1,63 @@
+"""Predicts how long a write through each voter takes under a given leader.
+
+A write travels to the leader and back, and waits there for the fastest majority to sync it. All
+members count alike, wherever the clients are at the moment, so equal members never take turns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from math import prod
+from typing import Final
+
+from trouped.policy.placement.report import Report, Seconds
+
+WORK_SECONDS: Final = 0.005
+"""What a write takes under any leader. It keeps differences of a few milliseconds from counting."""
+HOPELESS_ELECTION_TIMEOUTS: Final = 3
+"""No write time counts as longer, since a dead member is equally dead under every leader."""
+UNSERVED_ELECTION_TIMEOUTS: Final = 2
+SERVED_FACTOR: Final = 4
+"""A member counts as served by one leader only if its writes are this much faster there."""
+
+
+def typical(seconds: Iterable[float]) -> float:
+    """Return the geometric mean, which one hopeless member cannot dominate."""
+    values = list(seconds)
+    return float(prod(values) ** (1 / len(values)))
+
+
+class Forecast:
+    """Makes and compares predictions, for a cluster with this election timeout."""
+
+    def __init__(self, election_seconds: float) -> None:
+        self.seconds_max = HOPELESS_ELECTION_TIMEOUTS * election_seconds
+        self._unserved_seconds = UNSERVED_ELECTION_TIMEOUTS * election_seconds
+
+    def write_times(
+        self, leader: int, voters: Collection[int], reports: Mapping[int, Report]
+    ) -> dict[int, float]:
+        """Return the time of a write through each voter. `reports` must include the leader's."""
+        links, syncs = {leader: 0.0}, {leader: reports[leader].sync_seconds}
+        for member in set(voters) - {leader}:
+            report = reports.get(member, Report({}))
+            # A member that pauses sends nothing meanwhile, so only the other end notices.
+            there = reports[leader].round_trips.get(member, self.seconds_max)
+            links[member] = max(there, report.round_trips.get(leader, 0.0))
+            syncs[member] = report.sync_seconds
+        stored = sorted(links[member] + syncs[member] for member in voters)
+        commit = max(syncs[leader], stored[len(voters) // 2])  # a sync blocks the leader
+        return {
+            member: min(WORK_SECONDS + links[member] + max(commit, syncs[member]), self.seconds_max)
+            for member in voters
+        }
+
+    def rescued(self, new: Seconds, old: Seconds) -> list[int]:
+        """Return the members whose writes commit under `new`, but hardly under `old`."""
+        limit = self._unserved_seconds
+        return [one for one in old if old[one] >= max(limit, SERVED_FACTOR * new[one])]
+
+    def is_better(self, new: Seconds, old: Seconds, factor: float) -> bool:
+        """Return whether `new` serves more members, or as many `factor` times as fast."""
+        gained = len(self.rescued(new, old)) - len(self.rescued(old, new))
+        return gained > 0 if gained else factor * typical(new.values()) <= typical(old.values())

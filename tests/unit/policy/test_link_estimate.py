@@ -1,0 +1,42 @@
+"""The window follows what a link carries, and timeouts follow its round trip."""
+
+from __future__ import annotations
+
+import pytest
+
+from trouped.policy.link_estimate import WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, LinkEstimate, patience
+
+
+@pytest.mark.parametrize("round_trip", [0.001, 0.04, 0.6])
+@pytest.mark.parametrize("bytes_per_second", [1e6, 1e7, 1e9])
+@pytest.mark.parametrize("sync", [0.0, 0.5])
+def test_the_window_fills_a_link_but_not_its_queue(round_trip, bytes_per_second, sync) -> None:
+    estimate, total, cycle = LinkEstimate(), 1, round_trip + sync
+    estimate.answered(round_trip)
+    for ping in range(100):  # the router's queue has no limit
+        window = estimate.window_bytes
+        rate, queued = min(bytes_per_second, window / cycle), window / bytes_per_second - cycle
+        total += int(rate / 2)
+        estimate.delivered(total, sync, ping / 2)
+        estimate.answered(round_trip + max(0.0, queued))
+        assert ping < 10 or rate == bytes_per_second or window == WINDOW_BYTES_MAX
+        assert queued <= cycle + 0.21
+
+
+def test_a_restarted_counter_or_an_idle_link_leaves_the_smallest_window() -> None:
+    estimate = LinkEstimate()
+    for ping, total in enumerate([10**9, 2 * 10**9, *range(1, 11)]):
+        estimate.delivered(total, 0.0, ping)
+
+    assert estimate.window_bytes == WINDOW_BYTES_MIN
+
+
+def test_an_older_peer_has_no_known_window() -> None:
+    estimate = LinkEstimate()
+    estimate.delivered(0, 0.0, 1.0)
+
+    assert estimate.window_bytes == 0
+
+
+def test_a_stalled_peer_extends_a_timeout_only_so_far() -> None:
+    assert [patience(1.0, seconds) for seconds in (0.0, 0.5, 600.0)] == [1.0, 3.0, 9.0]
