@@ -124,15 +124,15 @@ def status_of(endpoint: str) -> rpc_pb2.StatusResponse | None:
         return None
 
 
-def make_certificate(folder: Path) -> Path:
-    """Create a self-signed certificate for 127.0.0.1, with its key in the same directory.
+def make_certificate(folder: Path, addresses: Sequence[str] = ("127.0.0.1",)) -> Path:
+    """Create a self-signed certificate for IP addresses, with its key in the same directory.
 
     It serves as the CA, and as the identity of servers and clients.
     """
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name.from_rfc4514_string("CN=benchmark")
     since = datetime.now(UTC) - timedelta(minutes=1)
-    host = x509.SubjectAlternativeName([x509.IPAddress(IPv4Address("127.0.0.1"))])
+    host = x509.SubjectAlternativeName([x509.IPAddress(IPv4Address(one)) for one in addresses])
     certificate = (
         x509.CertificateBuilder(name, name, key.public_key(), 1, since, since + timedelta(days=1))
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)

@@ -4,6 +4,9 @@
 //	goload fill  [flags]    write the keys that the scenes read
 //	goload scene [flags]    repeat one operation as fast as the server answers
 //	goload kube  [flags]    run the load of a Kubernetes cluster
+//	goload steady [flags]   send the requests of independent clients
+//
+// The commands wan and slowsync provide slow links and disks for ../../sites/.
 package main
 
 import (
@@ -30,7 +33,10 @@ var (
 	background  = context.Background()
 )
 
-var commands = map[string]func() any{"fill": fillScenes, "scene": runScene, "kube": runKube}
+var commands = map[string]func() any{
+	"fill": fillScenes, "scene": runScene, "kube": runKube,
+	"steady": runSteady, "wan": runWan, "slowsync": runWithSlowSyncs,
+}
 
 func main() {
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {

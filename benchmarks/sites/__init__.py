@@ -1,0 +1,1 @@
+"""Clusters whose members are in different sites, on links that are long, thin or lossy."""

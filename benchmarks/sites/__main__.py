@@ -1,0 +1,85 @@
+"""`make bench-sites`: three members on links that are long, thin or lossy, or with a slow disk.
+
+It needs root, and runs in network namespaces of its own.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from math import inf
+from typing import Final
+
+from benchmarks import bench
+from benchmarks.load import go_load
+from benchmarks.report import page, results, tables
+from benchmarks.servers.clusters import folder_for_servers
+from benchmarks.servers.members import Server
+from benchmarks.sites.network import Sites
+from benchmarks.sites.scenes import SCENES, TABLE, Figures
+
+OUTSIDE: Final = "TROUPED_BENCH_OUTER_NETWORK"
+
+
+def render(measured: Mapping[str, Sequence[Figures]], labels: Sequence[str]) -> str:
+    """Return the table. Errors are listed only if there were any."""
+    rows = []
+    for name, runs in measured.items():
+        scene = f"`{name}`: {SCENES[name].__doc__}"
+        for figure in runs[0]:
+            values = [run[figure] for run in runs]
+            if figure != "errors" or any(values):
+                rows.append([scene, figure, *map(_cell, values)])
+                scene = ""
+    return tables.table(["scene", "figure", *labels], rows)
+
+
+def _cell(value: float) -> str:
+    digits = 1 if isinstance(value, float) and value < 100 else 0
+    return "timed out" if value == inf else f"{value:,.{digits}f}"
+
+
+def _enter_own_network() -> None:
+    own = os.readlink("/proc/self/ns/net")  # not a path
+    if os.environ.get(OUTSIDE, own) == own:
+        go_load.program()  # building it may need the network
+        environment = os.environ | {OUTSIDE: own, "PATH": f"{os.environ['PATH']}:/usr/sbin"}
+        command = ["unshare", "--net", sys.executable, "-m", "benchmarks.sites", *sys.argv[1:]]
+        os.execvpe("unshare", command, environment)
+
+
+def main() -> int:
+    """Run the benchmark, and return the exit code."""
+    options = bench.parser(__doc__)
+    options.add_argument("scenes", nargs="*", help=f"of {', '.join(SCENES)}; writes no file")
+    options.add_argument("--tls", action="store_true", help="between the members")
+    options.add_argument("--alone", action="store_true", help="leave out etcd")
+    options.add_argument(
+        "--flag", action="append", default=[], help="as --flag=--FLAG, for trouped"
+    )
+    given = options.parse_intermixed_args()
+    if unknown := set(given.scenes) - set(SCENES):
+        options.error(f"no scene {unknown.pop()}; there are {', '.join(SCENES)}")
+    servers = [Server.named(given.subject)] if given.alone else bench.servers(given)
+    servers[0] = replace(servers[0], extra=tuple(given.flag))
+    _enter_own_network()
+    measured: dict[str, list[Figures]] = {}
+    for name in given.scenes or [scene.__name__ for scene in TABLE[: 1 if given.quick else None]]:
+        for server in servers:
+            with (
+                folder_for_servers(given.directory) as folder,
+                Sites(server, folder, tls=given.tls) as sites,
+            ):
+                measured.setdefault(name, []).append(SCENES[name](sites))
+        print(name, json.dumps(measured[name]), flush=True)
+    print(table := render(measured, [server.label for server in servers]))
+    if not any((given.scenes, given.quick, given.no_docs, given.tls, given.alone, given.flag)):
+        page.publish("sites", {"facts": results.facts(*servers), "scenes": measured}, table)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
