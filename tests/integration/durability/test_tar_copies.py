@@ -52,6 +52,8 @@ def take_copy(cluster: Cluster, archive: Path, revisions: list[int], chance: Ran
     names = [name for name in names if name != "member/ballast"]
     names.sort(reverse=chance.random() < 0.25)
     command = ["tar", "-c", f"--sort={chance.choice(('name', 'none'))}", "-C", data_dir, *names]
+    # Or tar stores a new segment as a link to the replaced file whose inode it has taken.
+    command.insert(2, "--hard-dereference")
     with subprocess.Popen(command, stdout=subprocess.PIPE) as tar, archive.open("wb") as file:
         writes = chance.choice((1, 20, 60))
         for _ in range(PAUSES):
