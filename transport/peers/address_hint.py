@@ -6,7 +6,7 @@ A peer that gets no answer at the addresses that it knows tries the hint too.
 A hint is only a second answer to a DNS query. It counts only from a ping that has passed all
 checks, and the connection to it must pass the same checks of certificate, key, IDs and origin as
 any other. It is never the ping's source address, so a copy of a member that was started on another
-host cannot attract the traffic of the real one.
+host attracts no traffic, unless that host has been given the member's name too.
 """
 
 from __future__ import annotations
