@@ -38,7 +38,7 @@ def render(measured: Mapping[str, Sequence[Figures]], labels: Sequence[str]) -> 
 
 
 def _cell(value: float) -> str:
-    digits = 1 if isinstance(value, float) and value < 100 else 0
+    digits = 0 if isinstance(value, int) or value >= 100 else 1 if value >= 1 else 2
     return "timed out" if value == inf else f"{value:,.{digits}f}"
 
 
