@@ -303,7 +303,7 @@ _TESTING: Final = (
                    parse=milliseconds),
             Option("ratio", "float", None, "share of messages or calls (default 1)", parse=float),
             _int("count", usage="affect at most this many; for flood, how many messages to send"),
-            _int("bytes", usage="for hog (default 256 MiB); a second, for throttle (1250000)"),
+            _int("bytes", usage="memory for hog (default 256 MiB), or bytes/s for throttle"),
             Option("at-start", "bool", None, "for crash: at every start, until the member stops"))),
     Command(
         "fault-matrix", "", "measure what clients notice of each fault, in temporary members",

@@ -1,6 +1,6 @@
 """Lets the leader drop a retried proposal that is already in its Raft log.
 
-A gateway proposes an unanswered batch of requests again after half a second, and whenever the raft
+A gateway proposes an unanswered batch of requests again if it seems lost, and whenever the raft
 node or the transport restarts or the leader changes. Often the first copy is in the Raft log and
 merely not applied yet. Dropping the second copy saves work for the disk, the network and the
 applier. Copies are recognised by their *name*, the identifying bytes that kv.batch.batch_name

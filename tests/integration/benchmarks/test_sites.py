@@ -19,6 +19,7 @@ ZEROMQ = "--flag=--experimental-direct-peer-links=false"
 LIMITS = {
     "far_follower": {"errors": 0},
     "satellite": {"errors": 0},
+    "broken_link": {"until a put, s": 30},
     "far_join": {"until a put, s": 60},
     "thin_catch_up": {"until a put, s": 120, "sent, MB": 24},
     "thin_snapshot": {"until a put, s": 120, "sent, MB": 24},

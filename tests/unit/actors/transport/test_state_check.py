@@ -225,3 +225,14 @@ def test_copies_of_one_member_do_not_release_each_others_databases(tmp_path) -> 
 def test_kept_databases_are_bounded_in_number_and_by_space() -> None:
     assert surplus([9, 3, 5], FREE_BYTES_MIN + 125, 100) == [5]
     assert surplus([9, 3], FREE_BYTES_MIN + 124, 100) == [3, 9]
+
+
+@pytest.mark.parametrize(("round_trip", "has_alarm"), [(0.001, True), (2.0, False)])
+def test_the_alarm_waits_for_a_distant_voter_to_decide(tmp_path, round_trip, has_alarm) -> None:
+    group = Group(tmp_path)
+    for member in group.members:
+        member.check.allow_for(round_trip)
+
+    assert group.run(8, "ab-") == "??+"
+    assert bool(group.alarms) == has_alarm
+    assert group.run(8, "aba") == "+x+"
