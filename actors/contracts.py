@@ -50,7 +50,7 @@ _DECLARED: Final = {
         },
         reads_slots={
             "raft-node": "member_id cluster_id term leader is_leader committed_index sole_voter "
-                         "no_space sync_since_ns",
+                         "early_index no_space sync_since_ns",
             "applier": "applied_index revision work_ns auth generation pruned_to no_space v2_index "
                        "long_reads_rest_until_ns",
             "gateway": "ready turns connections response_bytes list_queued_ns",
@@ -72,7 +72,7 @@ _DECLARED: Final = {
         reads_slots={
             "applier": "applied_index requests no_space space_requests",
             "gateway": "subscribed wait_ns",
-            "transport": "active_peers standing trust peers",
+            "transport": "active_peers standing lowest_release trust peers",
         },
         reads_files="db dispute",
         writes_files="wal origin* invitation* rolled-back*",
@@ -148,7 +148,7 @@ _DECLARED: Final = {
     ),
     "archiver": Contract(
         reads_slots={
-            "raft-node": "member_id cluster_id term leader is_leader",
+            "raft-node": "member_id cluster_id term leader is_leader early_index",
             "applier": "applied_index revision",
             "gateway": "ready",
             "transport": "trust archivable_index confirmed_index peer_outvoted_index",

@@ -185,6 +185,9 @@ class Backend(Dispatcher[View], Protocol):
         A serializable `read` does this by itself.
         """
 
+    def await_early_commits(self, done: Callable[[], None]) -> bool:
+        """Like `catch_up`, but only on a leader that lacks writes which followers commit early."""
+
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:
         """Serve a large range read incrementally, over several event-loop iterations."""
 

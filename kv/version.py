@@ -21,7 +21,7 @@ RELEASE: Final = 6
 Level 0 is the base. Level 1 adds users, permissions and etcd's HashKV. Level 2 adds v2 writes and
 downgrades. Level 3 adds --manage-members and --follow. Level 4 adds the checks of identity that
 those two features make before they act. Level 5 adds origins and the comparison of state hashes.
-Level 6 adds the rehash, and the reports for leader placement.
+Level 6 adds the rehash, the reports for leader placement, and early commits.
 """
 
 MIN_CLUSTER_VERSION: Final = "3.0.0"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from trouped.raft.conf_change_codec import Change, ConfChangeV2, as_v2, decode
 from trouped.raft.config import DEBUG, INFO, LEASE_BASED, WARN
 from trouped.raft.describe import describe_conf_change
+from trouped.raft.early_commit import advance_early_index, newest_commit
 from trouped.raft.errors import InvariantError, ProposalDroppedError
 from trouped.raft.messages import (
     NONE,
@@ -24,6 +25,7 @@ from trouped.raft.node import TYPE_NORMAL, Raft
 from trouped.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from trouped.raft.replication import (
     bcast_append,
+    bcast_commit,
     bcast_heartbeat,
     maybe_send_append,
     owe_append,
@@ -115,14 +117,19 @@ def _trace_refusal(r: Raft, change: Change, refusal: str) -> None:
 
 
 def on_own_append(r: Raft) -> bool:
-    """Count the leader's own entries, which are now durable. Return whether that commits any."""
+    """Count the leader's own entries, which are now durable. Return whether any can commit."""
     progress = r.tracker.progress.get(r.id)
     if progress is None:  # it has been removed, and is about to step down
         return False
     progress.match = r.log.written_index
     progress.next = progress.match + 1
     # No follower can have acknowledged them yet, because they left with the same Ready.
-    return len(r.tracker.config.voters) == 1 and _commit(r)
+    if len(r.tracker.config.voters) == 1:
+        return _commit(r)
+    if not advance_early_index(r, progress.match):
+        return False
+    bcast_commit(r)
+    return True
 
 
 def _commit(r: Raft) -> bool:
@@ -131,7 +138,9 @@ def _commit(r: Raft) -> bool:
         return False
     if r.pending_read_index_messages:
         _release_pending_reads(r)
-    bcast_append(r)
+    if r.early_index < r.log.committed < r.log.last_index and r.id in r.tracker.progress:
+        advance_early_index(r, r.tracker.progress[r.id].match)  # an entry has held the rest back
+    bcast_commit(r)
     return True
 
 
@@ -340,7 +349,7 @@ def needs_round(r: Raft, message: MsgReadIndex) -> bool:
 
 
 def _confirm_read(r: Raft, message: MsgReadIndex) -> None:
-    committed = r.log.committed
+    committed = newest_commit(r)
     if not needs_round(r, message):
         respond_to_read(r, message, committed)
         return

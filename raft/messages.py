@@ -68,7 +68,10 @@ class MsgProp:
 
 @message
 class MsgApp:
-    """AppendEntries: `entries` follow the entry at `index`, which has term `log_term`."""
+    """AppendEntries: `entries` follow the entry at `index`, which has term `log_term`.
+
+    `commit` may count on the receiver's own sync of the entries (early_commit.py).
+    """
 
     to: int
     from_: int

@@ -9,7 +9,7 @@ injected, and outgoing messages collect in `msgs` until a Ready takes them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from trouped.raft.config import DEBUG, INFO, WARN, Config, StoredState, Trace
@@ -67,6 +67,7 @@ class Raft:
         "check_quorum",
         "deferred",
         "disable_conf_change_validation",
+        "early_index",
         "election_elapsed",
         "election_timeout",
         "empty_probes",
@@ -79,6 +80,7 @@ class Raft:
         "lead_transferee",
         "log",
         "max_msg_size",
+        "may_commit_early",
         "msgs",
         "own_vote",
         "pending_conf_index",
@@ -119,6 +121,10 @@ class Raft:
         self.reads_back = config.reads_back
         self.behind: set[int] = set()
         """With `reads_back`, the followers that the driver is catching up."""
+        self.may_commit_early: Callable[[bytes], bool] | None = None
+        """The driver's test of an entry's data, or None for no early commits (early_commit.py)."""
+        self.early_index = 0
+        """On a leader, the last entry that voters may commit early."""
         self.election_timeout = config.election_tick
         self.heartbeat_timeout = config.heartbeat_tick
         self.log = RaftLog(stored.snapshot, stored.entries, config.trace)
@@ -237,7 +243,7 @@ class Raft:
             )
             for id_, old in tracker.progress.items()
         }
-        self.pending_conf_index = 0
+        self.pending_conf_index = self.early_index = 0
         self.read_only = ReadOnly(self.read_only.option)
         # Drop the waiting reads; their requesters retry. Keeping them for a later term would need
         # unbounded memory.

@@ -9,7 +9,7 @@ Unlike in etcd-io/raft, a follower's MsgReadIndex also counts as confirmation, i
 
 - It confirms the read that it requests. The follower was in the leader's term when it asked, so it
   had not voted for a later leader, and neither has the leader. If these two nodes form a quorum, no
-  later term had a leader when the read began. The commit index then covers every write acknowledged
+  later term had a leader when the read began. The read index then covers every write acknowledged
   by that time, and no heartbeat round is needed.
 - It confirms earlier reads that the follower has heard of. Each MsgReadIndexResp carries the
   leader's newest position, and the follower's next request echoes that position, as a heartbeat
@@ -48,7 +48,7 @@ class ReadOnly:
     def __init__(self, option: ReadOnlyOption) -> None:
         self.option = option
         self.pending: deque[tuple[MsgReadIndex, int]] = deque()
-        """The unconfirmed reads, each with the commit index at its arrival."""
+        """The unconfirmed reads, each with the read index at its arrival."""
         self.asked = 0
         """The position of the most recently queued read."""
         self.confirmed = 0
@@ -67,7 +67,7 @@ class ReadOnly:
             raise InvariantError(f"acknowledged {self.acks}, but the last position is {last}")
 
     def add_request(self, leader: int, index: int, request: MsgReadIndex) -> None:
-        """Queue a read that arrived while the commit index was `index`. The leader confirms it."""
+        """Queue a read that arrived while the read index was `index`. The leader confirms it."""
         self.pending.append((request, index))
         self.acks[leader] = self.asked = self.asked + 1
         self.newest = self.asked.to_bytes(8, "little")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from trouped.raft.config import DEBUG
+from trouped.raft.early_commit import commit_for
 from trouped.raft.errors import InvariantError
 from trouped.raft.messages import MsgApp, MsgHeartbeat, MsgSnap, MsgTimeoutNow
 from trouped.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
@@ -32,6 +33,13 @@ def bcast_append(r: Raft) -> None:
     """Send a MsgApp to every peer whose replication is not paused. See `owe_append`."""
     for id_, progress in r.tracker.progress.items():
         if id_ not in r.deferred and id_ != r.id:
+            owe_append(r, id_, progress)
+
+
+def bcast_commit(r: Raft) -> None:
+    """Like `bcast_append`, but only for peers that have not been sent their commit index."""
+    for id_, progress in r.tracker.progress.items():
+        if id_ not in r.deferred and id_ != r.id and progress.sent_commit < commit_for(r, progress):
             owe_append(r, id_, progress)
 
 
@@ -69,8 +77,8 @@ def maybe_send_append(r: Raft, to: int, *, send_if_empty: bool) -> bool:
         progress.msg_app_flow_paused = progress.inflights.is_full
     else:
         return False
-    progress.sent_commit = log.committed
-    r.msgs.append(MsgApp(to, r.id, r.term, prev_term, prev_index, entries, log.committed))
+    progress.sent_commit = commit = commit_for(r, progress)
+    r.msgs.append(MsgApp(to, r.id, r.term, prev_term, prev_index, entries, commit))
     return True
 
 
@@ -137,7 +145,9 @@ def send_heartbeat(r: Raft, to: int) -> None:
     """Send one peer a heartbeat. See `bcast_heartbeat`."""
     progress = r.tracker.progress[to]
     # Never send a commit index beyond what the follower has acknowledged; it may lack the rest.
-    progress.sent_commit = commit = min(progress.match, r.log.committed)
+    commit = min(progress.match, r.log.committed)
+    if commit > progress.sent_commit or not r.lazy_replication:
+        progress.sent_commit = commit
     r.send(MsgHeartbeat(to, r.id, r.term, commit, r.read_only.newest))
 
 

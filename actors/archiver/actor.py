@@ -139,6 +139,7 @@ class Archiver(Actor):
             *(raft.cluster_id, raft.member_id, raft.term, raft.leader, bool(raft.is_leader)),
             *(revision, bool(self._gateway.ready)),
             archivable_index=self._egress.archivable_index,
+            lacks_early_commits=raft.early_index > applier.applied_index,
             is_confirmed=self._egress.confirmed_index > 0,
             is_doubted=not self._egress.allows(Outlet.ARCHIVE),
             outvoted_index=self._transport.peer_outvoted_index,

@@ -165,11 +165,14 @@ class Uploader:
         if not (self._owes_upload and self._memory.first_session):
             return {}
         with view_of(self._directory) as view:
-            if head is not None and view.is_archived(head):
-                return {}
+            is_archived = head is not None and view.is_archived(head)
             revision = view.position.revision
+        if is_archived and not self._published().lacks_early_commits:
+            return {}
         stats = self.stats()
         waiting = stats["waiting_for"] and f"the archiver is waiting for {stats['waiting_for']}"
+        if is_archived:
+            waiting = "a follower may have acknowledged writes that this member has not applied"
         return {
             "revision": revision,
             "last_archived_revision": head.end.revision if head else None,

@@ -41,6 +41,7 @@ class GatewayBackend:
         actor, reader = resources.actor, local.reader
         self.propose, self.read, self.probe = dispatcher.propose, dispatcher.read, dispatcher.probe
         self.catch_up, self.end_lag = dispatcher.catch_up, local.lazy_follower.end_lag
+        self.await_early_commits = local.await_early_commits
         self.ask_lessor, self.change_members = dispatcher.ask_lessor, dispatcher.change_members
         self.local, self.reader, self.guard, self.header = local, reader, local.guard, local.header
         self._serves_copy = dispatcher is not local
@@ -179,7 +180,7 @@ class GatewayBackend:
         def serve(view: View, call: Call) -> None:
             self.scans.start_hash(call, revision, view, hashed)
 
-        self.read(call, serve, serializable=True)
+        self._read_own_state(call, serve)
 
     def snapshot(self, call: Call) -> None:
         """Stream a backup of this member's database, which a child process writes.
@@ -198,7 +199,7 @@ class GatewayBackend:
             self.guard.check_root(call, view)
             self.backups.start(call, view.cluster_version() or "", partial(authorize, view.auth))
 
-        self.read(call, serve, serializable=True)
+        self._read_own_state(call, serve)
 
     def hash_state(self, call: Call, finished: Callable[[int, int], None]) -> None:
         """Hash all replicated state in short steps, and call `finished(revision, hash)`."""
@@ -211,7 +212,13 @@ class GatewayBackend:
         def serve(view: View, call: Call) -> None:
             self.scans.start_state_hash(call, view.applied_index, hashed)
 
-        self.read(call, serve, serializable=True)
+        self._read_own_state(call, serve)
+
+    def _read_own_state(self, call: Call, serve: Callable[[View, Call], None]) -> None:
+        """Queue a read that needs no quorum. Operators expect the leader's to be the newest."""
+        read = partial(self.read, call, serve, serializable=True)
+        if not self.await_early_commits(guarded(call, read)):
+            read()
 
     def defragment(self, call: Call) -> None:
         """Return free pages to the file system, and answer the call when that is done."""

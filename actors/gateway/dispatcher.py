@@ -275,6 +275,16 @@ class LocalDispatcher:
         self._read_then_end(self.catch_ups.begin(done, WATCH_CATCH_UP_SECONDS))
         return True
 
+    def await_early_commits(self, done: Callable[[], None]) -> bool:
+        """Implement `Backend.await_early_commits`."""
+        status = self._status
+        if status.raft.early_index <= status.applied_index or not status.leader:
+            return False
+        waiter = CatchUp(partial(self._actor.later, 0.0, done))
+        self._actor.later(WATCH_CATCH_UP_SECONDS, waiter.end)
+        self._read_then_end(waiter)
+        return True
+
     def _can_catch_up(self, seconds: float) -> bool:
         """Whether the member may be behind, and a linearizable read may succeed in `seconds`."""
         status = self._status

@@ -54,6 +54,7 @@ from trouped.actors.raft_node.batching.replication import Replicator
 from trouped.actors.raft_node.catch_up import CatchUp
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.core import fit_windows, make_core
+from trouped.actors.raft_node.early_commits import EARLY_COMMIT_RELEASE, may_commit_early
 from trouped.actors.raft_node.elections import Elections, Leave
 from trouped.actors.raft_node.leadership import Leadership
 from trouped.actors.raft_node.log import BACKLOG_BYTES_MAX, DurableLog
@@ -379,6 +380,8 @@ class RaftNode(Actor):
         self._applied.poll()
         self._proposals.copies.forget_applied()
         self._replicator.tick(now)
+        all_support_it = self._transport.lowest_release > EARLY_COMMIT_RELEASE
+        self._raft.may_commit_early = may_commit_early if all_support_it else None
         log, disk = self._raft.log, self._disk
         self._condition.tick(now, self._applier.applied_index, disk.recent_sync_seconds)
         is_behind = self._condition.detector.is_applier_behind

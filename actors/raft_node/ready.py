@@ -5,7 +5,8 @@
    entries and confirmed reads do not wait for the sync either.
 3. One fdatasync covers the whole batch (group commit). It blocks the raft node, as in etcd, so a
    leader whose disk hangs falls silent and is replaced.
-4. Only then do votes and acknowledgements leave, and does the leader count itself.
+4. Only then do votes and acknowledgements leave, and does the leader count itself. Its next Ready
+   lets followers commit early (raft/early_commit.py).
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ class ReadyProcessor:
     ) -> None:
         self._actor = actor
         self._node = node
+        self._raft = node.raft
         self._log = node.raft.log
         self._disk = disk
         self._sender = sender
@@ -61,6 +63,8 @@ class ReadyProcessor:
     def process(self, now: float) -> bool:
         """Process the core's next Ready. Return whether that may have caused more work."""
         ready, log = self._node.ready(), self._log
+        if self._raft.lead:
+            self._shared.early_index = self._raft.early_index  # before any follower learns it
         if ready.hard_state is not None:
             self._unwritten = ready.hard_state
             self._shared.committed_index = log.committed

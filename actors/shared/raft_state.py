@@ -78,6 +78,18 @@ class RaftState(SharedState):
     )
     """The commit index."""
 
+    early_index = Slot(
+        HEARD_ROWS.stop,
+        ordering=Ordering.NONE,
+        if_stale=(
+            "A backup or a progress request waits for a ReadIndex without need. The slot is raised "
+            "before a follower is sent the index, so a request that follows a write acknowledged "
+            "by that follower finds it raised."
+        ),
+        why_shared="Changes with every batch, and the archiver reads it after the writer stops.",
+    )
+    """The last entry that this leader has let followers commit early; 0 once it has a successor."""
+
     sole_voter = Slot(
         Cell.SHARED + 6,
         ordering=Ordering.DATABASE,

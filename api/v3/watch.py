@@ -219,6 +219,9 @@ class WatchStream:
             backend = self._service.backend
             wait = backend.end_lag if request.create_request.start_revision else backend.catch_up
             held.waits = wait(guarded(self.call, self._caught_up, held))
+        elif request.HasField("progress_request"):
+            wait = self._service.backend.await_early_commits
+            held.waits = wait(guarded(self.call, self._caught_up, held))
         self._held.append(held)
         if len(self._held) == 1:
             self._handle_held()
@@ -233,7 +236,7 @@ class WatchStream:
             first = self._held[0]
             request = WatchRequest.FromString(first.message)
             kind = request.WhichOneof("request_union")
-            if kind == "create_request" and (not self._resolve_caller() or first.waits):
+            if (kind == "create_request" and not self._resolve_caller()) or first.waits:
                 return
             self._held.popleft()
             self._held_bytes -= getsizeof(first.message)

@@ -1,6 +1,6 @@
 """A gateway's read path: queues reads, and serves them once the database is fresh enough.
 
-A batch of linearizable reads shares one ReadIndex request. The raft node answers it with a commit
+A batch of linearizable reads shares one ReadIndex request. The raft node answers it with a read
 index, and the reads wait until the database has applied that index. All reads that are due are then
 served from one *view* (an SQLite read transaction). Those that do not fit into a slice of time form
 the *backlog*, in which clients take turns, and of which each event-loop iteration serves a slice.
@@ -59,7 +59,7 @@ class _Round:
     asked: float
     deadline: float
     index: int = 0
-    """The commit index that the raft node has confirmed."""
+    """The read index that the raft node has confirmed."""
 
 
 @slotted
@@ -154,7 +154,7 @@ class Reads:
         The mask is for the flight recorder, and covers only the first NAMED_MAX reads.
         """
         found = 0
-        for call, _ in self._rounds[-1].reads[:NAMED_MAX]:
+        for call, _ in (self._rounds or self.parked)[-1].reads[:NAMED_MAX]:
             if method := getattr(call, "method", None):
                 found |= method.operation
         return found or int(Operation.OTHER)
@@ -165,6 +165,11 @@ class Reads:
         Their reads are served as soon as the database has applied `index`.
         """
         rounds = self._rounds
+        if self.parked and self.parked[-1].index > index:
+            # A former leader's index may never be reached (raft/early_commit.py).
+            for earlier in self.parked:
+                if earlier.id <= read_id:
+                    earlier.index = min(earlier.index, index)
         while rounds and rounds[0].id <= read_id:
             rounds[0].index = index
             self.parked.append(rounds.popleft())
@@ -229,10 +234,9 @@ class Reads:
             fail_request(call, error)
 
     def ask_again(self) -> None:
-        """Send a new ReadIndex that covers all unconfirmed reads, in case the last one was lost."""
-        if self._rounds:
-            self._next_id += 1
-            self._rounds[-1].id = self._next_id
+        """Send a new ReadIndex for all waiting reads, after a loss or a change of leader."""
+        if self._rounds or self.parked:
+            self._next_id += 1  # a round keeps its id, since its answer may only be late
             self.ask(self._next_id)
 
     def fail_linearizable(self, status: Status) -> None:
@@ -251,8 +255,8 @@ class Reads:
     def check_overdue(self, now: float) -> int:
         """Fail the reads that have timed out, and resend a ReadIndex whose response is overdue.
 
-        Returns the number of ReadIndex requests resent. It also polls the database for reads that
-        wait for an index to be applied, in case the applier's message was lost.
+        Returns the number of such requests. For reads that wait for an index to be applied, it
+        polls the database and asks again too, in case a message or that entry was lost.
         """
         self.wake()
         while self._rounds and self._rounds[0].deadline <= now:
@@ -262,11 +266,11 @@ class Reads:
         while self.parked and self.parked[0].deadline <= now:
             self.failed += 1
             fail_all(self.parked.popleft().reads, TIMEOUT)
-        if self._rounds and now - self._rounds[-1].asked >= RETRY_SECONDS:
-            self._rounds[-1].asked = now
-            self._next_id += 1  # the round keeps its id, since its answer may only be late
-            self.ask(self._next_id)
-            return 1
+        waiting = self._rounds or self.parked
+        if waiting and now - waiting[-1].asked >= RETRY_SECONDS:
+            waiting[-1].asked = now
+            self.ask_again()
+            return int(waiting is self._rounds)
         return 0
 
 

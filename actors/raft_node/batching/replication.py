@@ -21,6 +21,7 @@ from math import inf
 from trouped.actors.raft_node.batching.client_activity import SUBSCRIPTION_SECONDS
 from trouped.actors.raft_node.batching.quorum import FastQuorum
 from trouped.actors.runtime.batching import LAZY_SECONDS
+from trouped.raft.early_commit import commit_for
 from trouped.raft.progress import Progress
 from trouped.raft.raw_node import RawNode
 
@@ -130,7 +131,7 @@ class Replicator:
             if progress.sent_commit >= awaited:
                 del self._awaited[member]
             elif member in raft.deferred and (
-                progress.sent_commit < raft.log.committed
+                progress.sent_commit < commit_for(raft, progress)
                 or progress.next <= min(awaited, raft.log.last_index)
             ):
                 due.append(member)

@@ -1,0 +1,25 @@
+"""Chooses the entries that followers may commit before the leader does (raft/early_commit.py).
+
+Only changes of keys qualify. The leader renews leases, expires tokens and judges alarms from its
+own state, without a read index, so it must be the first to learn of changes to those.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trouped.kv.batch import BatchDecodeError, Op, decode_batch
+
+EARLY_COMMIT_RELEASE: Final = 6
+"""The first release whose gateways ask again for a read index that a new leader does not reach."""
+ENTRY_BYTES_MAX: Final = 64 << 10
+"""Reads wait for an early commit, and should not wait while a large entry crosses a thin link."""
+_KEY_CHANGES: Final = frozenset((Op.PUT, Op.DELETE_RANGE, Op.TXN))
+
+
+def may_commit_early(data: bytes) -> bool:
+    """Return whether an entry is small, and changes nothing but keys."""
+    try:
+        return len(data) <= ENTRY_BYTES_MAX and _KEY_CHANGES.issuperset(decode_batch(data).ops)
+    except BatchDecodeError:
+        return False

@@ -1,0 +1,1 @@
+"""Formal models of protocols, which Spin checks exhaustively."""
