@@ -54,7 +54,7 @@ _DECLARED: Final = {
             "applier": "applied_index revision work_ns auth generation pruned_to no_space v2_index "
                        "long_reads_rest_until_ns",
             "gateway": "ready turns connections response_bytes list_queued_ns",
-            "transport": "standing lowest_version lowest_release trust peers",
+            "transport": "standing lowest_version lowest_release network_ns trust peers",
             "compactor": "defrag_inflight defrag_result",
         },
         reads_files="db dispute invitation*",

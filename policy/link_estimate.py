@@ -12,6 +12,7 @@ that rate needs, so it grows with each ping until the link is full.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Mapping
 from math import inf
 from typing import Final
 
@@ -36,6 +37,15 @@ WINDOW_BYTES_MAX: Final = 8 << 20
 def patience(seconds: float, round_trip_seconds: float) -> float:
     """Extend a timeout that suits a local network for a link with this round trip."""
     return seconds + PATIENCE_ROUND_TRIPS * min(round_trip_seconds, ROUND_TRIP_SECONDS_MAX)
+
+
+def network_seconds(round_trips: Mapping[int, float], leader: int) -> float:
+    """Estimate a request's time on the network: to the leader and back, and to a quorum and back.
+
+    `round_trips` are this member's to the other voters, which stand in for the leader's.
+    """
+    nearest = sorted([0.0, *round_trips.values()])
+    return round_trips.get(leader, 0.0) + nearest[len(nearest) // 2]
 
 
 class LinkEstimate:

@@ -4,8 +4,9 @@ Once proposed, writes are served in order, so a newcomer waits for all that are 
 window keeps the backlog in the gateway instead, where clients take turns (fair_queue.py).
 
 Its signal is how long the member's applier has worked between a batch's proposal and its result.
-Every member applies every write, so this includes the load at other gateways and members. It leaves
-out the wait for disks and distant peers: while the applier is mostly idle, the window grows.
+Every member applies every write, so this includes the load at other gateways and members. While the
+applier is mostly idle, the window grows. The applier may work throughout the round trips to other
+members, because a newcomer waits for those in any case.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ REQUEST_SHARE_MAX: Final = 0.7
 BATCH_SHARE_MIN: Final = 0.15
 WORK_SECONDS: Final = 0.006
 WORK_SHARE: Final = 0.3
-"""The applier's work may take WORK_SECONDS, or this share of a batch's latency if that is more."""
+"""Beyond the round trips, work may take WORK_SECONDS or this share of the remaining latency."""
 
 
 class WriteWindow:
@@ -42,9 +43,16 @@ class WriteWindow:
         needed = max(min(first_cost, self.charge_max), min(all_cost, self.size * BATCH_SHARE_MIN))
         return self.in_flight + needed <= self.size
 
-    def adapt(self, charged: int, latency_seconds: float, work_seconds: float) -> None:
+    def adapt(
+        self,
+        charged: int,
+        latency_seconds: float,
+        work_seconds: float,
+        network_seconds: float = 0.0,
+    ) -> None:
         """Learn from an answered batch, in proportion to its part of the window."""
-        allowed = max(WORK_SECONDS, WORK_SHARE * latency_seconds)
+        busy_seconds = latency_seconds - network_seconds
+        allowed = network_seconds + max(WORK_SECONDS, WORK_SHARE * busy_seconds)
         growth = allowed / max(work_seconds, allowed / 2) - 1
         if growth < 0 or 2 * self.in_flight >= self.size:  # an unused window proves nothing
             self.size = min(SIZE_MAX, max(SIZE_MIN, self.size + int(charged * growth / 2)))

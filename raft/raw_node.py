@@ -17,7 +17,7 @@ from trouped.raft import membership
 from trouped.raft.conf_change_codec import Change, encode
 from trouped.raft.config import Config, StoredState
 from trouped.raft.errors import InvariantError, StepLocalMessageError, StepPeerNotFoundError
-from trouped.raft.leader import needs_round, on_own_append
+from trouped.raft.leader import on_own_append
 from trouped.raft.messages import (
     LOCAL_MESSAGES,
     NONE,
@@ -134,13 +134,6 @@ class RawNode:
         without notice.
         """
         step(self.raft, MsgReadIndex(NONE, NONE, 0, context))
-
-    def needs_round(self, request: MsgReadIndex) -> bool:
-        """Return whether a ReadIndex request must wait for a quorum to answer a new heartbeat.
-
-        The heartbeat confirms that this node is still the leader. See `leader.needs_round`.
-        """
-        return needs_round(self.raft, request)
 
     def replicate(self, to: int) -> None:
         """With lazy replication, send a follower the entries and the commit index that it lacks."""

@@ -129,6 +129,9 @@ class Timers:
         actor, defragments = self._resources.actor, self._resources.defragments
         backend, startup = self._components.backend, self._components.startup
         reads = backend.local.reads
+        network_seconds = self._resources.status.transport.network_ns / 1e9
+        reads.window.network_seconds = network_seconds
+        backend.local.proposals.window.network_seconds = network_seconds
         failed_before = reads.failed
         actor.count(GatewayMetric.SLOW_READ_INDEXES, reads.check_overdue(now))
         actor.count(GatewayMetric.READ_INDEXES_FAILED, reads.failed - failed_before)

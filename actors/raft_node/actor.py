@@ -186,11 +186,10 @@ class RaftNode(Actor):
         self._snapshot_sends = SnapshotSends(node, self._send_snapshot, self.log)
         self._leadership = Leadership(self, node, self._tick_length, self._election_timeout)
         self._replicator = Replicator(node, wake_at)
-        self._reads = PendingReads(node, wake_at)
+        self._reads = PendingReads(node)
         self._proposals = Proposals(
             node,
             self._replicator,
-            wake_at=wake_at,
             may_append=ConfChangeFilter(node, self.context, self._peers),
             remind=self._apply_queue.remind,
             dropped=partial(self.count, RaftMetric.PROPOSALS_FAILED),
@@ -441,14 +440,14 @@ class RaftNode(Actor):
             if not self._origins.is_settled:
                 self._origins.advance()
             if self._proposals.has_work:
-                self._proposals.submit(now)
+                self._proposals.submit()
             if self._reads.has_work:
-                self._reads.submit(now)
+                self._reads.submit()
             if raft.deferred or raft.read_only.pending:
                 self._replicator.send_due(now, hurry=self._disk.sync_ns > LAZY_NS)
             if not self._ready.process(now):
                 break
-            now = env.monotonic()  # the output has elected this member, or ended a round
+            now = env.monotonic()  # the output has elected this member, or allowed a commit
         if self._apply_queue.sent_index < raft.log.committed:
             self._apply_queue.send_due(raft.log.committed, now)
         if raft.behind:  # last, so that no client waits for it

@@ -87,7 +87,6 @@ class ReadyProcessor:
             self._role_changed(ready)
         if ready.read_states:
             self._answer_reads(ready.read_states)
-            again = again or self._reads.has_work
         if ready.must_sync:
             self._apply_queue.before_sync(ready, now)
             self._disk.sync()

@@ -94,6 +94,14 @@ class TransportState(SharedState):
     mean that some member's release is unknown.
     """
 
+    network_ns = Slot(
+        PEER_ROWS.stop,
+        ordering=Ordering.NONE,
+        if_stale="Batches are briefly larger or smaller than is best.",
+        why_shared="Gateways have no stream from the transport.",
+    )
+    """How long a request through this member spends on the links between members."""
+
     peer_outvoted_index = Slot(
         Cell.SHARED + 4,
         ordering=Ordering.NONE,

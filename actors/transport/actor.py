@@ -549,6 +549,7 @@ class Transport(Actor):
         self._shared.active_peers = len(peers.active())
         self._shared.lowest_version = peers.lowest_version()
         self._shared.lowest_release = peers.lowest_release()
+        self._shared.network_ns = int(peers.network_seconds(self._raft.leader) * 1e9)
         self._shared.standing = peers.membership_status
         cells: list[int] = [cell for cell, _ in _COUNTED]
         cells += [TransportMetric.REJECTED + reason for reason in Reason]

@@ -95,10 +95,7 @@ def requests_vouch_for_everybody() -> list[Change]:
     def trusting(r: Any, message: Any) -> bool:
         return not message.follows and needs_round(r, message)
 
-    return [
-        (trouped.raft.leader, "needs_round", trusting),
-        (trouped.raft.raw_node, "needs_round", trusting),
-    ]
+    return [(trouped.raft.leader, "needs_round", trusting)]
 
 
 def reads_before_the_first_commit() -> list[Change]:

@@ -44,7 +44,7 @@ from trouped.base.records import slotted
 from trouped.environment import env
 from trouped.kv.migration.state import MIGRATION_RELEASE
 from trouped.kv.version import RELEASE, VERSION
-from trouped.policy.link_estimate import LinkEstimate, patience
+from trouped.policy.link_estimate import LinkEstimate, network_seconds, patience
 from trouped.policy.origin.gate import heeds_announcement, heeds_removal
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.address import Resolver, split_urls
@@ -837,6 +837,15 @@ class Peers:
         if not all(link.version for link in links):
             return 0
         return min([RELEASE, *(link.release for link in links)]) + 1
+
+    def network_seconds(self, leader: int) -> float:
+        """Return how long a request through this member spends on the links between members."""
+        round_trips = {
+            member: link.estimate.least_round_trip_seconds
+            for member, link in self.links.items()
+            if link.active_since and not link.member.is_learner
+        }
+        return network_seconds(round_trips, leader)
 
     def find(self, peer: int | str | None) -> list[int]:
         """Return the ids of the peers that match an id, a hexadecimal id or a name.

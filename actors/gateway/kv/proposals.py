@@ -112,7 +112,7 @@ class Proposals:
         self.stopped = False
         """Whether the session has ended permanently. Every request then fails with STOPPED."""
         self.needs_flush = False
-        """Whether `flush` has work: requests are queued, or the batching window awaits results."""
+        """Whether `flush` has work, because requests are queued."""
         self.deliver_deferred: Callable[[int, bytes, Receiver, Deferred], None]
         """Called with (op, request, answer, result) if the result lacks its response."""
         self._is_removed = is_removed
@@ -134,7 +134,7 @@ class Proposals:
         self._mark_sent = 0
         self._last_seconds = 0.0
         self._idle_since: float | None = None
-        self._window = BatchWindow()
+        self.window = BatchWindow()
 
     def __len__(self) -> int:
         return len(self.queue) + self._outstanding
@@ -170,8 +170,7 @@ class Proposals:
         """
         waiting = len(self.queue)
         if not waiting:
-            self._window.pause(0, now, in_flight=bool(self._batches))
-            self.needs_flush = self._window.unanswered > 0
+            self.needs_flush = False
             return 0.0
         if not self.open:
             if self.stopped:
@@ -181,11 +180,12 @@ class Proposals:
             waiting < BATCH_REQUESTS_MAX
             and self.queue.cost < self._limit.size
             and self.queue.size < BATCH_BYTES_MAX
-            and (pause := self._window.pause(waiting, now, in_flight=bool(self._batches)))
+            and (pause := self.window.pause(waiting, now, in_flight=bool(self._batches)))
         ):
             return pause
         while self._has_room():
             self._propose_batch(now)
+        self.needs_flush = self.queue.cost > 0
         return 0.0
 
     def _has_room(self) -> bool:
@@ -293,11 +293,13 @@ class Proposals:
         del self._batches[first_id]
         count = batch.message.count
         assert len(results) == count, f"{len(results)} results for {count} requests"
+        now = self._clock()
+        self.window.answered(len(self), batch.proposed_at, now)
         self._outstanding -= count
         self._outstanding_bytes -= len(batch.message.batch)
         work_seconds = (self._applier_work_ns() - batch.work_before_ns) / 1e9
-        self._last_seconds = seconds = self._clock() - batch.proposed_at
-        self._limit.adapt(batch.charged, seconds, work_seconds)
+        self._last_seconds = seconds = now - batch.proposed_at
+        self._limit.adapt(batch.charged, seconds, work_seconds, self.window.network_seconds)
         self._leave_window(batch)
         needs_requests = False
         for answer, result in zip(batch.answers, results, strict=True):

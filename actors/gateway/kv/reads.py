@@ -94,7 +94,7 @@ class Reads:
     may_lag: bool = True
     """Whether the member may have been delaying entries on purpose (lazy_follower.py)."""
     needs_flush: bool = False
-    """Whether `flush` has work: reads are queued, or the batching window awaits a round's end."""
+    """Whether `flush` has work, because reads are queued."""
     parked: deque[_Round] = field(default_factory=deque)
     """The confirmed rounds whose index the database has not applied yet."""
     due: list[Read] = field(default_factory=list)
@@ -102,9 +102,9 @@ class Reads:
     backlog: FairQueue[_Waiting] = field(
         default_factory=lambda: FairQueue(client_of_first, TURN_READS)
     )
+    window: BatchWindow = field(default_factory=BatchWindow)
     _new: list[Read] = field(default_factory=list)
     _rounds: deque[_Round] = field(default_factory=deque)
-    _window: BatchWindow = field(default_factory=BatchWindow)
     _next_id: int = 0
 
     def __post_init__(self) -> None:
@@ -132,14 +132,14 @@ class Reads:
         If reads are being held back to form a larger batch, returns the delay in seconds until the
         next `flush` is due, and otherwise 0.0.
         """
-        window, new = self._window, self._new
-        pause = window.pause(len(new), now, in_flight=bool(self._rounds))
+        new = self._new
+        pause = self.window.pause(len(new), now, in_flight=bool(self._rounds)) if new else 0.0
         if new and not pause:
             self._next_id += 1
             self._rounds.append(_Round(self._next_id, new, now, now + self.timeout))
             self._new = []
             self.ask(self._next_id)
-        self.needs_flush = pause > 0 or window.unanswered > 0
+        self.needs_flush = pause > 0
         if self.due:
             due, self.due = self.due, []
             with self.reader.view() as view:
@@ -170,6 +170,9 @@ class Reads:
             for earlier in self.parked:
                 if earlier.id <= read_id:
                     earlier.index = min(earlier.index, index)
+        if rounds and rounds[0].id <= read_id:
+            clients = len(rounds[0].reads) + len(rounds) - 1 + len(self._new)  # at least
+            self.window.answered(clients, rounds[0].asked, self.clock())
         while rounds and rounds[0].id <= read_id:
             rounds[0].index = index
             self.parked.append(rounds.popleft())

@@ -1,9 +1,7 @@
-"""Queues proposals, and decides when they go to the Raft core (group commit).
+"""Queues proposals, and passes them to the Raft core at the end of each batch of messages.
 
-A round of replication costs the same messages and syncs however many entries it carries, so on a
-leader, proposals wait for the round in flight and share the next one. This is the first rule in
-actors/runtime/batching.py. A follower forwards proposals at once. While there is no leader, this
-member's own batches wait until there is one.
+Those that arrive during a sync share the next one (group commit). None waits for the network. While
+there is no leader, this member's own batches wait until there is one.
 """
 
 from __future__ import annotations
@@ -14,7 +12,6 @@ from typing import Final
 
 from trouped.actors.raft_node.batching.dedup import ProposalDeduplicator
 from trouped.actors.raft_node.batching.replication import Replicator
-from trouped.actors.runtime.batching import LEADER_PATIENCE, BatchWindow
 from trouped.raft.errors import ProposalDroppedError
 from trouped.raft.messages import NONE, MsgProp
 from trouped.raft.raw_node import RawNode
@@ -33,32 +30,28 @@ class Proposals:
         node: RawNode,
         replicator: Replicator,
         *,
-        wake_at: Callable[[float], None],
         may_append: Callable[[Entry], bool],
         remind: Callable[[], None],
         dropped: Callable[[int], None],
     ) -> None:
         """`may_append(entry)` returns whether the leader may append a membership change now.
 
-        `wake_at(time)` asks for another call of `submit` by then.
         `remind()` is called once after duplicates of unapplied entries were left out, and
         `dropped(count)` after proposals that Raft refused were given up.
         """
         self._node = node
         self._raft = node.raft
         self._replicator = replicator
-        self._wake_at = wake_at
         self._may_append = may_append
         self._remind = remind
         self._dropped = dropped
-        self._window = BatchWindow(LEADER_PATIENCE)
         self._batches: deque[bytes] = deque()
         self._waiting_bytes = 0
         self._others: list[MsgProp] = []
         self._has_dropped_copy = False
         self.copies = ProposalDeduplicator(node.raft)
         self.has_work = False
-        """Whether `submit` has a proposal to submit, or the end of a round to note."""
+        """Whether `submit` has a proposal to submit."""
 
     def add(self, batch: bytes, *, urgent: bool = False) -> None:
         """Queue a batch of one of this member's actors. An urgent batch goes to the front."""
@@ -74,20 +67,9 @@ class Proposals:
         self._others.append(proposal)
         self.has_work = True
 
-    def submit(self, now: float) -> None:
-        """Submit the proposals, unless they should wait for the round in flight."""
-        raft, batches = self._raft, self._batches
-        if raft.state is LEADER and not raft.tracker.singleton:
-            in_flight = raft.log.committed < raft.log.last_index
-            waiting = len(batches) + len(self._others)
-            if pause := self._window.pause(waiting, now, in_flight=in_flight):
-                self._wake_at(now + pause)
-                return
-            if not waiting:
-                self.has_work = in_flight
-                return
-        else:
-            self._window.unanswered, self.has_work = 0, False
+    def submit(self) -> None:
+        """Submit the proposals."""
+        raft, batches, self.has_work = self._raft, self._batches, False
         while batches:
             if not self._propose(MsgProp(NONE, raft.id, 0, (Entry(0, 0, batches[0]),))):
                 self._limit_waiting()

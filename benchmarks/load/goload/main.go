@@ -62,7 +62,10 @@ func connect() *etcd.Client {
 	if *endpoints == "" {
 		check(fmt.Errorf("-endpoints is required"))
 	}
-	members := strings.Split(*endpoints, ",")
+	return connectTo(strings.Split(*endpoints, ",")...)
+}
+
+func connectTo(members ...string) *etcd.Client {
 	client, err := etcd.New(etcd.Config{
 		Endpoints: members, TLS: tlsConfig(), Logger: zap.NewNop(), MaxCallSendMsgSize: 16 << 20,
 	})

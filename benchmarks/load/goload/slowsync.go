@@ -33,7 +33,9 @@ func runWithSlowSyncs() any {
 	if errno != 0 {
 		check(errno)
 	}
-	for range 4 {
+	const threads = 4
+	runtime.GOMAXPROCS(2 * threads) // see runWan
+	for range threads {
 		go delaySyncs(listener)
 	}
 	command := exec.Command(flag.Arg(0), flag.Args()[1:]...)
@@ -54,7 +56,7 @@ func delaySyncs(listener uintptr) {
 		}
 		text, _ := os.ReadFile(*delayFile)
 		delay, _ := time.ParseDuration(string(text)) // no file means no delay
-		time.Sleep(delay)
+		sleepUntil(time.Now().Add(delay))
 		answer := struct { // struct seccomp_notif_resp
 			id    uint64
 			_     [12]byte

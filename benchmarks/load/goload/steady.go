@@ -9,15 +9,41 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	etcd "go.etcd.io/etcd/client/v3"
 )
 
-var arrivalRate = flag.Float64("rate", 20, "requests per second")
+var (
+	arrivalRate = flag.Float64("rate", 20, "requests per second")
+	timesEvents = flag.Bool("events", false, "time each put's event at a watch on every member")
+)
+
+// timeEvents watches every member. Each value is the time since `start` at which it was sent.
+func timeEvents(start time.Time, events *latencies) {
+	for _, member := range strings.Split(*endpoints, ",") {
+		responses := connectTo(member).Watch(background, "/steady/", etcd.WithPrefix(), etcd.WithCreatedNotify())
+		<-responses
+		go func() {
+			for response := range responses {
+				check(response.Err())
+				for _, event := range response.Events {
+					sent, err := time.ParseDuration(strings.TrimSpace(string(event.Kv.Value)))
+					check(err)
+					events.add(time.Since(start) - sent)
+				}
+			}
+		}()
+	}
+}
 
 // runSteady sends puts and linearizable gets, half each, at random times and whether or not earlier
 // ones have been answered, as independent clients do.
 func runSteady() any {
-	client, value := connect(), strings.Repeat("v", *valueBytes)
-	var puts, gets latencies
+	client, epoch := connect(), time.Now()
+	var puts, gets, events latencies
+	if *timesEvents {
+		timeEvents(epoch, &events)
+	}
 	var failed atomic.Int64
 	var lastError atomic.Value
 	var calls sync.WaitGroup
@@ -31,7 +57,8 @@ func runSteady() any {
 			var err error
 			if rand.IntN(2) == 0 {
 				kind = &puts
-				_, err = client.Put(ctx, key, value)
+				stamp := sent.Sub(epoch).String()
+				_, err = client.Put(ctx, key, stamp+strings.Repeat(" ", max(0, *valueBytes-len(stamp))))
 			} else {
 				_, err = client.Get(ctx, key)
 			}
@@ -45,6 +72,7 @@ func runSteady() any {
 	}
 	calls.Wait()
 	return map[string]any{
-		"put": puts.summary(), "get": gets.summary(), "errors": failed.Load(), "last_error": lastError.Load(),
+		"put": puts.summary(), "get": gets.summary(), "event": events.summary(),
+		"errors": failed.Load(), "last_error": lastError.Load(),
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -41,11 +42,16 @@ func (c *cable) send(data []byte) {
 
 func (c *cable) deliver(device int) {
 	for p := range c.packets {
-		for time.Now().Before(p.due) { // time.Sleep rounds up to a millisecond
-			rest := syscall.NsecToTimespec(int64(time.Until(p.due)))
-			syscall.Nanosleep(&rest, nil)
-		}
+		sleepUntil(p.due)
 		syscall.Write(device, p.data)
+	}
+}
+
+// sleepUntil is precise, whereas time.Sleep rounds up to a millisecond.
+func sleepUntil(due time.Time) {
+	for time.Now().Before(due) {
+		rest := syscall.NsecToTimespec(int64(time.Until(due)))
+		syscall.Nanosleep(&rest, nil)
 	}
 }
 
@@ -82,6 +88,8 @@ func route(device int, cables []cable) {
 // sets one direction of a link: FROM TO DELAY_MS MBIT_PER_S LOSS_RATIO. It ends with its input.
 func runWan() any {
 	sites := *siteCount
+	// A goroutine in a blocking system call can keep its processor from the others for 10 ms.
+	runtime.GOMAXPROCS(2 * sites * (sites + 1))
 	devices, cables := make([]int, sites), make([][]cable, sites)
 	for i := range devices {
 		devices[i], cables[i] = openDevice(fmt.Sprint("wan", i)), make([]cable, sites)
