@@ -56,7 +56,7 @@ func delaySyncs(listener uintptr) {
 		}
 		text, _ := os.ReadFile(*delayFile)
 		delay, _ := time.ParseDuration(string(text)) // no file means no delay
-		sleepUntil(time.Now().Add(delay))
+		sleepPrecisely(time.Now().Add(delay))
 		answer := struct { // struct seccomp_notif_resp
 			id    uint64
 			_     [12]byte

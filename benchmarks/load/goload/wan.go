@@ -42,13 +42,13 @@ func (c *cable) send(data []byte) {
 
 func (c *cable) deliver(device int) {
 	for p := range c.packets {
-		sleepUntil(p.due)
+		sleepPrecisely(p.due)
 		syscall.Write(device, p.data)
 	}
 }
 
-// sleepUntil is precise, whereas time.Sleep rounds up to a millisecond.
-func sleepUntil(due time.Time) {
+// sleepPrecisely is precise, whereas time.Sleep rounds up to a millisecond.
+func sleepPrecisely(due time.Time) {
 	for time.Now().Before(due) {
 		rest := syscall.NsecToTimespec(int64(time.Until(due)))
 		syscall.Nanosleep(&rest, nil)
