@@ -1,7 +1,8 @@
 # Side by side with etcd; see docs/reference/benchmarks.md. ETCD_3_7=PATH names the etcd to compare with.
 .PHONY: bench bench-quick bench-kubernetes bench-idle bench-rounds bench-size bench-scale \
 	bench-compaction bench-watch bench-maintenance bench-leases bench-users bench-audit \
-	bench-backup bench-v2 bench-neighbours bench-rolling-restart bench-sites bench-targets bench-docs
+	bench-backup bench-v2 bench-neighbours bench-rolling-restart bench-sites bench-distance \
+	bench-targets bench-docs
 
 bench:             ## the loads of real clients, on three members and on one: nine minutes
 	$(PYTHON) -m benchmarks.throughput
@@ -14,6 +15,9 @@ bench-targets:     ## the speed that tests report, beside targets and the last r
 
 bench-neighbours:  ## a modest client's latency beside a greedy one: ten minutes
 	$(PYTHON) -m benchmarks.neighbours
+
+bench-distance:    ## independent clients, with 2 to 60 ms between members; needs root: seven minutes
+	$(PYTHON) -m benchmarks.sites.distance
 
 bench-sites:       ## members on long, thin or lossy links; needs root: 13 minutes
 	$(PYTHON) -m benchmarks.sites

@@ -23,6 +23,8 @@ FALLING_WEIGHT: Final = 0.2
 RISING_WEIGHT: Final = 0.5
 """The estimate rises faster than it falls, because a low one makes members give up too early."""
 RECENT_ROUND_TRIPS: Final = 6
+BUSY_CPU_SECONDS: Final = 0.005
+"""Busy CPUs can add this much to every ping. A greater rise shows a longer route."""
 RECENT_RATES: Final = 10
 RATE_SECONDS_MIN: Final = 0.25
 """Bytes are counted in bursts, so a shorter interval would overstate the rate."""
@@ -53,6 +55,8 @@ class LinkEstimate:
 
     def __init__(self) -> None:
         self.round_trip_seconds = 0.0
+        self.route_seconds = 0.0
+        """The least round trip on the present route."""
         self._round_trips: deque[float] = deque(maxlen=RECENT_ROUND_TRIPS)
         self._unloaded_seconds = 0.0
         self._sync_seconds = 0.0
@@ -71,6 +75,8 @@ class LinkEstimate:
         weight = RISING_WEIGHT if round_trip_seconds > before else FALLING_WEIGHT
         self.round_trip_seconds = before + weight * (round_trip_seconds - before)
         least = self.least_round_trip_seconds
+        if not 0.0 < self.route_seconds <= least <= self.route_seconds + BUSY_CPU_SECONDS:
+            self.route_seconds = least
         if least < self._unloaded_seconds or least * self.bytes_per_second < UNLOADED_BYTES:
             self._unloaded_seconds = least
 

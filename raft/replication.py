@@ -37,7 +37,10 @@ def bcast_append(r: Raft) -> None:
 
 
 def bcast_commit(r: Raft) -> None:
-    """Like `bcast_append`, but only for peers that have not been sent their commit index."""
+    """Like `bcast_append`, but lazy replication spares the peers that have their commit index."""
+    if not r.lazy_replication:
+        bcast_append(r)
+        return
     for id_, progress in r.tracker.progress.items():
         if id_ not in r.deferred and id_ != r.id and progress.sent_commit < commit_for(r, progress):
             owe_append(r, id_, progress)

@@ -45,6 +45,7 @@ class Session:
         self._applier = ProcessState(resources.actor.shm, "applier")
         self._reader = local.reader
         self._proposals = local.proposals
+        self._applied_index = self._own_entries = self._other_entries = 0
         self._reads = local.reads
         self._on_open = on_open
         self._next_attempt = 0.0
@@ -72,6 +73,8 @@ class Session:
 
     def applied(self, message: Applied) -> None:
         """Pass the results in the applier's message to this gateway's waiting proposals."""
+        self._applied_index = message.index
+        self._own_entries += len(message.batches)
         for session, first_id, results in message.batches:
             if session != self._id:
                 continue
@@ -80,6 +83,11 @@ class Session:
             elif results:  # request id 0 is the proposal that opens the session
                 self._proposals.check(results)
                 self._opened()
+
+    def note_writers(self, now: float) -> None:
+        """Tell the proposals whether entries of other sessions were applied since the last call."""
+        before, self._other_entries = self._other_entries, self._applied_index - self._own_entries
+        self._proposals.note_writers(now, elsewhere=self._other_entries != before)
 
     def recover(self) -> None:
         """Answer each in-flight batch from its results in the database, or else propose it again.

@@ -117,6 +117,7 @@ class Timers:
         session, startup = self._components.session, self._components.startup
         proposals = self._components.local.proposals
         session.retry_overdue(now)
+        session.note_writers(now)
         if proposals.open:
             startup.publish()
         else:

@@ -14,12 +14,14 @@ EARLY_COMMIT_RELEASE: Final = 6
 """The first release whose gateways ask again for a read index that a new leader does not reach."""
 ENTRY_BYTES_MAX: Final = 64 << 10
 """Reads wait for an early commit, and should not wait while a large entry crosses a thin link."""
-_KEY_CHANGES: Final = frozenset((Op.PUT, Op.DELETE_RANGE, Op.TXN))
+_KEY_CHANGES: Final = (Op.PUT, Op.DELETE_RANGE, Op.TXN)
 
 
 def may_commit_early(data: bytes) -> bool:
     """Return whether an entry is small, and changes nothing but keys."""
+    if len(data) > ENTRY_BYTES_MAX:
+        return False
     try:
-        return len(data) <= ENTRY_BYTES_MAX and _KEY_CHANGES.issuperset(decode_batch(data).ops)
+        return all(op in _KEY_CHANGES for op in decode_batch(data).ops)
     except BatchDecodeError:
         return False

@@ -23,7 +23,7 @@ HOLD_SECONDS: Final = 0.02
 LAZY_SECONDS: Final = 0.02
 """The longest wait under rule 2."""
 CLIENTS_MIN: Final = 3
-"""Fewer overlapping requests never wait. They keep no CPU busy, and may wait for each other."""
+"""A batch waits for no fewer clients. Two often wait for each other instead, as at a lock."""
 RETURNING_SHARE: Final = 0.75
 """A batch waits for this share of the clients, for the remaining share of the last busy time."""
 
@@ -36,7 +36,7 @@ class BatchWindow:
     def __init__(self) -> None:
         self.network_seconds = 0.0
         """The part of a batch's response time that the links between members account for."""
-        self._busy_seconds = 0.0
+        self._busy_seconds = inf
         self._sent_at = self._answered_at = -inf
         self._clients = 0
 
@@ -52,10 +52,10 @@ class BatchWindow:
         and when the returned time has passed.
         """
         until, busy = now, self._busy_seconds
-        if self._clients >= CLIENTS_MIN and busy > self.network_seconds:
+        if busy > self.network_seconds:
             if in_flight:
                 until = self._sent_at + HOLD_SECONDS
-            elif waiting < RETURNING_SHARE * self._clients:
+            elif self._clients >= CLIENTS_MIN and waiting < RETURNING_SHARE * self._clients:
                 until = self._answered_at + min(HOLD_SECONDS, (1 - RETURNING_SHARE) * busy)
         if now < until:
             return until - now

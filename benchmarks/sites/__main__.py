@@ -6,22 +6,17 @@ It needs root, and runs in network namespaces of its own.
 from __future__ import annotations
 
 import json
-import os
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from math import inf
-from typing import Final
 
 from benchmarks import bench
-from benchmarks.load import go_load
 from benchmarks.report import page, results, tables
 from benchmarks.servers.clusters import folder_for_servers
 from benchmarks.servers.members import Server
-from benchmarks.sites.network import Sites
+from benchmarks.sites.network import Sites, enter_own_network
 from benchmarks.sites.scenes import SCENES, TABLE, Figures
-
-OUTSIDE: Final = "TROUPED_BENCH_OUTER_NETWORK"
 
 
 def render(measured: Mapping[str, Sequence[Figures]], labels: Sequence[str]) -> str:
@@ -42,15 +37,6 @@ def _cell(value: float) -> str:
     return "timed out" if value == inf else f"{value:,.{digits}f}"
 
 
-def _enter_own_network() -> None:
-    own = os.readlink("/proc/self/ns/net")  # not a path
-    if os.environ.get(OUTSIDE, own) == own:
-        go_load.program()  # building it may need the network
-        environment = os.environ | {OUTSIDE: own, "PATH": f"{os.environ['PATH']}:/usr/sbin"}
-        command = ["unshare", "--net", sys.executable, "-m", "benchmarks.sites", *sys.argv[1:]]
-        os.execvpe("unshare", command, environment)
-
-
 def main() -> int:
     """Run the benchmark, and return the exit code."""
     options = bench.parser(__doc__)
@@ -65,7 +51,7 @@ def main() -> int:
         options.error(f"no scene {unknown.pop()}; there are {', '.join(SCENES)}")
     servers = [Server.named(given.subject)] if given.alone else bench.servers(given)
     servers[0] = replace(servers[0], extra=tuple(given.flag))
-    _enter_own_network()
+    enter_own_network()
     measured: dict[str, list[Figures]] = {}
     for name in given.scenes or [scene.__name__ for scene in TABLE[: 1 if given.quick else None]]:
         for server in servers:

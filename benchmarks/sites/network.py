@@ -27,6 +27,17 @@ from trouped.etcdpb import rpc_pb2 as pb
 
 ADDRESSES: Final = ("10.77.0.1", "10.77.0.2", "10.77.0.3")
 SETTLE_SECONDS: Final = 2.0
+OUTSIDE: Final = "TROUPED_BENCH_OUTER_NETWORK"
+
+
+def enter_own_network() -> None:
+    """Run this program again in a new network namespace, unless it is in one."""
+    own = os.readlink("/proc/self/ns/net")  # not a path
+    if os.environ.get(OUTSIDE, own) == own:
+        go_load.program()  # building it may need the network
+        environment = os.environ | {OUTSIDE: own, "PATH": f"{os.environ['PATH']}:/usr/sbin"}
+        command = ["unshare", "--net", sys.executable, *sys.orig_argv[1:]]
+        os.execvpe("unshare", command, environment)
 
 
 @dataclass

@@ -1,7 +1,8 @@
 """Predicts how long a write through each voter takes under a given leader.
 
-A write travels to the leader and back, and waits there for the fastest majority to sync it. All
-members count alike, wherever the clients are at the moment, so equal members never take turns.
+A write travels to the leader and back, and waits there for the fastest majority to sync it. Among
+three voters, a follower and the leader are such a majority (raft/early_commit.py). All members
+count alike, wherever the clients are at the moment, so equal members never take turns.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from math import prod
 from typing import Final
 
 from trouped.policy.placement.report import Report, Seconds
+from trouped.raft import early_commit
 
 WORK_SECONDS: Final = 0.005
 """What a write takes under any leader. It keeps differences of a few milliseconds from counting."""
@@ -47,8 +49,10 @@ class Forecast:
             syncs[member] = report.sync_seconds
         stored = sorted(links[member] + syncs[member] for member in voters)
         commit = max(syncs[leader], stored[len(voters) // 2])  # a sync blocks the leader
+        at_leader = syncs[leader] if len(voters) == early_commit.VOTERS else commit
+        waits = {member: max(at_leader, syncs[member]) for member in voters} | {leader: commit}
         return {
-            member: min(WORK_SECONDS + links[member] + max(commit, syncs[member]), self.seconds_max)
+            member: min(WORK_SECONDS + links[member] + waits[member], self.seconds_max)
             for member in voters
         }
 

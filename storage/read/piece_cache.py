@@ -2,7 +2,8 @@
 
 Many clients poll a prefix, and several clients often list the same keys at once. A *piece* is one
 serialized batch of a range. Checking that none of its keys has changed takes about a tenth of the
-time of reading it again, and concurrent responses share its memory.
+time of reading it again, and concurrent responses share its memory. If a few keys have been
+overwritten, only those are read again.
 
 Every use of a piece is preceded by that check, in the reader's own transaction, so nothing ever has
 to invalidate the cache. The check needs a transaction that sees the piece's revision, because a
@@ -15,19 +16,24 @@ again. Reading a large range once therefore takes no additional memory.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Generator
+from operator import attrgetter
 from typing import Final
 
 from trouped.base.records import slotted
+from trouped.etcdpb.rpc_pb2 import RangeResponse
 from trouped.kv.encoding import encode_kvs
-from trouped.storage.read.windows import RangeCursor, has_changed
+from trouped.storage.read.windows import BATCH_BYTES, RangeCursor, changed_keys, read_keys
 
 BYTES_MIN: Final = 4 << 20
 BYTES_MAX: Final = 128 << 20
 GHOSTS_MAX: Final = 4096
 KEYS_MIN: Final = 16
 """A piece with fewer keys is not kept, because reading it costs little more than the check."""
+CHANGED_SHARE_MAX: Final = 0.25
+"""A piece in which more keys have changed is read again as a whole."""
 _OVERHEAD_BYTES: Final = 300
 
 _Name = tuple[bytes, bool]
@@ -45,14 +51,34 @@ class _Piece:
     size: int
     is_recent: bool = True
 
-    def serves(self, cursor: RangeCursor) -> bool:
-        """Whether this piece, which lies within the cursor's range, can be its next batch."""
-        source = cursor.source
-        return (
-            self.count <= cursor.left
-            and source.compact_revision <= self.revision <= source.newest
-            and not has_changed(source, cursor.key, self.stop, min(self.revision, source.at))
-        )
+    def outdated_keys(self, cursor: RangeCursor) -> list[tuple[bytes, int]] | None:
+        """Return the keys to read again for the cursor's next batch; None if that means all."""
+        source, most = cursor.source, int(CHANGED_SHARE_MAX * self.count)
+        if (
+            self.count > cursor.left
+            or not source.compact_revision <= self.revision <= source.newest
+        ):
+            return None
+        keys = changed_keys(source, cursor.key, self.stop, min(self.revision, source.at), most + 1)
+        return keys if len(keys) <= most else None
+
+
+def _updated(
+    data: bytes, outdated: list[tuple[bytes, int]], cursor: RangeCursor
+) -> Generator[None, None, bytes]:
+    """Return a piece with some pairs read again, or b"" if keys came or went, or it grew large."""
+    kvs = yield from read_keys(cursor.source, outdated, values=cursor.values)
+    if len(kvs) < len(outdated):
+        return b""
+    piece = RangeResponse.FromString(data)
+    for key, value, create_revision, mod_revision, version, lease in kvs:
+        pair = piece.kvs[bisect_left(piece.kvs, key, hi=len(piece.kvs) - 1, key=attrgetter("key"))]
+        if pair.key != key:
+            return b""
+        pair.create_revision, pair.mod_revision = create_revision, mod_revision
+        pair.value, pair.version, pair.lease = value, version, lease
+    data = piece.SerializeToString()
+    return data if len(data) <= 2 * BATCH_BYTES else b""
 
 
 class _LruList:
@@ -109,18 +135,20 @@ class PieceCache:
         """Return a cursor's next batch as a serialized RangeResponse that has only `kvs`."""
         key, name, at = cursor.key, (cursor.key, cursor.values), cursor.source.at
         piece = self._kept.pieces.get(name) or self._ghosts.pieces.get(name)
-        until = None
+        until, data, before = None, b"", cursor.count
         if piece is not None and (cursor.end is None or piece.stop <= cursor.end):
-            if piece.serves(cursor):
-                if piece.data:
+            until = piece.stop  # the piece that follows starts there
+            if (outdated := piece.outdated_keys(cursor)) is not None:
+                if not piece.data:
+                    self._capacity = min(self._capacity + piece.size, BYTES_MAX)
+                elif not outdated:
                     piece.revision, piece.is_recent = max(piece.revision, at), True
                     self._kept.pieces.move_to_end(name)
                     cursor.advance(piece.stop, piece.count)
                     return piece.data
-                self._capacity = min(self._capacity + piece.size, BYTES_MAX)
-            until = piece.stop  # the piece that follows starts there
-        before = cursor.count
-        data = yield from cursor.read(encode_kvs, until)
+                elif data := (yield from _updated(piece.data, outdated, cursor)):
+                    cursor.advance(piece.stop, piece.count)
+        data = data or (yield from cursor.read(encode_kvs, until))
         count = cursor.count - before
         if count >= KEYS_MIN:
             size = len(data) + len(key) + len(cursor.key) + _OVERHEAD_BYTES

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Iterable
 from itertools import islice
-from typing import Any, Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from trouped.kv.range import LIMIT_MAX
 from trouped.kv.store import KV, KV_KEY, KV_VALUE, row_id
@@ -36,6 +36,7 @@ _EDGE_UNBOUNDED: Final = "SELECT key FROM key WHERE key >= ? ORDER BY key LIMIT 
 _LAST_KEY: Final = "SELECT max(key) FROM key"
 _WINDOW: Final = "FROM key WHERE key >= ?1 AND key < ?2"
 _CHANGED: Final = f"SELECT 1 {_WINDOW} AND id >= ?3 LIMIT 1"
+_CHANGED_KEYS: Final = f"SELECT key, id {_WINDOW} AND id >= ?3 LIMIT ?4"
 _NEWEST: Final = f"SELECT key, id {_WINDOW} AND (version > 0 OR id >= ?3) ORDER BY key"
 # A key that exists today has existed ever since its create revision.
 _CERTAIN: Final = f"SELECT count(*) {_WINDOW} AND version > 0 AND create_revision <= ?3"
@@ -72,6 +73,24 @@ def window_end(source: Source, key: bytes, end: bytes | None, keys: int) -> tupl
 def has_changed(source: Source, key: bytes, stop: bytes, revision: int) -> bool:
     """Return whether a key in [key, stop) has changed since a revision that is not compacted."""
     return bool(source.queries.execute(_CHANGED, (key, stop, row_id(revision + 1))).get)
+
+
+def changed_keys(
+    source: Source, key: bytes, stop: bytes, revision: int, limit: int
+) -> list[tuple[bytes, int]]:
+    """Return up to `limit` of the keys for which `has_changed` holds, with their newest row ids."""
+    return list(source.queries.execute(_CHANGED_KEYS, (key, stop, row_id(revision + 1), limit)))
+
+
+def read_keys(
+    source: Source, newest: Iterable[tuple[bytes, int]], *, values: bool
+) -> Generator[None, None, list[KV]]:
+    """Return up to one batch of the pairs at `source.at`, for keys with their newest row ids."""
+    ids = yield from _search(source, newest)
+    rows = source.queries.execute(rows_statement(values=values), (row_array(ids),))
+    kvs, *_ = list_kvs(rows, BATCH_BYTES)
+    rows.close()
+    return kvs
 
 
 class RangeCursor:
@@ -117,7 +136,8 @@ class RangeCursor:
             statement = scan_statement(bounded=True, values=self.values)
             rows = source.queries.execute(statement, (key, stop, -1))
         else:
-            ids = yield from _search(source, _NEWEST, (key, stop, row_id(source.at + 1)))
+            newest = source.queries.execute(_NEWEST, (key, stop, row_id(source.at + 1)))
+            ids = yield from _search(source, newest)
             statement = rows_statement(values=self.values)
             rows = source.queries.execute(statement, (row_array(ids),))
         batch, count, last_key, full = take(islice(rows, self.left), BATCH_BYTES)
@@ -146,17 +166,18 @@ def count_window(source: Source, key: bytes, stop: bytes) -> Generator[None, Non
     at = source.at
     count: int = source.queries.execute(_CERTAIN, (key, stop, at)).get
     if at < source.newest:
-        ids = yield from _search(source, _DOUBTFUL, (key, stop, row_id(at + 1), at))
+        newest = source.queries.execute(_DOUBTFUL, (key, stop, row_id(at + 1), at))
+        ids = yield from _search(source, newest)
         if ids:
             count += source.queries.execute(_COUNT_ROWS, (row_array(ids),)).get
     return count
 
 
 def _search(
-    source: Source, statement: str, parameters: tuple[Any, ...]
+    source: Source, newest: Iterable[tuple[bytes, int]]
 ) -> Generator[None, None, Collection[int]]:
-    """Return the row ids, at revision `source.at`, of the keys that a statement selects."""
-    search = RowSearch(source.queries.execute(statement, parameters), source.at, source.changes)
+    """Return the row ids, at revision `source.at`, for keys with their newest row ids."""
+    search = RowSearch(newest, source.at, source.changes)
     while not search.done:
         search.step(source.queries.execute)
         yield

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+import trouped.actors.raft_node.actor
 import trouped.kv.apply
 import trouped.kv.machine
 import trouped.policy.join.joiner
@@ -21,6 +22,7 @@ import trouped.raft.step
 import trouped.raft.tracker
 import trouped.storage.wal.log
 from trouped.actors.archiver.correction import Correction
+from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.raft_node import origin_keeper, recovery
 from trouped.actors.raft_node.actor import RaftNode
@@ -83,7 +85,7 @@ def reads_without_a_round() -> list[Change]:
     """A leader answers ReadIndex without asking whether it still leads."""
 
     def at_once(r: Any, message: Any) -> None:
-        trouped.raft.leader.respond_to_read(r, message, r.log.committed)
+        trouped.raft.leader.respond_to_read(r, message, trouped.raft.leader.newest_commit(r))
 
     return [(trouped.raft.leader, "_confirm_read", at_once)]
 
@@ -105,6 +107,32 @@ def reads_before_the_first_commit() -> list[Change]:
         trouped.raft.leader._confirm_read(r, message)
 
     return _handlers(trouped.raft.leader.on_read_index, early)
+
+
+def reads_omit_early_commits() -> list[Change]:
+    """A read index is the leader's own commit index, although a follower may be ahead."""
+    return [(trouped.raft.leader, "newest_commit", lambda r: r.log.committed)]
+
+
+def early_commits_before_the_sync() -> list[Change]:
+    """A leader lets followers commit an entry as soon as it has appended the entry."""
+    bcast_append = trouped.raft.leader.bcast_append
+
+    def hasty(r: Any) -> None:
+        trouped.raft.leader.advance_early_index(r, r.log.last_index)
+        bcast_append(r)
+
+    return [(trouped.raft.leader, "bcast_append", hasty)]
+
+
+def revocations_commit_early() -> list[Change]:
+    """Every entry may commit early, even one that the leader's lessor must know of."""
+    return [(trouped.actors.raft_node.actor, "may_commit_early", lambda _: True)]
+
+
+def early_commits_are_not_awaited() -> list[Change]:
+    """A leader reports its watch progress, hashes and backups without early commits."""
+    return [(LocalDispatcher, "await_early_commits", lambda *_: False)]
 
 
 def old_terms_are_committed() -> list[Change]:

@@ -1,6 +1,7 @@
 """Seeded runs of the Raft core without the raft node, with eager and with lazy replication.
 
 Whole members use neither eager replication nor joint configurations, so only these runs do.
+The lazy runs also commit early.
 
 Safety: messages are lost, duplicated and reordered, members crash and lose unsynced data, and
 leadership and membership change. After each step:
@@ -59,7 +60,10 @@ class Machine:
             pre_vote=self.chance.random() < 0.5,
             check_quorum=self.chance.random() < 0.5,
         )
-        return RawNode(config, self.disk.stored(self.applied_index, self.conf_state))
+        node = RawNode(config, self.disk.stored(self.applied_index, self.conf_state))
+        if self.is_lazy:
+            node.raft.may_commit_early = lambda data: not data.endswith(b"0")
+        return node
 
     def crash(self) -> None:
         """Lose everything that is not on disk, and come back."""

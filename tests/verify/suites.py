@@ -51,7 +51,7 @@ SUITES: Final = (
     Suite(
         "simulation",
         "Simulated clusters keep their invariants",
-        "sim unit/kv/test_stores_agree.py unit/policy/test_space_model.py",
+        "sim model unit/kv/test_stores_agree.py unit/policy/test_space_model.py",
     ),
     Suite(
         "failover",

@@ -841,7 +841,7 @@ class Peers:
     def network_seconds(self, leader: int) -> float:
         """Return how long a request through this member spends on the links between members."""
         round_trips = {
-            member: link.estimate.least_round_trip_seconds
+            member: link.estimate.route_seconds
             for member, link in self.links.items()
             if link.active_since and not link.member.is_learner
         }

@@ -410,6 +410,11 @@ class Proposals:
             if 0 < batch.probe_id <= probe_id:
                 batch.is_overtaken, batch.next_try, batch.pause = True, 0.0, RETRY_SECONDS
 
+    def note_writers(self, now: float, *, elsewhere: bool) -> None:
+        """Record whether other sessions have written since the last call. Call this regularly."""
+        self._limit.note_writers(now, several=elsewhere or self.queue.has_new_writer)
+        self.queue.has_new_writer = False
+
     def take_wait_seconds(self, now: float) -> float:
         """Return how long a write has waited since the last call; 0.0 if there was none."""
         oldest = next(iter(self._batches.values()), None)

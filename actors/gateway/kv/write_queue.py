@@ -51,6 +51,9 @@ class WriteQueue(FairQueue[Queued]):
         self._roomy_cost = min(QUEUE_MAX * REQUEST_COST, QUEUE_BYTES_MAX)  # below both limits
         self.size = 0
         """The bytes of all requests."""
+        self._last_flow: Hashable = None
+        self.has_new_writer = False
+        """Set when a request follows one of another connection. The reader clears it."""
 
     def make_room(self, op: int, answer: Receiver, *, overloaded: bool = False) -> bool:
         """Return whether a request may be queued. A full queue fails greedier clients' instead.
@@ -79,7 +82,9 @@ class WriteQueue(FairQueue[Queued]):
     def add(self, op: int, request: bytes, answer: Receiver) -> None:
         """Queue a request."""
         self.size += len(request)
-        self.push(_flow(op, answer), (op, request, answer, self._arrival), cost_of(op, request))
+        if (flow := _flow(op, answer)) != self._last_flow:
+            self._last_flow, self.has_new_writer = flow, True
+        self.push(flow, (op, request, answer, self._arrival), cost_of(op, request))
 
     def take(self, budget: int) -> tuple[list[Queued], int]:
         """Extend `FairQueue.take` to keep `size` current."""

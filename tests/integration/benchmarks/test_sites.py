@@ -50,3 +50,15 @@ def test_the_table_shows_timeouts_and_any_errors() -> None:
 
     cells = [row.split(" | ", 1)[1] for row in rows]
     assert cells == ["s | 1.2 | timed out |", "errors | 0 | 2 |", "s | 1.2 | 1.2 |"]
+
+
+@pytest.mark.slow
+@pytest.mark.e2e
+@pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
+@pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+def test_no_put_of_the_distance_benchmark_is_faster_than_its_link() -> None:
+    command = [sys.executable, "-m", "benchmarks.sites.distance", "--quick", "--seconds=1", "60"]
+
+    row = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()[3]
+
+    assert min(map(float, row.split("|")[3].split("/"))) > 60

@@ -81,6 +81,8 @@ class RaftCheck:
         for entry in message.entries if isinstance(message, MsgApp) else ():
             self.crossings[member, message.to, (entry.index, entry.term)] += 1
         node = member.node
+        if isinstance(message, MsgApp) and message.commit > node.raft.log.committed:
+            _check_early_commit(member, message)
         if isinstance(message, MsgVoteResp) and not message.reject:
             first = self._votes[_promiser(member)].setdefault(message.term, message.to)
             assert first == message.to, f"a second vote in term {message.term}"
@@ -116,6 +118,15 @@ class RaftCheck:
             member.world.note("log resumed behind its beginning", member)
         if recovered.stored.snapshot.metadata.index > member.applied_index > 0:
             member.world.note("log ahead of the database at start", member)
+
+
+def _check_early_commit(leader: Member, message: MsgApp) -> None:
+    leader.world.counts["early commit"] += 1
+    raft = leader.node.raft
+    if raft.term == message.term:  # or else it was deposed while the message was queued
+        assert message.commit <= leader.node.durable_index, "a commit before the leader's sync"
+        assert raft.log.term(message.commit) == raft.term, "an earlier term commits early"
+        assert raft.tracker.is_quorum({raft.id, message.to}), "an early commit without a quorum"
 
 
 def _promiser(member: Member) -> object:

@@ -38,6 +38,11 @@ SCENARIOS = {
     "debugging": Listing("debugging:Debugging", 4, ("stepped an actor",)),
     "elections": Listing("consensus:Elections", 4),
     "deposed-leader": Listing("consensus:DeposedLeader", 2),
+    "early-commits": Listing("early_commits:EarlyCommits", 12, ("early commit",)),
+    "follower-ahead": Listing(
+        "early_commits:FollowerAhead", 2, ("early commit",), allows_tiny=False
+    ),
+    "lost-read-index": Listing("early_commits:LostReadIndex", 2),
     "stale-tail": Listing("consensus:StaleTail", 4, ("append shortened",)),
     "lost-acknowledgements": Listing("consensus:LostAcknowledgements", 2),
     "echoes": Listing("consensus:Echoes", 2, ("late message delivered",)),

@@ -96,7 +96,6 @@ class Node:
     def turn(self) -> list[PeerMessages]:
         """Flush and apply. Return the messages for peers."""
         self.actor._clients.has_subscribers = lambda: True  # so that nothing is delayed
-        self.actor._proposals._window._patience = 0.0
         for member in self.actor._raft.tracker.config.voters:
             self.actor._replicator.has_readers(member, inf)
         self.actor.flush(Flush())

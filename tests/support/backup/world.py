@@ -189,7 +189,7 @@ class Member:
         self.actor = FakeActor(self.world.config)
         self.link = Link(self.world, cluster.store)
         self.database = self.machine = self.uploader = None
-        self.is_busy = self.is_doubted = False
+        self.is_busy = self.is_doubted = self.lacks_early_commits = False
         self.misapplied = {}
         self.deposed_in = 0
         """If not 0, the member is cut off, and believes that it still leads in this term."""
@@ -277,6 +277,7 @@ class Member:
             *raft,
             self.machine.revision,
             is_ready=True,
+            lacks_early_commits=self.lacks_early_commits,
             archivable_index=self.cluster.archivable_index,
             is_confirmed=self.cluster.is_confirmed and not self.misapplied,
             is_doubted=self.is_doubted,

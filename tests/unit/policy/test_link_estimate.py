@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.policy.link_estimate import WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, LinkEstimate, patience
+from trouped.policy.link_estimate import (
+    WINDOW_BYTES_MAX,
+    WINDOW_BYTES_MIN,
+    LinkEstimate,
+    network_seconds,
+    patience,
+)
 
 
 @pytest.mark.parametrize("round_trip", [0.001, 0.04, 0.6])
@@ -40,3 +46,21 @@ def test_an_older_peer_has_no_known_window() -> None:
 
 def test_a_stalled_peer_extends_a_timeout_only_so_far() -> None:
     assert [patience(1.0, seconds) for seconds in (0.0, 0.5, 600.0)] == [1.0, 3.0, 9.0]
+
+
+def test_the_route_follows_a_longer_link_but_not_busy_cpus() -> None:
+    estimate, routes = LinkEstimate(), []
+    for seconds in (0.001, 0.004, 0.06, 0.01):
+        for _ in range(10):
+            estimate.answered(seconds)
+        routes.append(estimate.route_seconds)
+
+    assert routes == [0.001, 0.001, 0.06, 0.01]
+
+
+@pytest.mark.parametrize(
+    ("round_trips", "leader", "seconds"),
+    [({}, 1, 0), ({2: 1, 3: 60}, 1, 1), ({2: 1, 3: 60}, 3, 61), ({2: 1, 3: 9, 4: 9, 5: 60}, 2, 10)],
+)
+def test_a_request_travels_to_the_leader_and_a_quorum(round_trips, leader, seconds) -> None:
+    assert network_seconds(round_trips, leader) == seconds

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from trouped.policy.write_window import (
+    ALONE_AFTER_SECONDS,
+    ALONE_WORK_SECONDS,
     REQUEST_COST,
     SIZE_MAX,
     SIZE_MIN,
@@ -31,10 +33,32 @@ def test_work_in_flight_takes_the_same_time_on_any_machine(request_seconds: floa
     assert work == pytest.approx(WORK_SECONDS, rel=0.05)
 
 
-def test_distant_members_keep_their_appliers_busy() -> None:
+def test_members_with_slow_disks_keep_their_appliers_busy() -> None:
     work = settled(20e-6, round_trip=0.2) / REQUEST_COST * 20e-6
 
     assert work / (0.2 + work) == pytest.approx(WORK_SHARE, rel=0.05)
+
+
+def settled_work(window: WriteWindow, network_seconds: float = 0.0) -> float:
+    for _ in range(100):
+        window.in_flight = window.size
+        work = window.size / REQUEST_COST * 20e-6
+        window.adapt(window.size, max(work, network_seconds), work, network_seconds)
+    return work
+
+
+def test_the_window_fills_a_long_link() -> None:
+    assert settled_work(WriteWindow(), 0.06) == pytest.approx(0.06 + WORK_SECONDS, rel=0.05)
+
+
+def test_the_only_writer_has_a_long_window_until_another_one_comes() -> None:
+    window, works = WriteWindow(), []
+    for now, several in [(0, False), (1, True), (1.1, False), (1 + ALONE_AFTER_SECONDS, False)]:
+        window.note_writers(now, several=several)
+        works.append(settled_work(window))
+
+    expected = [ALONE_WORK_SECONDS, WORK_SECONDS, WORK_SECONDS, ALONE_WORK_SECONDS]
+    assert works == pytest.approx(expected, rel=0.05)
 
 
 def test_window_stays_within_its_bounds() -> None:

@@ -8,6 +8,7 @@ from itertools import combinations, product
 import pytest
 
 from tests.support.raft.nodes import a_leader, a_node, sent
+from trouped.raft.leader import needs_round
 from trouped.raft.messages import MsgAppResp, MsgHeartbeatResp, MsgReadIndex, MsgVoteResp
 from trouped.raft.roles import ReadState
 from trouped.raft.state import ConfState
@@ -92,4 +93,4 @@ def test_requests_of_followers_confirm_reads_only_in_the_leaders_term(term: int)
 
         assert bool(node.raft.read_states) is (is_quorum and term == 5)
         if len(peers) == 1:
-            assert node.needs_round(request) is not (is_quorum and term == 5)
+            assert needs_round(node.raft, request) is not (is_quorum and term == 5)

@@ -38,3 +38,10 @@ def test_last_leader_uploads_after_it_has_lost_its_quorum(world, trio):
     assert world.restored(trio.store) != trio.state
     assert not finish(former)
     assert world.restored(trio.store) == trio.state
+
+
+def test_stop_reports_writes_that_only_a_follower_may_have_applied(world):
+    cluster = world.cluster()
+    cluster.put()
+    cluster.leader.lacks_early_commits = True
+    assert "a follower may have acknowledged" in finish(cluster.leader)["reason"]

@@ -13,7 +13,7 @@ from trouped.policy.placement.stall import Stall
 
 CUT = 60.0
 FAR_LEADER = {(1, 2): 0.08, (1, 3): 0.081}
-FAR_TIMES = {1: 0.085, 2: 0.165, 3: 0.165}
+FAR_TIMES = {1: 0.085, 2: 0.085, 3: 0.085}
 
 
 class Cluster:
@@ -53,7 +53,7 @@ def test_a_distant_leader_hands_over_after_15_seconds() -> None:
     cluster = Cluster(FAR_LEADER)
 
     assert cluster.run(30) == (15, 2)
-    assert cluster.reason == "a typical write takes 133 ms, and would take 15 ms"
+    assert cluster.reason == "a typical write takes 85 ms, and would take 15 ms"
 
 
 def test_a_slow_disk_counts_only_on_the_leader() -> None:

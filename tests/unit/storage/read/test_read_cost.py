@@ -91,6 +91,20 @@ def test_a_repeated_list_reads_only_the_pieces_that_changed(meter: Meter) -> Non
     assert again < first / 2
 
 
+@pytest.mark.parametrize("keys_only", [False, True])
+def test_a_repeated_list_reads_only_the_overwritten_keys(meter: Meter, keys_only: bool) -> None:
+    before, first = meter.read(**ALL, keys_only=keys_only)
+    old_revision = meter.driver.machine.revision
+    meter.driver.put(*[kv.key.decode() for kv in before.kvs[::100]])
+
+    for revision in (0, old_revision, 0):
+        request = {**ALL, "keys_only": keys_only, "revision": revision}
+        response, again = meter.read(**request)
+
+        assert response == meter.driver.range_of_view(RangeRequest(**request))
+        assert again < first / 2
+
+
 @pytest.mark.parametrize(("bytes_max", "grows"), [(200_000, True), (80_000, False)])
 def test_the_cache_grows_only_for_a_repeated_list_that_fits(
     meter: Meter, monkeypatch: pytest.MonkeyPatch, bytes_max: int, grows: bool

@@ -66,8 +66,8 @@ def test_a_batch_waits_for_the_clients_that_were_just_answered(
 ) -> None:
     put_all(proposals, 4)
     proposals.flush(0.0)
+    proposals._clock = lambda: 0.001
     proposals.applied(1, [2, 3, 4, 5])
-    proposals.flush(0.001)
 
     put_all(proposals, 1)
     assert proposals.flush(0.001) == 0.00025

@@ -86,8 +86,8 @@ def test_a_round_waits_for_the_clients_that_were_just_answered(harness: Harness)
     for _ in range(3):
         harness.ask()
     harness.reads.flush(0.0)
+    harness.reads.clock = lambda: 0.001
     harness.reads.confirmed(harness.asked[0], 0)
-    harness.reads.flush(0.001)
 
     harness.ask()
     harness.ask()
@@ -100,7 +100,7 @@ def test_a_round_waits_for_the_clients_that_were_just_answered(harness: Harness)
     assert len(harness.asked) == 2
 
 
-def test_a_flush_is_needed_until_the_last_round_has_ended(harness: Harness) -> None:
+def test_a_flush_is_needed_only_while_reads_are_queued(harness: Harness) -> None:
     reads = harness.reads
     needed = [reads.needs_flush]
     harness.ask()
@@ -110,7 +110,21 @@ def test_a_flush_is_needed_until_the_last_round_has_ended(harness: Harness) -> N
     needed.append(reads.needs_flush)
     reads.flush(0.001)
 
-    assert [*needed, reads.needs_flush] == [False, True, True, False]
+    assert [*needed, reads.needs_flush] == [False, True, False, False]
+
+
+def test_only_a_later_request_lowers_the_index_that_a_read_waits_for(harness: Harness) -> None:
+    reads, asker = harness.reads, harness.ask()
+    harness.reader.applied_index = 6
+    reads.flush(0.0)
+    reads.confirmed(harness.asked[0], 9)
+
+    reads.confirmed(harness.asked[0] - 1, 6)
+    assert not asker.outcomes
+    reads.check_overdue(1.0)
+    reads.confirmed(harness.asked[1], 6)
+
+    assert asker.outcomes == [6]
 
 
 def test_a_serializable_read_sends_no_read_index(harness: Harness) -> None:

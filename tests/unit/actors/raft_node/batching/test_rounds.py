@@ -1,4 +1,4 @@
-"""Requests wait for the round in flight, but only for a bounded time."""
+"""The raft node's queues of proposals and reads. No request waits for a round in flight."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import pytest
 
 from trouped.actors.raft_node.batching.proposals import WAITING_BYTES_MAX, Proposals
 from trouped.actors.raft_node.batching.reads import READS_ASKED_MAX, PendingReads
-from trouped.actors.runtime.batching import HOLD_SECONDS
 from trouped.kv.batch import Op, batch_name, encode_batch
 from trouped.raft.errors import ProposalDroppedError
 from trouped.raft.log import RaftLog
@@ -17,9 +16,6 @@ from trouped.raft.messages import NONE, Message, MsgProp, MsgReadIndex
 from trouped.raft.roles import FOLLOWER, LEADER
 from trouped.raft.state import Entry, Snapshot
 
-NOW = 100.0
-SOON = NOW + HOLD_SECONDS / 2
-LATE = NOW + HOLD_SECONDS
 MEGABYTE = bytes(1 << 20)
 
 
@@ -29,13 +25,11 @@ class Core:
     def __init__(self, *, leads: bool = True, capacity: float = inf) -> None:
         self.state = LEADER if leads else FOLLOWER
         self.capacity = capacity
-        self.raft = self.read_only = self.tracker = self
-        self.singleton = 0
+        self.raft = self
         self.id = 1
         self.term = 2
         self.log = RaftLog(Snapshot(), [Entry(1, index, b"") for index in range(1, 6)])
         self.log.committed = 5
-        self.confirmed = self.asked = 0
         self.proposed: list[bytes] = []
         self.contexts: list[bytes] = []
         self.stepped: list[Message] = []
@@ -45,17 +39,12 @@ class Core:
         for data in datas:
             self.log.append([Entry(self.term, self.log.last_index + 1, data)])
 
-    @property
-    def pending(self) -> bool:
-        return self.confirmed < self.asked
-
     def step(self, message: Message) -> None:
         if isinstance(message, MsgProp):
             self._propose(message)
         else:
             self.stepped.append(message)
             self.contexts_at_step = len(self.contexts)
-            self.asked += self.state is LEADER
 
     def _propose(self, proposal: MsgProp) -> None:
         if not self.capacity:
@@ -69,12 +58,8 @@ class Core:
         if self.state is LEADER:
             self.append(datas)
 
-    def needs_round(self, request: MsgReadIndex) -> bool:
-        return request.follows != self.term
-
     def read_index(self, context: bytes) -> None:
         self.contexts.append(context)
-        self.asked += 1
 
 
 class Harness:
@@ -85,26 +70,22 @@ class Harness:
         self.awaited: list[tuple[int, int]] = []
         self.dropped: list[int] = []
         self.reminders = 0
-        self.wake_ups: list[float] = []
         node: Any = core
         replicator: Any = self
         self.proposals = Proposals(
             node,
             replicator,
-            wake_at=self.wake_ups.append,
             may_append=bool,
             remind=self.remind,
             dropped=self.dropped.append,
         )
-        self.reads = PendingReads(node, self.wake_ups.append)
+        self.reads = PendingReads(node)
 
-    def submit(self, now: float) -> float:
-        """Submit as a flush does, and return the time to do so again."""
-        self.wake_ups.clear()
+    def submit(self) -> None:
+        """Submit as a flush does."""
         for queue in (self.proposals, self.reads):
             if queue.has_work:
-                queue.submit(now)
-        return min(self.wake_ups, default=inf)
+                queue.submit()
 
     def remind(self) -> None:
         self.reminders += 1
@@ -117,85 +98,34 @@ def prop(member: int, *datas: bytes) -> MsgProp:
     return MsgProp(NONE, member, 0, tuple(Entry(0, 0, data) for data in datas))
 
 
-def test_proposals_wait_for_the_commit_of_those_before_and_leave_together() -> None:
+def test_proposals_do_not_wait_for_the_commit_of_those_before() -> None:
     harness = Harness(Core())
     harness.proposals.add(b"a")
-    assert harness.submit(NOW) == inf
+    harness.submit()
     harness.proposals.add(b"b")
     harness.proposals.add_other(prop(2, b"c", b"d"))
-
-    assert harness.submit(SOON) == LATE
-    assert harness.proposals.has_work
-    assert harness.core.proposed == [b"a"]
-
-    harness.core.log.committed = 6
-    assert harness.submit(SOON) < inf, "the answered client may come back"
     harness.proposals.add_other(prop(3, b"e"))
-    assert harness.submit(SOON) == inf
+
+    harness.submit()
 
     assert harness.core.stepped == [prop(2, b"c", b"d"), prop(3, b"e")]
     assert harness.core.proposed == [b"a", b"b"]
     assert harness.awaited == [(2, 9), (3, 10)]
+    assert not harness.proposals.has_work
 
 
-def test_the_only_voter_submits_proposals_at_once() -> None:
-    harness = Harness(Core())
-    harness.core.singleton = 1
-    for data in (b"a", b"b", b"c"):
-        harness.proposals.add(data)
-        assert harness.submit(NOW) == inf
-
-    assert harness.core.proposed == [b"a", b"b", b"c"]
-
-
-def test_a_stalled_commit_delays_proposals_only_briefly() -> None:
-    harness = Harness(Core())
-    harness.proposals.add(b"a")
-    harness.submit(NOW)
-    harness.proposals.add(b"b")
-
-    assert harness.submit(LATE) == inf
-
-    assert harness.core.proposed == [b"a", b"b"]
-
-
-def test_reads_wait_for_the_read_round_in_flight_and_entries_do_not() -> None:
+def test_a_peers_read_is_answered_at_once_and_after_our_own() -> None:
     harness = Harness(Core())
     harness.reads.add("gateway-0", 1)
-    assert harness.submit(NOW) == inf
-    harness.reads.add("gateway-0", 2)
-    harness.reads.add_forwarded(MsgReadIndex(1, 3, 2, b"theirs"))
-    harness.proposals.add(b"a")
-
-    assert harness.submit(SOON) == LATE
-    assert harness.core.asked == 1
-    assert harness.core.proposed == [b"a"]
-
-    harness.core.confirmed = 1
-    assert harness.submit(SOON) == inf
-
-    assert harness.core.asked == 3
-
-
-def test_a_read_that_needs_no_round_is_answered_at_once_and_after_our_own() -> None:
-    harness = Harness(Core())
-    harness.reads.add("gateway-0", 1)
-    harness.submit(NOW)
+    harness.submit()
     request = MsgReadIndex(1, 3, 0, b"theirs", follows=2)
     harness.reads.add_forwarded(request)
-
-    assert harness.reads.has_work
-    assert harness.submit(SOON) == inf, "it does not wait for our round"
-    assert harness.core.stepped == [request]
-
-    harness.core.confirmed = 2
     harness.reads.add("gateway-0", 2)
-    harness.reads.add_forwarded(request)
-    harness.core.stepped.clear()
-    harness.submit(LATE)
-    assert harness.core.contexts_at_step == 2, (
-        "our own read is asked first, so the answer tells of it"
-    )
+
+    harness.submit()
+
+    assert harness.core.stepped == [request]
+    assert harness.core.contexts_at_step == 2, "the answer must tell of our own read"
 
 
 def test_a_follower_forwards_proposals_at_once() -> None:
@@ -203,45 +133,32 @@ def test_a_follower_forwards_proposals_at_once() -> None:
     for data in (b"a", b"b"):
         harness.proposals.add(data)
         harness.proposals.add_other(prop(2, data))
-        assert harness.submit(NOW) == inf
+        harness.submit()
 
     assert harness.core.proposed == [b"a", b"b"]
     assert harness.core.stepped == [prop(2, b"a"), prop(2, b"b")]
     assert harness.awaited == []
 
 
-def test_a_follower_asks_for_one_read_index_at_a_time() -> None:
+def test_reads_of_one_batch_share_a_round_and_do_not_wait_for_an_earlier_one() -> None:
     harness = Harness(Core(leads=False))
     harness.reads.add("gateway-0", 1)
-    assert harness.submit(NOW) == inf
-    (context,) = harness.core.contexts
+    harness.submit()
     harness.reads.add("gateway-0", 2)
     harness.reads.add("gateway-1", 1)
 
-    assert harness.submit(SOON) == LATE
-    assert harness.core.contexts == [context]
+    harness.submit()
 
-    assert harness.reads.answered(context) == {"gateway-0": 1}
-    assert harness.submit(SOON) == inf
-    assert harness.reads.answered(harness.core.contexts[1]) == {"gateway-0": 2, "gateway-1": 1}
-
-
-def test_a_leader_that_does_not_answer_is_asked_again() -> None:
-    harness = Harness(Core(leads=False))
-    harness.reads.add("gateway-0", 1)
-    harness.submit(NOW)
-    harness.reads.add("gateway-0", 2)
-
-    harness.submit(LATE)
-
-    assert len(harness.core.contexts) == 2
+    first, second = harness.core.contexts
+    assert harness.reads.answered(first) == {"gateway-0": 1}
+    assert harness.reads.answered(second) == {"gateway-0": 2, "gateway-1": 1}
 
 
 def test_without_a_leader_proposals_wait() -> None:
     harness = Harness(Core(leads=False, capacity=0))
     harness.proposals.add(b"a")
 
-    assert harness.submit(NOW) == inf
+    harness.submit()
 
     assert harness.proposals.has_work
 
@@ -250,9 +167,9 @@ def test_a_confirmed_round_answers_all_earlier_reads() -> None:
     harness = Harness(Core(leads=False))
     reads, contexts = harness.reads, harness.core.contexts
     asked = [("gateway-0", 1), ("gateway-1", 7), ("gateway-0", 2), ("gateway-0", 3)]
-    for seconds, (gateway, read_id) in enumerate(asked):
+    for gateway, read_id in asked:
         reads.add(gateway, read_id)
-        reads.submit(NOW + seconds)
+        reads.submit()
 
     assert reads.answered(contexts[2]) == {"gateway-0": 2, "gateway-1": 7}
     assert reads.answered(contexts[0]) == {}
@@ -265,7 +182,7 @@ def test_unanswered_reads_are_eventually_forgotten() -> None:
 
     for number in range(READS_ASKED_MAX + 10):
         harness.reads.add("gateway-0", number)
-        harness.submit(NOW + number)
+        harness.submit()
 
     assert harness.reads.answered(harness.core.contexts[9]) == {}
     assert harness.reads.answered(harness.core.contexts[10]) == {"gateway-0": 10}
@@ -277,7 +194,7 @@ def test_batches_are_proposed_in_order_but_an_urgent_one_first() -> None:
     harness.proposals.add(b"b")
 
     harness.proposals.add(b"expiry", urgent=True)
-    harness.submit(NOW)
+    harness.submit()
 
     assert harness.core.proposed == [b"expiry", b"a", b"b"]
 
@@ -286,11 +203,11 @@ def test_refused_batches_stay_queued() -> None:
     harness = Harness(Core(leads=False, capacity=1))
     for data in (b"a", b"b", b"c"):
         harness.proposals.add(data)
-    harness.submit(NOW)
+    harness.submit()
     assert harness.core.proposed == [b"a"]
 
     harness.core.capacity = inf
-    harness.submit(NOW)
+    harness.submit()
 
     assert harness.core.proposed == [b"a", b"b", b"c"]
     assert harness.dropped == []
@@ -302,7 +219,7 @@ def test_queued_batches_are_dropped_above_the_size_limit() -> None:
     for _ in range(count):
         harness.proposals.add(MEGABYTE)
 
-    harness.submit(NOW)
+    harness.submit()
 
     assert harness.dropped == [count]
     assert not harness.proposals.has_work
@@ -323,7 +240,7 @@ def test_a_leader_drops_duplicates_of_unapplied_entries() -> None:
         harness.proposals.add(data)
     harness.proposals.add_other(prop(4, batch(3), batch(4), batch(4)))
     harness.proposals.add_other(prop(5, batch(4)))
-    harness.submit(NOW)
+    harness.submit()
 
     assert core.proposed == [batch(1), batch(3), batch(2, session=7)]
     assert core.stepped == [prop(4, batch(4))]
@@ -337,20 +254,18 @@ def test_an_applied_or_replaced_entry_is_not_a_duplicate() -> None:
     harness = Harness(core)
     harness.proposals.add(batch(1))
     harness.proposals.add(batch(2))
-    harness.submit(NOW)
+    harness.submit()
     core.log.append([Entry(3, core.log.last_index, b"")])  # another leader had something else there
     core.log.applied, core.term, core.log.committed = 6, 4, core.log.last_index
 
     harness.proposals.add(batch(1))
     harness.proposals.add(batch(2))
-    due = harness.submit(LATE)
-    harness.submit(min(due, LATE + HOLD_SECONDS))
+    harness.submit()
 
     assert core.proposed == [batch(1), batch(2)] * 2
     core.log.applied = core.log.committed = core.log.last_index
     harness.proposals.add(batch(3))
-    due = harness.submit(2 * LATE)
-    harness.submit(min(due, 2 * LATE + HOLD_SECONDS))
+    harness.submit()
     harness.proposals.copies.forget_applied()
     assert len(harness.proposals.copies) == 1
     assert harness.proposals.copies.dropped == 0
@@ -366,12 +281,12 @@ def test_a_refused_proposal_is_not_a_duplicate(forwarded: bool) -> None:
         harness.proposals.add_other(prop(4, batch(1)))
     else:
         harness.proposals.add(batch(1))
-    harness.submit(NOW)
+    harness.submit()
 
     core.capacity = inf
     if forwarded:
         harness.proposals.add_other(prop(4, batch(1)))
-    harness.submit(LATE)
+    harness.submit()
 
     assert [entry.data for entry in core.log.entries(6, core.log.last_index)] == [batch(1)]
     assert harness.proposals.copies.dropped == 0
@@ -385,7 +300,7 @@ def test_a_follower_drops_no_duplicates() -> None:
 
     harness.proposals.add(batch(1))
     harness.proposals.add_other(prop(4, batch(1)))
-    harness.submit(NOW)
+    harness.submit()
 
     assert core.proposed == [batch(1)]
     assert core.stepped == [prop(4, batch(1))]
@@ -406,6 +321,6 @@ def test_expiries_have_no_session_and_are_all_proposed() -> None:
     core.append([batch(0, session=0)])
 
     harness.proposals.add(batch(0, session=0), urgent=True)
-    harness.submit(NOW)
+    harness.submit()
 
     assert core.proposed == [batch(0, session=0)]
