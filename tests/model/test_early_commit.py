@@ -11,6 +11,7 @@ import pytest
 MODEL = Path(__file__).with_name("early_commit.pml")
 
 pytestmark = [
+    pytest.mark.e2e,
     pytest.mark.long,
     pytest.mark.skipif(
         not (shutil.which("spin") and shutil.which("gcc")), reason="needs spin and gcc"

@@ -91,6 +91,11 @@ class World(Simulation):
         finally:
             del self._listeners[queue]
 
+    def spare_cpus(self) -> None:
+        """Before the run, rule out preemption and late wake-ups."""
+        self.scheduler.latency = lambda: 0.0001
+        vars(self).pop("monotonic", None)
+
     def _latency(self) -> float:
         draw = self.chance.random()
         return draw * 0.0003 if draw < 0.99 else (1 - draw) * 2

@@ -122,6 +122,20 @@ def test_history_stays_linearizable_with_delayed_duplicated_or_lost_messages(
 
 
 @pytest.mark.slow
+def test_early_commits_survive_their_leader_on_delayed_links(
+    cluster: Cluster, history: History
+) -> None:
+    with under_load(cluster, history) as probe:
+        for _ in range(3):
+            for member in cluster.members:
+                ask(member, "delay", seconds=0.03)
+            probe.wait_after(time.monotonic() + FAULT_SECONDS)
+            (leader := cluster.leader()).kill()
+            probe.wait_after(time.monotonic())
+            leader.start()
+
+
+@pytest.mark.slow
 def test_one_way_link_causes_no_election(
     cluster: Cluster, history: History, figure: Figure
 ) -> None:

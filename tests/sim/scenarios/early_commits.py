@@ -89,10 +89,15 @@ class FollowerAhead(_Scripted):
     """A follower answers in one round trip, and the leader's next answer must include the write."""
 
     ROUND_TRIP_SECONDS = 0.1
+    # A simulated ZeroMQ link has no kernel buffer, so it carries only a few frames at a time.
+    flags: ClassVar = _Scripted.flags | {"experimental-direct-peer-links": "true"}
+
+    def __init__(self, world) -> None:
+        world.spare_cpus()  # so that only the protocol delays a put
+        super().__init__(world)
 
     async def disturb(self) -> None:
         cluster = self.cluster
-        cluster.scheduler.latency = lambda: 0.0001  # so that only the protocol delays a put
         with links.changed(all_links(cluster), delay_seconds=self.ROUND_TRIP_SECONDS / 2):
             await asyncio.sleep(5.0)
             leader = await cluster.await_leader()

@@ -432,3 +432,27 @@ def test_nothing_waits_for_a_retry_longer_than_a_few_seconds(proposals: Proposal
     retried = [second for second in range(60) if proposals.check_overdue(float(second))]
 
     assert max(later - earlier for earlier, later in itertools.pairwise(retried)) <= 4
+
+
+@pytest.mark.parametrize(
+    ("peer", "elsewhere", "grows"),
+    [("a:1", False, True), ("a:2", False, False), ("a:1", True, False)],
+)
+def test_only_a_lone_connection_may_keep_the_applier_busy_for_longer(
+    proposals: Proposals, peer: str, elsewhere: bool, grows: bool
+) -> None:
+    askers = [Asker() for _ in range(200)]
+    for asker in askers:
+        asker.peer = "a:1"
+    askers[-1].peer = peer
+    proposals.add(Op.PUT, b"", askers[0])
+    proposals.note_writers(0.0, elsewhere=False)
+    for asker in askers[1:]:
+        proposals.add(Op.PUT, b"", asker)
+    proposals.flush(5.0)
+    size, proposals._applier_work_ns = proposals._limit.size, lambda: 12_000_000
+
+    proposals.note_writers(5.0, elsewhere=elsewhere)
+    proposals.applied(1, [2] * 200)
+
+    assert (proposals._limit.size > size) == grows
