@@ -161,13 +161,13 @@ class Uploader:
 
     def shortfall(self) -> dict[str, Any]:
         """Return log fields if a stop at this moment may leave changes unarchived. Thread-safe."""
-        head = self._restorable
-        if not (self._owes_upload and self._memory.first_session):
+        head, lacks_early_commits = self._restorable, self._published().lacks_early_commits
+        if not ((self._owes_upload or lacks_early_commits) and self._memory.first_session):
             return {}
         with view_of(self._directory) as view:
             is_archived = head is not None and view.is_archived(head)
             revision = view.position.revision
-        if is_archived and not self._published().lacks_early_commits:
+        if is_archived and not lacks_early_commits:
             return {}
         stats = self.stats()
         waiting = stats["waiting_for"] and f"the archiver is waiting for {stats['waiting_for']}"

@@ -239,7 +239,9 @@ class Reads:
     def ask_again(self) -> None:
         """Send a new ReadIndex for all waiting reads, after a loss or a change of leader."""
         if self._rounds or self.parked:
-            self._next_id += 1  # a round keeps its id, since its answer may only be late
+            self._next_id += 1
+            if self._rounds:
+                self._rounds[-1].id = self._next_id
             self.ask(self._next_id)
 
     def fail_linearizable(self, status: Status) -> None:
@@ -272,7 +274,8 @@ class Reads:
         waiting = self._rounds or self.parked
         if waiting and now - waiting[-1].asked >= RETRY_SECONDS:
             waiting[-1].asked = now
-            self.ask_again()
+            self._next_id += 1  # the round keeps its id, since its answer may only be late
+            self.ask(self._next_id)
             return int(waiting is self._rounds)
         return 0
 
