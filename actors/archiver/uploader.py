@@ -171,7 +171,7 @@ class Uploader:
             return {}
         stats = self.stats()
         waiting = stats["waiting_for"] and f"the archiver is waiting for {stats['waiting_for']}"
-        if is_archived:
+        if lacks_early_commits and not waiting:
             waiting = "a follower may have acknowledged writes that this member has not applied"
         return {
             "revision": revision,
