@@ -300,7 +300,7 @@ class Transport(Actor):
         """Refresh the member list, run the connection timers, and publish the status of peers."""
         now = self._ticked_at = message.now
         self._memory.tick(now)
-        if now >= self._next_members or (self._peers is not None and self._peers.needs_member_list):
+        if now >= self._next_members or self._needs_members():
             self._read_members(now)
         if self._peers is None:
             return
@@ -322,6 +322,19 @@ class Transport(Actor):
         self._publish()
         self._was_settled = self._peers.is_settled
         self.actor_inbox.wake_at(self._peers.next_round)
+
+    def _needs_members(self) -> bool:
+        """Return whether the member list must be read before it is due.
+
+        Until it shows that a peer has run, an emptied or restored copy of that peer is admitted.
+        """
+        peers = self._peers
+        if peers is None:
+            return False
+        has_applied = peers.applied_index != self._applier.applied_index
+        return peers.needs_member_list or (
+            has_applied and not all(member.bootstrapped for member in self._members)
+        )
 
     def _check_state(self, check: StateCheck, peers: Peers, now: float) -> None:
         reports = {member: link.state_report for member, link in peers.links.items()}

@@ -33,7 +33,7 @@ RARE_STEPS = (
 )
 MOVED = "LOG another member would serve clients better, transferring leadership"
 SCENARIOS = {
-    "general": Listing("general:General", 60, GENERAL_EVENTS),
+    "general": Listing("general:General", 64, GENERAL_EVENTS),
     "storm": Listing("consensus:Storm", 60, STORM_EVENTS),
     "debugging": Listing("debugging:Debugging", 4, ("stepped an actor",)),
     "elections": Listing("consensus:Elections", 4),
