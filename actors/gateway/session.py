@@ -45,10 +45,10 @@ class Session:
         self._applier = ProcessState(resources.actor.shm, "applier")
         self._reader = local.reader
         self._proposals = local.proposals
-        self._applied_index = self._own_entries = self._other_entries = 0
         self._reads = local.reads
         self._on_open = on_open
         self._next_attempt = 0.0
+        self._applied_index = self._own_entries = self._other_entries = 0
 
     def try_open(self, now: float) -> None:
         """Propose to open the session, unless there is no leader or the last try is too recent."""
