@@ -78,6 +78,10 @@ class Op(IntEnum):
     """The next step of kv.rehash. The body is empty."""
 
 
+KEY_OPS: Final = frozenset((Op.PUT, Op.DELETE_RANGE, Op.TXN))
+"""The requests that change nothing but v3 keys."""
+
+
 class BatchDecodeError(ValueError):
     """The data of an entry is not a batch."""
 

@@ -40,7 +40,7 @@ from trouped.kv.auth.management import AuthManager, AuthOp
 from trouped.kv.auth.permissions import check_delete, check_lease, check_put, check_txn
 from trouped.kv.auth.ranges import NOTHING
 from trouped.kv.auth.state import UNASKED, USERS_AND_ROLES, AuthState
-from trouped.kv.batch import Batch, Op, batch_fields, decode_batch
+from trouped.kv.batch import KEY_OPS, Batch, Op, batch_fields, decode_batch
 from trouped.kv.cluster import MemberChange, change_members, remember
 from trouped.kv.counts import Counts
 from trouped.kv.errors import (
@@ -75,8 +75,7 @@ if TYPE_CHECKING:
     from trouped.kv.v2.tree import Tree
     from trouped.raft.state import ConfState
 
-_KEY_OPS = frozenset((Op.PUT, Op.DELETE_RANGE, Op.TXN))
-_ALARMED_OPS = _KEY_OPS | LEASE_OPS | {Op.COMPACT}
+_ALARMED_OPS = KEY_OPS | LEASE_OPS | {Op.COMPACT}
 _DATA_OPS = _ALARMED_OPS | {Op.AUTH, Op.V2}
 _CHANGES_GUARDS = frozenset((Op.AUTH, Op.ALARM, Op.FOLLOW))
 # An enum's members are slow to look up.
@@ -434,7 +433,7 @@ class Machine:
         try:
             if self._refuses:
                 self._refuse(op, data)
-            if op in _KEY_OPS:
+            if op in KEY_OPS:
                 return self._execute_key_op(op, data, caller)
             if op in LEASE_OPS:
                 if self._auth.state.enabled:

@@ -27,6 +27,7 @@ crashes and lost, delayed or duplicated messages, but not members that lie or lo
 
 Other differences from etcd-io/raft:
 
+- Among three voters, a follower may commit an entry before its leader does (early_commit.py).
 - A candidate becomes leader only once its own vote is durable.
 - A leader whose raft node restarts campaigns at once, but only for the next term, so it cannot
   depose a successor.

@@ -315,7 +315,7 @@ def on_transfer_leader(r: Raft, message: MsgTransferLeader) -> None:
 
 
 def on_read_index(r: Raft, message: MsgReadIndex) -> None:
-    """Answer a ReadIndex request with the commit index, once leadership is confirmed.
+    """Answer a ReadIndex request with the newest commit, once leadership is confirmed.
 
     Until an entry of this term is committed, the commit index may be behind what an earlier leader
     committed (Raft thesis, 6.4). Reads therefore wait for the first commit of the term, even with a

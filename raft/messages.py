@@ -233,7 +233,7 @@ class MsgForgetLeader:
 
 @message
 class MsgReadIndex:
-    """A request for a commit index that is safe for a linearizable read.
+    """A request for an index that is safe for a linearizable read.
 
     `context` identifies the request and is never reused. A follower sets two more fields, which
     help the leader confirm its leadership (see read_only.py):

@@ -16,14 +16,13 @@ from trouped.actors.metrics.lease import LeaseCounts
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.kv.batch import Op
+from trouped.kv.batch import KEY_OPS
 from trouped.kv.lease_ops import LeaseFact
 from trouped.kv.machine import Machine
 from trouped.kv.store import HistoryRow
 
 UNREPORTED_BYTES_MAX: Final = 1 << 20
 """After applying this many bytes without an AppliedTo, send the raft node one at once."""
-_KEY_OPS: Final = frozenset((Op.PUT, Op.DELETE_RANGE, Op.TXN))
 
 
 class Publisher:
@@ -57,7 +56,7 @@ class Publisher:
         """
         index, revision = machine.progress.applied_index, machine.progress.revision
         previous, facts = self._revision, None
-        if _KEY_OPS.issuperset(ops):
+        if KEY_OPS.issuperset(ops):
             self._shared.revision = self._revision = revision
             self._shared.applied_index = index
         else:  # other requests may change any state, and watchers must read it

@@ -54,7 +54,6 @@ from trouped.actors.raft_node.batching.replication import Replicator
 from trouped.actors.raft_node.catch_up import CatchUp
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.core import fit_windows, make_core
-from trouped.actors.raft_node.early_commits import EARLY_COMMIT_RELEASE, may_commit_early
 from trouped.actors.raft_node.elections import Elections, Leave
 from trouped.actors.raft_node.leadership import Leadership
 from trouped.actors.raft_node.log import BACKLOG_BYTES_MAX, DurableLog
@@ -79,6 +78,7 @@ from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState
 from trouped.environment import env
+from trouped.policy.early_commits import EARLY_COMMIT_RELEASE, may_commit_early
 from trouped.policy.egress import Outlet
 from trouped.raft.election_timer import ElectionTimer
 from trouped.raft.messages import MsgProp

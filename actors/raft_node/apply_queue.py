@@ -2,7 +2,7 @@
 
 Whenever the stream to the applier is opened, sending starts after the applier's applied index. A
 follower sends entries at most once per LAZY_SECONDS, unless one of its clients waits for them
-(actors/runtime/batching.py). A leader never lags, because its lessor answers for the leases of the
+(actors/runtime/batching.py). A leader delays none, because its lessor answers for the leases of the
 whole cluster.
 
 Invariants:

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from trouped.kv.batch import BatchDecodeError, Op, decode_batch
+from trouped.kv.batch import KEY_OPS, BatchDecodeError, decode_batch
 
 EARLY_COMMIT_RELEASE: Final = 6
 """The first release whose gateways ask again for a read index that a new leader does not reach."""
 ENTRY_BYTES_MAX: Final = 64 << 10
 """Reads wait for an early commit, and should not wait while a large entry crosses a thin link."""
-_KEY_CHANGES: Final = (Op.PUT, Op.DELETE_RANGE, Op.TXN)
 
 
 def may_commit_early(data: bytes) -> bool:
@@ -22,6 +21,7 @@ def may_commit_early(data: bytes) -> bool:
     if len(data) > ENTRY_BYTES_MAX:
         return False
     try:
-        return all(op in _KEY_CHANGES for op in decode_batch(data).ops)
+        ops = decode_batch(data).ops
     except BatchDecodeError:
         return False
+    return isinstance(ops, bytes) and KEY_OPS.issuperset(ops)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.actors.raft_node.early_commits import ENTRY_BYTES_MAX, may_commit_early
 from trouped.kv.batch import Op, encode_batch
+from trouped.policy.early_commits import ENTRY_BYTES_MAX, may_commit_early
 
 
 def batch(*ops: Op, size: int = 1) -> bytes:
