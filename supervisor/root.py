@@ -43,7 +43,7 @@ from trouped.supervisor.faults.injection import SupervisorFaults
 from trouped.supervisor.load_history import LoadHistory
 from trouped.supervisor.logs.crash_record import ExitRecord, describe_decision
 from trouped.supervisor.logs.crash_report import CrashReporter
-from trouped.supervisor.logs.tracebacks import TRACE_SIGNAL, last_error
+from trouped.supervisor.logs.tracebacks import DUMP_SECONDS, StackDump, last_error, trace_path
 from trouped.supervisor.oom_kills import OomKill, OomKills
 from trouped.supervisor.root_inbox import (
     TICK_SECONDS,
@@ -81,8 +81,6 @@ STOP_PAUSE_SECONDS: Final = 0.3
 The pause may have held up the order to stop, or the whole machine.
 """
 EVENTS_MAX: Final = 100
-TRACE_SECONDS: Final = 0.05
-"""Delay between asking a stuck child to dump its stack and killing it."""
 ZYGOTE: Final = ChildSpec(
     name="zygote",
     module="trouped.supervisor.spawn.zygote",
@@ -111,7 +109,8 @@ class Child:
     stopping: RunnableClock | None = None
     """Measures the time since the child was asked to stop, excluding waits for a CPU."""
     killed: bool = False
-    kill_at: float | None = None
+    dump: StackDump | None = None
+    """Set from when the child is found stuck until it is killed."""
     stuck_seconds: float = 0.0
 
 
@@ -264,7 +263,7 @@ class RootActor(pykka.ThreadingActor):
         child.incarnation += 1
         child.start_at = None
         child.killed = False
-        child.kill_at = None
+        child.dump = None
         child.stuck_seconds = 0.0
         self._watchdog.started(spec.name, time.monotonic())
         for cell, value in (
@@ -525,7 +524,7 @@ class RootActor(pykka.ThreadingActor):
                     self._start(child)
                 else:
                     self.actor_inbox.wake_at(child.start_at)
-            elif child.kill_at is not None:
+            elif child.dump is not None:
                 self._kill_if_due(child, now)
             elif child.pid and self._environment.config.stuck_detection and not child.killed:
                 self._check_progress(child, now)
@@ -565,20 +564,19 @@ class RootActor(pykka.ThreadingActor):
             found = {"doing": doing, "seconds": round(stuck.seconds, 3)}
             self._sink.log("error", "actor is stuck, killing it", actor=child.spec.name, **found)
             self._record_event("stuck", child.spec.name, incarnation=child.incarnation, **found)
-            with suppress(ProcessLookupError):
-                os.kill(child.pid, TRACE_SIGNAL)
+            path = trace_path(self._environment.run_dir, child.spec.name, child.incarnation)
+            child.dump = StackDump(path, child.pid, time.monotonic())
             child.stuck_seconds = stuck.seconds
-            child.kill_at = now + TRACE_SECONDS
-            self.actor_inbox.wake_at(child.kill_at)
+            self.actor_inbox.wake_at(now + DUMP_SECONDS)
 
     def _kill_if_due(self, child: Child, now: float) -> None:
-        assert child.kill_at is not None
-        if now >= child.kill_at:
-            child.kill_at = None
+        assert child.dump is not None
+        if child.dump.is_over(now):
+            child.dump = None
             if child.pid:
                 self._kill(child)
         else:
-            self.actor_inbox.wake_at(child.kill_at)
+            self.actor_inbox.wake_at(now + DUMP_SECONDS / 4)
 
     # --- stopping ---------------------------------------------------------------------------------
 

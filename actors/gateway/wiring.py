@@ -295,7 +295,7 @@ def _http_endpoints(
             components.call_counts.total,
             memory.pss_bytes,
             keys=lambda: keys.keys,
-            findings=FindingsMetric(actor.context.run_dir, actor.loop).families,
+            findings=FindingsMetric(actor.context.run_dir, actor.loop, actor.log).families,
             gates=config.feature_gates,
             extensive=config.metrics == EXTENSIVE,
         )

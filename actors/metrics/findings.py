@@ -14,6 +14,7 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final
 
+import zmq
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from trouped.actors.metrics.memory import Loop
@@ -22,7 +23,8 @@ from trouped.net import containment
 from trouped.observe.cluster.members import Members, local_members
 from trouped.observe.cluster.overview import overview
 from trouped.observe.health.findings import Severity
-from trouped.observe.member_view import MemberView
+from trouped.observe.member_view import MemberView, ObserveError
+from trouped.transport.local.log import Logger
 
 FRESH_SECONDS: Final = 5.0
 LEAD_SECONDS: Final = 2.0
@@ -33,7 +35,8 @@ INTERVAL_SECONDS_MAX: Final = 600.0
 class FindingsMetric:
     """Keeps the latest findings for the scrapes of one gateway. Runs on the event loop."""
 
-    def __init__(self, run_dir: Path, loop: Loop) -> None:
+    def __init__(self, run_dir: Path, loop: Loop, log: Logger) -> None:
+        self._log = log
         self._run_dir = run_dir
         self._loop = loop
         self._findings: list[dict[str, Any]] | None = None
@@ -85,6 +88,8 @@ class FindingsMetric:
         findings = None
         try:
             findings = overview(self._members)["findings"]
+        except (ObserveError, OSError, zmq.ZMQError) as error:  # such as a lack of descriptors
+            self._log.warning("cannot diagnose the cluster for the metrics", error=str(error))
         except Exception as error:  # noqa: BLE001 - a diagnosis changes no state
             containment.report(error)
         try:

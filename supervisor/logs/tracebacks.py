@@ -23,12 +23,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from trouped.base.redaction import redact_urls
+from trouped.supervisor.runnable_time import RunnableClock
 from trouped.transport.local.address import fatal_messages_file
 from trouped.transport.local.exit_notice import FILE_SIZE_LIMIT
 
 TRACE_SIGNAL: Final = signal.SIGUSR1
 TRACE_BYTES_MAX: Final = 32 << 10
 TEXT_MAX: Final = 300
+DUMP_SECONDS: Final = 0.05
+DUMP_START_SECONDS_MAX: Final = 1.0
 _QUOTED: Final = r"b?('(?:[^'\\]|\\.)*'|\"(?:[^\"\\]|\\.)*\")"
 
 
@@ -62,6 +65,25 @@ class TraceFile:
         if self._descriptor >= 0:
             with suppress(OSError):
                 os.write(self._descriptor, text.encode(errors="replace")[-TRACE_BYTES_MAX:])
+
+
+class StackDump:
+    """Asks a stuck child for its stacks. Time in which it waits for a CPU does not count."""
+
+    def __init__(self, path: Path, pid: int, now: float) -> None:
+        self._path = path
+        self._clock = RunnableClock(pid, now)
+        with suppress(ProcessLookupError):
+            os.kill(pid, TRACE_SIGNAL)
+
+    def is_over(self, now: float) -> bool:
+        """Return whether the child has had time to write them, so that it may be killed."""
+        seconds = self._clock.update(now)
+        try:
+            is_awaited = not (self._path.stat().st_size or self._clock.stopped)
+        except OSError:  # the child runs without the file
+            return True
+        return seconds >= (DUMP_START_SECONDS_MAX if is_awaited else DUMP_SECONDS)
 
 
 def redacted(error: BaseException) -> str:
