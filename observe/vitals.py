@@ -5,13 +5,14 @@ Each process reports what it knows. A part is missing if no process that has it 
     from the supervisor (supervisor/vitals.py)
       uptime_seconds, is_ready, is_stopping
       leaderless_seconds, elections   for how long no leader is known, and the recent leader changes
+      pauses                          for how long the member has recently not run at all
       behind_seconds                  the age of the oldest committed entry that is not applied here
       catch_up                        how far a catch-up has come, and the time left
       raft_heard                      the peers whose raft nodes have just been heard
       pace                            latencies, and what the actors wait for
       disk, volumes, cgroup, backup, certificates, flags, faults
     from the gateways (actors/gateway/vitals.py)
-      requests, failed_connections, clients, queued, slow_watchers
+      requests, failed_connections, clients, queued, watchers, slow_watchers
       space, alarms, learners, unstarted, migration
     from the transport
       identity, links, joiners
@@ -73,8 +74,10 @@ def _of_gateways(reports: list[dict[str, Any]]) -> MemberVitals:
     totals: Counter[str] = Counter()
     clients: Counter[tuple[str, str]] = Counter()
     expired: Counter[str] = Counter()
+    watchers: Counter[str] = Counter()
     for report in reports:
         expired.update(report.get("expired", {}))  # troupectl may be newer than the member
+        watchers.update(report.get("watchers", {}))
         for method, code, count in report["calls"]:
             ended[method, code] += count
             totals[method] += count
@@ -103,5 +106,6 @@ def _of_gateways(reports: list[dict[str, Any]]) -> MemberVitals:
             for (user, address), per_second in clients.most_common()
         ],
         "queued": [row for report in reports for row in report.get("queued", ())],
+        "watchers": dict(watchers),
         "slow_watchers": max(slow, key=lambda one: one["seconds"], default=None),
     }

@@ -205,7 +205,7 @@ class RootActor(pykka.ThreadingActor):
     actor_inbox: RootInbox
 
     def _create_actor_inbox(self) -> RootInbox:  # type: ignore[override]
-        return RootInbox(self._zygote_client, self._environment.log_read_fd)
+        return RootInbox(self._zygote_client, self._environment.log_read_fd, self._vitals.pauses)
 
     def serve(self) -> None:
         """Run the supervisor on the calling thread until the member has stopped.

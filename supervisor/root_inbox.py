@@ -13,6 +13,7 @@ from typing import Any, Final
 from pykka._envelope import Envelope
 
 from trouped.base.records import message
+from trouped.supervisor.pauses import PauseMeter
 from trouped.supervisor.spawn.zygote_client import ZygoteClient
 from trouped.transport.local.mailbox import Tick
 
@@ -61,7 +62,8 @@ class RootInbox:
     actors) and timers into messages. All of these are polled on the supervisor's own thread.
     """
 
-    def __init__(self, zygote_client: ZygoteClient, log_fd: int) -> None:
+    def __init__(self, zygote_client: ZygoteClient, log_fd: int, pauses: PauseMeter) -> None:
+        self._pauses = pauses
         self._zygote_client = zygote_client
         self._log_fd = log_fd
         self._messages: deque[Any] = deque()
@@ -99,6 +101,7 @@ class RootInbox:
                 self._next_tick = now + REST_SECONDS
                 return Envelope(Tick(now))
             self._wait(self._next_tick - now)
+            self._pauses.woke(self._next_tick, time.monotonic())
 
     def _wait(self, seconds: float) -> None:
         poll, zygote = select.poll(), self._zygote_client.fileno()

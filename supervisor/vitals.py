@@ -29,6 +29,7 @@ from trouped.base.redaction import HIDDEN, redact_flag
 from trouped.base.settings import SETTINGS
 from trouped.supervisor.catch_up import CatchUpMeter, Position
 from trouped.supervisor.pace import PaceSampler
+from trouped.supervisor.pauses import PauseMeter
 from trouped.supervisor.volumes import volumes
 from trouped.transport.local.cgroup import Cgroup, CgroupUsage
 from trouped.transport.shm.table import Cell, SharedTable, State
@@ -78,6 +79,7 @@ class SupervisorVitals:
         self._samples = deque([_Sample(now, 0, 0, 0.0)], maxlen=WINDOW_SECONDS + 1)
         self._elections: deque[tuple[float, int]] = deque(maxlen=ELECTIONS_SECONDS)
         self._was_ready = self._has_leader = False
+        self.pauses = PauseMeter()
         self._catch_up = CatchUpMeter()
         self._cgroup = Cgroup()
         self._usages: deque[tuple[float, CgroupUsage]] = deque(maxlen=2)
@@ -138,6 +140,7 @@ class SupervisorVitals:
             in (self._shm.get(name, Cell.STATE) for name in self._shm.names),
             "leaderless_seconds": 0.0 if self._raft.leader else round(now - self._led_at, 1),
             "elections": {"count": len(elections), "seconds": ELECTIONS_SECONDS},
+            "pauses": self.pauses.read(now),
             "behind_seconds": round(now - behind_since, 1),
             "catch_up": self._catch_up.progress,
             "raft_heard": [

@@ -194,6 +194,11 @@ class WatchStream:
         self._token_error: Status | None = None  # the error from the token lookup, if any
 
     @property
+    def watcher_count(self) -> int:
+        """The number of watchers on this stream. Any thread may read it."""
+        return len(self._watchers)
+
+    @property
     def client(self) -> str:
         """The client's address, by which reports of slow watchers name it."""
         return self.call.peer

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ssl
 import warnings
-from math import inf
 from typing import Any
 
 from cryptography import x509
@@ -26,7 +25,7 @@ class _Files:
         self._flags = flags
         self._paths = cert, key, authorities
         self._states: list[tuple[int, ...]] = []
-        self._expiries = [inf, inf]
+        self._in_use: list[x509.Certificate | None] = [None, None]
         self._errors = ["", ""]
 
     def read(self, now: float) -> list[dict[str, Any]]:
@@ -42,10 +41,9 @@ class _Files:
                 self._load()
         paths = self._paths[::2]
         return [
-            {"flag": flag, "path": path, "error": error}
-            | {"seconds_left": None if expiry == inf else round(expiry - now)}
-            for flag, path, expiry, error in zip(
-                self._flags, paths, self._expiries, self._errors, strict=True
+            {"flag": flag, "path": path, "error": error} | _validity(certificate, now)
+            for flag, path, certificate, error in zip(
+                self._flags, paths, self._in_use, self._errors, strict=True
             )
             if path
         ]
@@ -58,7 +56,7 @@ class _Files:
             if cert:
                 load_pair(new_context(ssl.PROTOCOL_TLS_SERVER), cert, key)
                 chain = _parsed(cert)
-                self._expiries[0] = min(map(_expiry, _path_from(chain)), default=inf)
+                self._in_use[0] = min(_path_from(chain), key=_expiry, default=None)
         except CertificateError as error:
             self._errors[0] = str(error)
         try:
@@ -68,7 +66,7 @@ class _Files:
             return
         # A CA file may keep retired CAs. The one that matters has issued this member's certificate.
         issuers = [one for one in trusted if any(one.subject == own.issuer for own in chain)]
-        self._expiries[1] = max(map(_expiry, issuers or trusted), default=inf)
+        self._in_use[1] = max(issuers or trusted, key=_expiry, default=None)
 
 
 class Expiries:
@@ -87,7 +85,7 @@ class Expiries:
                 self._files.append(_Files(("peer-client-cert-file", ""), *paths))
 
     def read(self, now: float) -> list[dict[str, Any]]:
-        """Return each file's `flag`, `path`, `seconds_left` (None if unknown) and `error`."""
+        """Describe each file as a `Certificate` of observe/health/schema.py."""
         return [found for files in self._files for found in files.read(now)]
 
 
@@ -97,7 +95,7 @@ def _parsed(path: str) -> list[x509.Certificate]:
     for der in read_certificates(path):
         try:
             certificate = x509.load_der_x509_certificate(der)
-            _ = certificate.subject, certificate.issuer, _expiry(certificate)  # parsed lazily
+            _ = certificate.subject, certificate.issuer, _validity(certificate, 0)  # parsed lazily
         except (ValueError, TypeError, x509.InvalidVersion):
             continue
         found.append(certificate)
@@ -108,6 +106,13 @@ def _path_from(chain: list[x509.Certificate]) -> list[x509.Certificate]:
     """Return the first certificate and its issuer. Others may be expired cross-signatures."""
     issuers = [one for one in chain[1:] if one.subject == chain[0].issuer]
     return chain[:1] + sorted(issuers, key=_expiry)[-1:]
+
+
+def _validity(certificate: x509.Certificate | None, now: float) -> dict[str, Any]:
+    if certificate is None:
+        return {"seconds_left": None}
+    begin, end = certificate.not_valid_before_utc.timestamp(), _expiry(certificate)
+    return {"seconds_left": round(end - now), "lifetime_seconds": round(end - begin)}
 
 
 def _expiry(certificate: x509.Certificate) -> float:

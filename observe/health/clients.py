@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from trouped.observe.health.findings import Finding, Kind, Severity
@@ -26,6 +26,7 @@ FAILED_CONNECTIONS_MIN: Final = 3
 SLOW_WATCHER_SECONDS: Final = 5.0
 DOMINANT_SHARE: Final = 0.8
 DOMINANT_PER_SECOND: Final = 50
+DOMINANT_WATCHERS: Final = 10_000
 CLIENT_PER_SECOND: Final = 5
 """Less than this is a health check, such as that of `doctor`."""
 
@@ -99,27 +100,48 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
 
 
 def _dominant(cluster: Cluster) -> Iterator[Finding]:
-    """Yield a finding if one of several clients sends most requests."""
-    rates: dict[tuple[str, str], float] = defaultdict(float)
-    through: dict[tuple[str, str], set[str]] = {}
-    for member in cluster.answering:
-        for client in member.vitals.get("clients", ()):
-            key = client["user"], client["address"]
-            rates[key] += client["per_second"]
-            through.setdefault(key, set()).add(member.name)
-    if sum(rate >= CLIENT_PER_SECOND for rate in rates.values()) < 2:
-        return
-    user, address = max(rates, key=lambda client: rates[client])
-    rate, total = rates[user, address], sum(rates.values())
-    if rate >= max(DOMINANT_PER_SECOND, DOMINANT_SHARE * total):
-        first, *others = through[user, address]
-        yield Finding(
-            Kind.CLIENT_DOMINATES,
-            Severity.INFO,
-            "" if others else first,
-            brief="one client dominates",
-            effect="Other clients may be slowed",
-            cause=f"{f'user {user}' if user else 'the client'} at {address} sends {rate:.0f} "
-            f"requests a second, {rate / total:.0%} of all",
-            remedy="If that is not intended, `troupectl hot` shows its keys.",
+    """Yield a finding for a client that uses far more of something than is usual."""
+    client, member, rates = _heaviest(cluster, _request_rates)
+    is_shared = sum(rate >= CLIENT_PER_SECOND for rate in rates) > 1
+    if is_shared and rates[0] >= max(DOMINANT_PER_SECOND, DOMINANT_SHARE * sum(rates)):
+        use = f"sends {rates[0]:.0f} requests a second, {rates[0] / sum(rates):.0%} of all"
+        yield _dominance(member, f"{client} {use}", "`troupectl hot` shows its keys")
+    # Watchers cost memory and slow every write, even if no other client has any.
+    client, member, counts = _heaviest(cluster, _watcher_counts)
+    if counts and counts[0] >= DOMINANT_WATCHERS:
+        use = f"holds {counts[0]:,.0f} watchers, {counts[0] / sum(counts):.0%} of all"
+        yield _dominance(
+            member, f"{client} {use}", "it must cancel the watches that it is done with"
         )
+
+
+def _request_rates(member: Member) -> Iterator[tuple[str, float]]:
+    for client in member.vitals.get("clients", ()):
+        name = f"user {client['user']}" if client["user"] else "the client"
+        yield f"{name} at {client['address']}", client["per_second"]
+
+
+def _watcher_counts(member: Member) -> Iterator[tuple[str, float]]:
+    for host, count in member.vitals.get("watchers", {}).items():
+        yield f"the client at {host or 'a Unix socket'}", count
+
+
+def _heaviest(
+    cluster: Cluster, uses: Callable[[Member], Iterable[tuple[str, float]]]
+) -> tuple[str, str, list[float]]:
+    """Return the client that uses most, its only member or "", and all amounts, largest first."""
+    amounts: dict[str, float] = defaultdict(float)
+    through: dict[str, set[str]] = defaultdict(set)
+    for member in cluster.answering:
+        for client, amount in uses(member):
+            amounts[client] += amount
+            through[client].add(member.name)
+    heaviest = max(amounts, key=lambda client: amounts[client], default="")
+    only_member = through[heaviest].pop() if len(through[heaviest]) == 1 else ""
+    return heaviest, only_member, sorted(amounts.values(), reverse=True)
+
+
+def _dominance(member: str, cause: str, advice: str) -> Finding:
+    brief, effect = "one client dominates", "Other clients may be slowed"
+    remedy = f"If that is not intended, {advice}."
+    return Finding(Kind.CLIENT_DOMINATES, Severity.INFO, member, brief, effect, cause, remedy)

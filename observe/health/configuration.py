@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from math import inf
 from typing import Final
 
 from trouped.observe.health.findings import Finding, Kind, Severity
@@ -11,6 +12,8 @@ from trouped.observe.units import counted, seconds
 from trouped.transport.peers.debug_relay import OLDER_RELEASE
 
 EXPIRY_SECONDS: Final = 30 * 86400
+EXPIRY_SHARE: Final = 0.3
+"""Issuers such as cert-manager renew a certificate when a third of its lifetime is left."""
 FAULTS_SHOWN: Final = 3
 
 
@@ -40,10 +43,11 @@ def _certificates(member: Member) -> Iterator[Finding]:
         left, file = found["seconds_left"], f"{name}'s --{found['flag']} {found['path']}"
         connections = f"New {'peer' if found['flag'].startswith('peer') else 'client'} connections"
         severity, effect = Severity.WARNING, f"{connections} to {name} will fail"
+        overdue = min(EXPIRY_SECONDS, EXPIRY_SHARE * found.get("lifetime_seconds", inf))
         if left is not None and left <= 0:
             severity, effect = Severity.CRITICAL, f"{connections} to {name} fail"
             brief, cause = "certificate expired", f"{file} expired {seconds(-left)} ago"
-        elif left is not None and left < EXPIRY_SECONDS:
+        elif left is not None and left < overdue:
             brief, cause = "certificate expires", f"{file} expires in {seconds(left)}"
         elif found["error"]:
             effect, brief = f"{name} will fail to restart", "certificate unusable"

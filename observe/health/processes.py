@@ -8,7 +8,7 @@ from typing import Final
 from trouped.base.records import replaced
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Member, listed
-from trouped.observe.health.schema import ActorFigures, SupervisorEvent
+from trouped.observe.health.schema import ActorFigures, Pauses, SupervisorEvent
 from trouped.observe.units import counted, seconds, size
 
 HUNG_SECONDS: Final = 2.0
@@ -23,6 +23,7 @@ KILLED_SECONDS: Final = 30.0
 THROTTLED_SHARE: Final = 0.25
 THROTTLED_PERIODS_MIN: Final = 10
 MEMORY_SHARE: Final = 0.9
+PAUSED_SHARE: Final = 0.1
 _ESSENTIAL: Final = ("raft-node", "applier")
 _BACKGROUND: Final = ("compactor", "snapshotter", "archiver")
 _WAITS_FOR: Final = {"D": ", and waits for the disk", "t": ", and a tracer holds it"}
@@ -40,13 +41,12 @@ _EFFECTS: Final = {
 
 def check(member: Member) -> Iterator[Finding]:
     """Yield the findings about the processes of a member that has answered."""
-    yield from _limits(member)
+    limits = list(_limits(member))
+    yield from limits
     if member.is_stopping:
         yield _in_transit(member, Kind.MEMBER_STOPPING, "stopping", "Start it again.")
         return
-    supervisor = member.figures.get("supervisor_process")
-    if supervisor == "T" or (supervisor == "D" and "disk" not in member.vitals):
-        yield _supervisor_frozen(member)
+    yield from _frozen(member, is_constrained=bool(limits) or member.is_starved)
     for name, actor in member.actors.items():
         for finding in _of_actor(member, actor):
             yield replaced(finding, is_background=name in _BACKGROUND)
@@ -249,17 +249,30 @@ def _backlog(member: Member, actor: ActorFigures) -> Finding:
     )
 
 
-def _supervisor_frozen(member: Member) -> Finding:
-    how = "is frozen" if member.figures["supervisor_process"] == "T" else "waits for a disk"
-    return Finding(
-        Kind.ACTOR_FROZEN,
-        Severity.WARNING,
-        member.name,
-        brief="supervisor not responding",
-        effect=f"{member.name}'s actors are not restarted if they fail",
-        cause=f"{member.name}'s supervisor {how}",
-        remedy="Send its main process SIGCONT, and check the disk that holds its log output.",
-    )
+def _frozen(member: Member, *, is_constrained: bool) -> Iterator[Finding]:
+    """Report a supervisor that does not run: now, or again and again.
+
+    A member that `is_constrained` in CPU or memory pauses too, but has a finding that says why.
+    """
+    name, state = member.name, member.figures.get("supervisor_process")
+    pauses = None if is_constrained else member.vitals.get("pauses")
+    if state == "T" or (state == "D" and "disk" not in member.vitals):
+        brief = "supervisor not responding"
+        effect = f"{name}'s actors are not restarted if they fail"
+        cause = f"{name}'s supervisor {'is frozen' if state == 'T' else 'waits for a disk'}"
+        remedy = "Send its main process SIGCONT, and check the disk that holds its log output."
+    elif pauses and _are_frequent(pauses):
+        brief, effect = "pauses", f"Requests through {name} hang from time to time"
+        cause = f"{name} was paused {pauses['count']} times in the last {pauses['seconds']} s, "
+        cause += f"for at least {seconds(pauses['paused_seconds'])} in all"
+        remedy = "Check whether its virtual machine or container is paused, moved or swapped out."
+    else:
+        return
+    yield Finding(Kind.ACTOR_FROZEN, Severity.WARNING, name, brief, effect, cause, remedy)
+
+
+def _are_frequent(pauses: Pauses) -> bool:
+    return pauses["count"] > 1 and pauses["paused_seconds"] >= PAUSED_SHARE * pauses["seconds"]
 
 
 def _limits(member: Member) -> Iterator[Finding]:

@@ -135,6 +135,14 @@ class Elections(TypedDict):
     seconds: int
 
 
+class Pauses(TypedDict):
+    """How often and for how long the supervisor has overslept in the last `seconds`."""
+
+    count: int
+    paused_seconds: float
+    seconds: int
+
+
 class CatchUp(TypedDict):
     """The progress of a catch-up. `unit` is "bytes" of a snapshot, or "entries" of the Raft log."""
 
@@ -187,6 +195,7 @@ class Certificate(TypedDict):
     flag: str
     path: str
     seconds_left: float | None
+    lifetime_seconds: NotRequired[float]
     error: str
 
 
@@ -330,6 +339,7 @@ class MemberVitals(TypedDict, total=False):
     is_stopping: bool
     leaderless_seconds: float
     elections: Elections
+    pauses: Pauses
     moves: list[LeaderMove]
     behind_seconds: float
     catch_up: CatchUp | None
@@ -345,6 +355,8 @@ class MemberVitals(TypedDict, total=False):
     failed_connections: FailedConnections | None
     clients: list[ClientRate]
     queued: list[QueuedWrites]
+    watchers: dict[str, int]
+    """The number of watchers of the hosts that have most."""
     slow_watchers: SlowWatchers | None
     space: Space
     alarms: list[Alarm]

@@ -19,6 +19,7 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from typing import Final, NamedTuple
 
+import grpc
 import pytest
 
 from tests.support import netns, volumes
@@ -166,6 +167,19 @@ def frozen_supervisor(lab: Lab) -> Steps:
     freeze_all([victim.pid])
     yield "m2", "supervisor"
     signal_all([victim.pid], signal.SIGCONT)
+
+
+@case("all the leader's processes stop for 2.5 s of every 5.5 s", Kind.ACTOR_FROZEN, EITHER)
+def pausing_member(lab: Lab) -> Steps:
+    cluster = lab.cluster()
+    victim = cluster.leader()
+
+    def pause() -> None:
+        with cluster.frozen(victim):
+            time.sleep(2.5)
+
+    with repeating(pause, 3.0):
+        yield victim.name, "was paused"
 
 
 @case("`kill -9` of a compactor every second", Kind.ACTOR_RESTARTED)
@@ -582,6 +596,17 @@ def dominating_client(lab: Lab) -> Steps:
 
         with repeating(read_many, 0.02):
             yield "m2", "127.0.0.2"
+
+
+@case("a client has leaked 40,000 watchers", Kind.CLIENT_DOMINATES, "info")
+def leaked_watchers(lab: Lab) -> Steps:
+    requests = [pb.WatchRequest(create_request={"key": b"/leak/%d" % n}) for n in range(40_000)]
+    with grpc.insecure_channel(lab.cluster().members[1].endpoint) as channel:
+        watch = channel.stream_stream("/etcdserverpb.Watch/Watch")
+        responses = watch(request.SerializeToString() for request in requests)
+        for _ in requests:
+            next(responses)
+        yield "m2", "127.0.0.1 holds 40,0"
 
 
 # --- configuration --------------------------------------------------------------------------------

@@ -282,3 +282,42 @@ def test_alarm_is_explained_by_the_tighter_limit(room: int, quota: int, remedy: 
     vitals["disk"]["room_bytes"], vitals["space"]["quota_bytes"] = room, quota
 
     assert remedy in first(one)["remedy"]
+
+
+@pytest.mark.parametrize(
+    ("count", "paused", "throttled", "expected"),
+    [
+        (3, 7.5, 0, ["warning actor-frozen m2"]),
+        (1, 7.5, 0, []),
+        (3, 1.0, 0, []),
+        (3, 7.5, 90, ["warning cpu-throttled m2"]),
+    ],
+)
+def test_recurring_pauses_without_another_cause(count, paused, throttled, expected) -> None:
+    figures = Figures()
+    figures.vitals("m2")["pauses"] = {"count": count, "paused_seconds": paused, "seconds": 20}
+    figures.vitals("m2")["cgroup"] |= {"periods": 100, "throttled_periods": throttled}
+
+    assert figures.findings() == expected
+
+
+@pytest.mark.parametrize(
+    ("lifetime", "left", "warns"),
+    [(7, 6.9, False), (7, 2.3, False), (7, 2, True), (365, 31, False), (365, 29, True)],
+)
+def test_a_certificate_warns_once_its_renewal_is_overdue(lifetime, left, warns) -> None:
+    figures, file = Figures(), {"flag": "cert-file", "path": "a.crt", "error": ""}
+    times = {"lifetime_seconds": lifetime * 86400, "seconds_left": left * 86400}
+    figures.vitals("m2")["certificates"] = [file | times]
+
+    assert figures.findings() == ["warning certificate m2"] * warns
+
+
+def test_a_clients_watchers_are_added_up_over_the_members() -> None:
+    figures = Figures()
+    figures.vitals("m1")["watchers"] = {"10.0.0.7": 6000, "10.0.0.8": 8000}
+    assert figures.findings() == []
+
+    figures.vitals("m2")["watchers"] = {"10.0.0.7": 6000}
+
+    assert first(figures)["cause"] == "the client at 10.0.0.7 holds 12,000 watchers, 60% of all"

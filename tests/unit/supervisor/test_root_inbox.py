@@ -12,6 +12,7 @@ from typing import cast
 
 import pytest
 
+from trouped.supervisor.pauses import PauseMeter
 from trouped.supervisor.root_inbox import ChildForked, LogWritten, RootInbox
 from trouped.supervisor.spawn.zygote_client import ZygoteClient
 from trouped.transport.local.mailbox import Tick
@@ -67,7 +68,7 @@ def many_descriptors() -> Iterator[None]:
 @pytest.mark.usefixtures("many_descriptors")
 def test_inbox_handles_descriptors_beyond_the_select_limit() -> None:
     with _high_pipe() as (log, log_end), _high_pipe() as (zygote, zygote_end):
-        inbox = RootInbox(cast(ZygoteClient, FakeZygoteClient(zygote)), log)
+        inbox = RootInbox(cast(ZygoteClient, FakeZygoteClient(zygote)), log, PauseMeter())
         inbox.wake_at(0.0)
         assert isinstance(inbox.get().message, Tick)
         os.write(log_end, b"a line\n")
