@@ -415,6 +415,14 @@ class Settings(Generic[U]):
         "Without data, join the running cluster, replacing the member that has this name. Admit "
         "members that do the same.",
     )
+    force_new_cluster_on: str = flag(
+        "", "Like --force-new-cluster, but only on the member with this name."
+    )
+    initial_root_password_file: str = flag(
+        "",
+        "In a cluster that has never had users, create root with this password and enable "
+        "authentication before serving clients. Set it on every member.",
+    )
     unsafe_rejoin: bool = flag("false", "Let a member that has lost its data vote again.")
     experimental_direct_peer_links: bool = flag(
         "true", "Connect the members' raft node actors directly, bypassing the transport actor."

@@ -21,7 +21,8 @@ OPERATIONS_MAX: Final = 500_000
 """The longest history. The checkers keep all of it in memory."""
 STEPS_MAX: Final = 1000
 _RESERVED_FLAG: Final = re.compile(
-    r"--?(name|(data|wal|run)-dir|config-file|log-outputs|enable-faults|force-new-cluster|auto-tls"
+    r"--?(name|(data|wal|run)-dir|config-file|log-outputs|enable-faults|auto-tls"
+    r"|force-new-cluster(-on)?|initial-root-password-file"
     r"|(listen|advertise|discovery|initial-(cluster|advertise))\b.*|(cert|key)-file)(=.*)?"
 )
 

@@ -37,6 +37,7 @@ from trouped.actors.runtime.base import handles
 from trouped.actors.runtime.faults import REFUSED
 from trouped.actors.runtime.loop_actor import LoopActor
 from trouped.actors.runtime.main import run
+from trouped.base.wait_log import WaitLog
 from trouped.environment import env
 from trouped.kv.errors import STOPPED
 from trouped.kv.store import HistoryRow
@@ -48,6 +49,7 @@ from trouped.transport.shm.table import Cell
 TICK_SECONDS: Final = 0.1
 START_SECONDS: Final = 0.010
 CURSORS_SHOWN: Final = 5
+USUAL_START_SECONDS: Final = 5.0
 
 
 class Gateway(LoopActor):
@@ -66,6 +68,7 @@ class Gateway(LoopActor):
         self._serving: Components | None = None
         self._timers: Timers | None = None
         self._is_resting = False
+        self._wait_log = WaitLog(self.log.write, "this member is not ready yet")
 
     def have(self, sender: str) -> int:
         """Return the id of this gateway's session if `sender` is the applier, and otherwise 0.
@@ -106,6 +109,19 @@ class Gateway(LoopActor):
         """
         return min(TICK_SECONDS, max(START_SECONDS, (now - self._resources.started) / 20))
 
+    def _log_if_not_ready(self, now: float) -> None:
+        resources = self._resources
+        is_late = now >= resources.started + USUAL_START_SECONDS
+        if resources.slot or not is_late or resources.readiness.is_ready():
+            return
+        if not self._status.leader:  # the transport logs the error of each silent peer
+            awaited, error = "a leader, which needs a majority of the members", ""
+        elif self._serving is None:
+            awaited, error = "the leader to send the cluster's data", ""
+        else:
+            awaited, error = self._serving.startup.awaited()
+        self._wait_log.note(now, f"waiting for {awaited}", error=error)
+
     def _ask_stop(self) -> dict[str, Any]:
         self.loop.call_soon_threadsafe(self._stop_serving)
         return {}
@@ -128,6 +144,7 @@ class Gateway(LoopActor):
         """Run the gateway's periodic work (one tick), and return the seconds until the next."""
         serving, pause = self._serving, self._start_pause(now)
         self._is_resting = False
+        self._log_if_not_ready(now)
         if serving is not None and self._timers is not None:
             self._refresh(serving)
             self._timers.tick(now)

@@ -79,7 +79,7 @@ class Listeners:
         *,
         holds: bool = False,
     ) -> None:
-        """Start to accept connections. With `holds`, API requests wait until `release`."""
+        """Create the servers. With `holds`, API requests wait until `release`."""
         sockets = self._context.sockets
         limits = Limits.of(self._context.config)
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -124,10 +124,9 @@ class Listeners:
             server.backlog = self._backlog
             server.may_accept = self._may_accept_http
         self._balance.tick(env.monotonic())
-        self._listen(loop)
 
-    def _listen(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Attach each listening socket to its server, with plaintext or TLS."""
+    def listen(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Start to accept connections: attach each socket to its server, with plaintext or TLS."""
         config, sockets, clients = self._context.config, self._context.sockets, self.clients
         speaks = {what: how for what, how in config.speaks.items() if what != "peer"}
         protocols: dict[str, Callable[[ClientServer], ClientProtocol]] = {

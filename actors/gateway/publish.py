@@ -73,6 +73,8 @@ class Publisher:
         self._ready = ready
         self._in_flight = False
         self.done = False
+        self.error = ""
+        """Why the last proposal failed, if it did."""
 
     def is_known(self) -> bool:
         """Whether the database already holds this member's current name and client URLs."""
@@ -132,6 +134,6 @@ class Publisher:
         After a success, check at once whether the gateway is ready. A refused proposal is repeated
         by the next `start`.
         """
-        self._in_flight = False
+        self._in_flight, self.error = False, refused.text if refused else ""
         if refused is None:
             self.start(publish=True)

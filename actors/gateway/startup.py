@@ -1,14 +1,16 @@
 """The last steps of a gateway's start-up, from when it can propose to Raft until it is ready.
 
 The gateway publishes the member's name and client URLs (publish.py). If it is the leader's first
-gateway, it also proposes the cluster version (admin/cluster_version.py). It then starts to serve
-the clients that connected early and were kept waiting.
+gateway, it also proposes the cluster version (admin/cluster_version.py). A new cluster may have
+to create root (admin/initial_root.py). The gateway then serves the clients that were kept waiting.
 """
 
 from __future__ import annotations
 
 from trouped.actors.gateway.admin.cluster_version import ClusterVersion
 from trouped.actors.gateway.admin.defrag_calls import DefragHealth
+from trouped.actors.gateway.admin.initial_root import InitialRoot
+from trouped.actors.gateway.admin.passwords import Passwords
 from trouped.actors.gateway.backend import GatewayBackend
 from trouped.actors.gateway.publish import Publisher
 from trouped.actors.gateway.resources import Resources
@@ -17,16 +19,16 @@ from trouped.environment import env
 
 
 class Startup:
-    """Runs a gateway's last start-up steps, and reports readiness as its gRPC health status.
+    """Runs a gateway's last start-up steps, and reports readiness as its gRPC health status."""
 
-    The steps are to publish the member's name and client URLs, and to set the cluster version.
-    """
-
-    def __init__(self, resources: Resources, backend: GatewayBackend) -> None:
+    def __init__(self, resources: Resources, backend: GatewayBackend, passwords: Passwords) -> None:
         actor, status = resources.actor, resources.status
         config = actor.context.config
         self._resources = resources
         self._backend = backend
+        self._root = InitialRoot(
+            config.initial_root_password_file, backend.local, passwords, actor.log
+        )
         self.health = HealthService(self._is_healthy)
         self.defrag_health: DefragHealth | None = None
         if config.has_feature("StopGRPCServiceOnDefrag"):
@@ -49,6 +51,17 @@ class Startup:
             attributes=self.publisher.attributes,
         )
 
+    def listen_if_protected(self) -> None:
+        """Start to accept connections, unless authentication has yet to be enabled."""
+        if not self._root.awaited:
+            self._resources.listeners.listen(self._resources.actor.loop)
+
+    def awaited(self) -> tuple[str, str]:
+        """Return what keeps the gateway from being ready, and the last error."""
+        if self._root.awaited and self._backend.local.proposals.open:
+            return self._root.awaited, self._root.error
+        return "this member's first entries to be committed and applied", self.publisher.error
+
     def session_opened(self) -> None:
         """Propose the cluster version and the member's name and URLs, once the session is open."""
         self.update_cluster_version(env.monotonic())
@@ -57,9 +70,14 @@ class Startup:
     def publish(self) -> None:
         """Publish the member's name and client URLs, or check whether gateway 0 has done so.
 
-        Does nothing once they are published.
+        Root is created first, if that is due. Does nothing once they are published.
         """
-        self.publisher.start(publish=self._resources.slot == 0)
+        is_first = self._resources.slot == 0
+        if self._root.awaited:
+            self._root.poll(env.monotonic(), proposes=is_first)
+            self.listen_if_protected()
+        if not self._root.awaited:
+            self.publisher.start(publish=is_first)
 
     def update_cluster_version(self, now: float) -> None:
         """Propose a new cluster version if one is due and this gateway is responsible for it."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from trouped.actors.gateway.kv.hot_sampler import HotSampler
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.listeners import Listeners
-from trouped.actors.gateway.watch.hub import WatchHub
+from trouped.actors.gateway.watch.services import WatchServices
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.v3.maintenance import alarm_name
 from trouped.base.key_names import NAME_BYTES_MAX, key_text
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 WINDOW_SECONDS: Final = 10
 GROWTH_SECONDS: Final = 60
 QUEUED_SAMPLES: Final = 3
-QUEUED_CLIENTS_MAX: Final = 10
+CLIENTS_MAX: Final = 10
 _PROMPT: Final = (b"/Range", b"/Put", b"/DeleteRange", b"/Txn", b"/LeaseGrant", b"/LeaseTimeToLive")
 """The methods that, unlike a lock or a defragmentation, have no reason to wait."""
 
@@ -50,7 +50,7 @@ class GatewayVitals:
         self,
         status: SharedMemberStatus,
         methods: Mapping[bytes, Method],
-        hub: WatchHub,
+        watches: WatchServices,
         hot: HotSampler,
         listeners: Listeners,
         proposals: Proposals,
@@ -61,10 +61,10 @@ class GatewayVitals:
         self._status = status
         # A stream usually ends with an error, because its client or the member has gone.
         self._methods = {path: method for path, method in methods.items() if method.is_unary}
-        self._hub = hub
+        self._hub, self._watch = watches.hub, watches.watch
         self._hot = hot
         self._listeners = listeners
-        first = _Sample(now, {}, hub.revision, False, {}, {}, 0)
+        first = _Sample(now, {}, self._hub.revision, False, {}, {}, 0)
         self._samples = deque([first], maxlen=WINDOW_SECONDS + 1)
         self._sizes = deque([(now, status.db_in_use_bytes)], maxlen=GROWTH_SECONDS + 1)
 
@@ -83,7 +83,7 @@ class GatewayVitals:
                 "client": key_text(client.encode(errors="replace")[:NAME_BYTES_MAX]),
                 "count": total // QUEUED_SAMPLES,
             }
-            for client, total in sum(samples, Counter[str]()).most_common(QUEUED_CLIENTS_MAX)
+            for client, total in sum(samples, Counter[str]()).most_common(CLIENTS_MAX)
             if client and sum(client in sample for sample in samples) == QUEUED_SAMPLES
         ]
 
@@ -136,9 +136,17 @@ class GatewayVitals:
             "seconds": now - samples[0].taken,
             "clients": self._hot.recent_clients(),
             "queued": self.queued(),
+            "watchers": self._watchers_by_host(),
             "slow_watchers": self._slow_watchers(samples, now),
             "database": database,
         }
+
+    def _watchers_by_host(self) -> dict[str, int]:
+        """Count by host, because a client may leak streams or connections with its watchers."""
+        counts: Counter[str] = Counter()
+        for stream in list(self._watch.streams):
+            counts[stream.client.rpartition(":")[0]] += stream.watcher_count
+        return dict(counts.most_common(CLIENTS_MAX))
 
     def _slow_watchers(self, samples: list[_Sample], now: float) -> dict[str, Any] | None:
         """Describe the watchers that lag most, and for how long they have lacked an event."""

@@ -110,7 +110,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
     backend = GatewayBackend(resources, local, migration or local)
     passwords = Passwords(config.bcrypt_cost, actor.loop, actor.log)
     watches = WatchServices(resources, backend)
-    startup = Startup(resources, backend)
+    startup = Startup(resources, backend, passwords)
     is_published = startup.publisher.is_known()
     hot = HotSampler(resources.guard, actor.loop)
     faults = _client_faults(resources, backend, watches)
@@ -148,7 +148,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
         vitals=GatewayVitals(
             status,
             counted,
-            watches.hub,
+            watches,
             hot,
             resources.listeners,
             backend.local.proposals,
@@ -171,6 +171,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
         local.proposals.is_congested,
         holds=not is_published,
     )
+    startup.listen_if_protected()
     return components
 
 

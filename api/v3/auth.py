@@ -20,6 +20,7 @@ from google.protobuf.message import Message
 from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest, new_letters
 from trouped.api.backend import Backend, View, Waiter
 from trouped.api.v3.kv import parsed
+from trouped.base.root_password import PASSWORD_BYTES_MAX
 from trouped.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
@@ -58,7 +59,6 @@ The change may proceed only after the leader has recorded that every member runs
 that supports authentication.
 """
 AGREEMENT_POLL_SECONDS: Final = 0.02
-PASSWORD_BYTES_MAX: Final = 72
 TOO_LONG: Final = f"bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes"
 NOT_BASE64: Final = "?"
 """Replaces a password hash with wrong padding, so that every member refuses it, as etcd does.

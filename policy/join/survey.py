@@ -16,6 +16,8 @@ Rules:
 4. Otherwise the flag takes effect when every voter is accounted for, or after SURVEY_ELECTIONS.
 5. A peer that accepts the requests but is not heard is probably answering to this member's previous
    address, which DNS may give for a while. The member then waits up to UNHEARD_ELECTIONS.
+6. If DNS gives the previous addresses of all members, they are all silent although they all run.
+   With host names, silence therefore counts only after NAME_CACHE_SECONDS.
 """
 
 from __future__ import annotations
@@ -31,6 +33,8 @@ from trouped.policy.reconfiguration import quorum
 SURVEY_ELECTIONS: Final = 5
 """The election timeouts for which a member waits for its peers' reports."""
 UNHEARD_ELECTIONS: Final = 60
+NAME_CACHE_SECONDS: Final = 60.0
+"""Kubernetes caches a name for 30 s, and a cache on the node may add as much."""
 
 
 @frozen(kw_only=True)
@@ -71,7 +75,13 @@ class Survey:
     """
 
     def __init__(
-        self, survivor: Survivor, *, is_left_on: bool, election_seconds: float, now: float
+        self,
+        survivor: Survivor,
+        *,
+        is_left_on: bool,
+        election_seconds: float,
+        now: float,
+        uses_dns: bool = False,
     ) -> None:
         self.name = survivor.name
         self.contacts: dict[str, str] = {}
@@ -81,6 +91,7 @@ class Survey:
         self._is_left_on = is_left_on
         self._began = now
         self._wait_seconds = SURVEY_ELECTIONS * election_seconds
+        self._silence_seconds = self._wait_seconds + (NAME_CACHE_SECONDS if uses_dns else 0)
         self._unheard_seconds = UNHEARD_ELECTIONS * election_seconds
         self._reports: dict[int, JoinReport] = {}
         self._running: set[int] = set()  # the members that have sent anything
@@ -176,6 +187,8 @@ class Survey:
             return None
         if self._is_left_on:
             return Verdict(False, "the flag was already set at this member's previous start")
+        if silent and waited < self._silence_seconds:
+            return None
         if has_unheard_peer and waited < self._unheard_seconds:
             return None
         return Verdict(True, "no quorum of voters with data answers")

@@ -14,16 +14,18 @@ from trouped.actors.peering.origin_file import random_part, read_origin, write_o
 from trouped.actors.peering.plaintext_fallback import is_marked
 from trouped.actors.raft_node.force_new_cluster import StoppedMember, stopped_member
 from trouped.base.start_error import StartError
+from trouped.base.wait_log import WaitLog
 from trouped.daemon.log_sink import LogSink
 from trouped.environment import env
 from trouped.net.listen import BoundSocket
-from trouped.policy.join.survey import Survey, Survivor, Verdict
+from trouped.policy.join.survey import NAME_CACHE_SECONDS, Survey, Survivor, Verdict
 from trouped.policy.origin.identity import forked
 from trouped.storage.fs.failures import LostDataError
 from trouped.supervisor.bootstrap.join import SupervisorLogger, peer_settings
 from trouped.supervisor.bootstrap.managed import ROUND_SECONDS
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.startup.remembered_flags import FORCE_WAS_SET
+from trouped.transport.peers.address import is_numeric, split_urls
 from trouped.transport.peers.membership.join_channel import JoinChannel
 
 
@@ -77,6 +79,11 @@ def _has_moved(config: Config, survivor: Survivor) -> bool:
     return advertised.isdisjoint(survivor.members[survivor.member_id].peer_urls)
 
 
+def _uses_dns(survivor: Survivor) -> bool:
+    urls = [url for member in survivor.members.values() for url in member.peer_urls]
+    return not all(is_numeric(host) or host == "localhost" for host, _ in split_urls(urls))
+
+
 def _survey(
     config: Config,
     listeners: Sequence[BoundSocket],
@@ -86,18 +93,29 @@ def _survey(
     is_left_on: bool,
 ) -> Verdict:
     election_seconds, now = config.election_timeout_ms / 1000, env.monotonic()
-    survey = Survey(survivor, is_left_on=is_left_on, election_seconds=election_seconds, now=now)
+    # The peers answer to the address in their member list, which a copy of the data does not have.
+    expects_answers = survivor.is_member and not _has_moved(config, survivor)
+    uses_dns = expects_answers and _uses_dns(survivor)
+    survey = Survey(
+        survivor,
+        is_left_on=is_left_on,
+        election_seconds=election_seconds,
+        now=now,
+        uses_dns=uses_dns,
+    )
     if verdict := survey.decide(now):
         return verdict
-    sink.log("info", "--force-new-cluster is set: asking the peers whether the quorum is lost")
-    # The peers answer to the address in their member list, which a copy of the data does not have.
-    expects_answers = not _has_moved(config, survivor)
-    log = SupervisorLogger(sink)
+    msg = "--force-new-cluster is set: asking the peers whether the quorum is lost"
+    log, waits = SupervisorLogger(sink), WaitLog(sink.log, msg)
+    reason = "waiting for every voter's answer"
+    if uses_dns:
+        reason += f"; DNS may give old addresses for {NAME_CACHE_SECONDS:g} s"
     with (
         peer_settings(config, listeners, log) as settings,
         closing(JoinChannel(settings, survey, log)) as channel,
     ):
         while not verdict:
+            waits.note(env.monotonic(), reason, error=channel.last_error)
             channel.ask()
             channel.listen(ROUND_SECONDS)
             is_unheard = expects_answers and channel.has_unheard_peer

@@ -15,6 +15,7 @@ from typing import Final
 from trouped.actors.peering.joining import has_join_info, read_join_info, write_join_info
 from trouped.base.records import replaced
 from trouped.base.start_error import StartError
+from trouped.base.wait_log import REPEAT_SECONDS
 from trouped.daemon.log_sink import LogSink
 from trouped.environment import env
 from trouped.kv.identity import cluster_id
@@ -34,7 +35,6 @@ from trouped.transport.peers.membership.join_codec import fits_request, to_membe
 ROUND_SECONDS: Final = 0.2
 LINGER_SECONDS: Final = 3 * ROUND_SECONDS
 """How long a founder keeps answering, so that the other initial members can finish their round."""
-REPEAT_LOG_SECONDS: Final = 10.0
 REFUSED: Final = "cannot join the cluster"
 
 
@@ -127,20 +127,19 @@ def _run_rounds(joiner: Joiner, channel: JoinChannel, sink: LogSink) -> Found | 
         if isinstance(decision, Obstacle) and decision.is_final:
             raise StartError(decision.reason, REFUSED)
         if decision != logged or now >= repeat_at:
-            _log_progress(decision, sink, is_repeat=decision == logged)
-            logged, repeat_at = decision, now + REPEAT_LOG_SECONDS
+            _log_progress(decision, channel.last_error, sink, is_repeat=decision == logged)
+            logged, repeat_at = decision, now + REPEAT_SECONDS
         channel.ask()
 
 
-def _log_progress(decision: Step | Obstacle, sink: LogSink, *, is_repeat: bool) -> None:
-    level = "warn" if is_repeat else "info"
+def _log_progress(decision: Step | Obstacle, error: str, sink: LogSink, *, is_repeat: bool) -> None:
+    fields = {"error": error} if error else {}
     if isinstance(decision, Obstacle):
-        sink.log(level, "this member has no data and waits", reason=decision.reason)
-    elif decision.kind == "remove":
-        old = f"{decision.member_id:x}"
-        sink.log(level, "asking the leader to remove this member's old identity", member_id=old)
+        msg, fields["reason"] = "this member has no data and waits", decision.reason
     else:
-        new = f"{decision.member_id:x}"
-        sink.log(level, "asking the leader to add this member as a learner", member_id=new)
+        is_removal = decision.kind == "remove"
+        step = "remove this member's old identity" if is_removal else "add this member as a learner"
+        msg, fields["member_id"] = f"asking the leader to {step}", f"{decision.member_id:x}"
+    sink.log("warn" if is_repeat else "info", msg, **fields)
     if is_repeat:
         gc.collect()  # the collector is off during startup, and this wait has no limit

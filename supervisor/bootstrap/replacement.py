@@ -12,6 +12,7 @@ from contextlib import closing
 from typing import Final
 
 from trouped.base.records import replaced
+from trouped.base.wait_log import WaitLog
 from trouped.daemon.log_sink import LogSink
 from trouped.environment import env
 from trouped.net.listen import BoundSocket
@@ -78,7 +79,7 @@ def _wait_for_quorum(config: Config, listeners: Sequence[BoundSocket], sink: Log
         election_seconds=election_seconds,
         now=began,
     )
-    log = SupervisorLogger(sink)
+    log, waits = SupervisorLogger(sink), WaitLog(sink.log, "waiting for a healthy quorum")
     with (
         peer_settings(config, listeners, log) as settings,
         closing(JoinChannel(settings, joiner, log)) as channel,
@@ -87,6 +88,7 @@ def _wait_for_quorum(config: Config, listeners: Sequence[BoundSocket], sink: Log
             elections = WAIT_ELECTIONS if joiner.contacts else ALONE_ELECTIONS
             if decision.is_final or now - began > elections * election_seconds:
                 return decision.reason
+            waits.note(now, decision.reason, error=channel.last_error)
             channel.ask()
             channel.listen(ROUND_SECONDS)
     return ""

@@ -46,6 +46,10 @@ def complete(config: Config) -> Config:
     if not data_dir:
         data_dir = f"{config.name}.etcd"
         warnings += (("'data-dir' was empty; using default", {"data-dir": data_dir}),)
+    if survivor := config.force_new_cluster_on:
+        config = replaced(config, force_new_cluster=survivor == config.name)
+        if not config.force_new_cluster:
+            warnings += (("--force-new-cluster-on names another member", {"name": survivor}),)
     cores = host_limits.usable_cores()
     gateways, standbys = _gateways(config.gateways, cores)
     return replaced(

@@ -33,7 +33,8 @@ def configured(settings: FlagValues, environ: Mapping[str, str]) -> Config:
     """Build the configuration from parsed arguments and the environment. Raises ConfigError."""
     path = settings.values["config-file"] or environ.get(FLAGS["config-file"].variable, "")
     if path:
-        settings = _from_file(str(path))
+        ignored, settings = settings, _from_file(str(path))
+        _check_password_not_ignored(ignored, environ, settings)
     else:
         read_environment(settings, environ)
         _prepare_flags(settings)
@@ -43,6 +44,15 @@ def configured(settings: FlagValues, environ: Mapping[str, str]) -> Config:
     config = _raw_config(settings)
     validate(config)
     return complete(config)
+
+
+def _check_password_not_ignored(
+    flags: FlagValues, environ: Mapping[str, str], file: FlagValues
+) -> None:
+    """Raise ConfigError if ignoring the flags and variables would leave the cluster open."""
+    name = "initial-root-password-file"
+    if (flags.values[name] or environ.get(FLAGS[name].variable)) and not file.values[name]:
+        raise ConfigError(f"--{name} is ignored beside --config-file: set it in that file")
 
 
 def _from_file(path: str) -> FlagValues:

@@ -13,21 +13,26 @@ from typing import Final
 
 RESOLVE_TIMEOUT_SECONDS: Final = 30.0
 RETRY_SECONDS: Final = 1.0
+_FAILURES: Final = (OSError, UnicodeError)  # the latter for a malformed name such as "m1..example"
 
 
 def resolve_host(host: str) -> str:
     """Return the first address of a host, IPv4 preferred, as Go does; "" if there is none."""
     try:
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):  # UnicodeError: a malformed name such as "m1..example"
+        return _look_up(host)
+    except _FAILURES:
         return ""
+
+
+def _look_up(host: str) -> str:
+    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     found.sort(key=lambda info: info[0] != socket.AF_INET)
     return str(found[0][4][0])
 
 
 def retrying_resolver(
     log: Callable[..., None],
-    resolve: Callable[[str], str] = resolve_host,
+    resolve: Callable[[str], str] = _look_up,
     clock: Callable[[], float] = time.monotonic,
     sleep: Callable[[float], None] = time.sleep,
 ) -> Callable[[str], str]:
@@ -39,9 +44,14 @@ def retrying_resolver(
     end = clock() + RESOLVE_TIMEOUT_SECONDS
 
     def wait_for(host: str) -> str:
-        while not (address := resolve(host)) and clock() < end:
-            log("warn", "failed to resolve URL Host", host=host, **{"retry-interval": "1s"})
+        while True:
+            try:
+                return resolve(host)
+            except _FAILURES as error:
+                if clock() >= end:
+                    return ""
+                fields = {"host": host, "retry-interval": "1s", "error": str(error)}
+                log("warn", "failed to resolve URL Host", **fields)
             sleep(RETRY_SECONDS)
-        return address
 
     return wait_for

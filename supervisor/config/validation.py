@@ -101,6 +101,8 @@ def _check_follow(config: Config) -> None:
             config.follow_cacert or config.follow_cert
         ):
             raise ConfigError(f"--follow: {text} would not use the TLS flags; write https://")
+    if config.follow and config.initial_root_password_file:
+        raise ConfigError("--follow copies the source's users: remove --initial-root-password-file")
     if bool(config.follow_user) != bool(config.follow_password_file):
         raise ConfigError("--follow-user and --follow-password-file must be set together")
     if bool(config.follow_cert) != bool(config.follow_key):

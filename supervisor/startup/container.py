@@ -26,8 +26,7 @@ def refuse_root_password(environ: Mapping[str, str]) -> None:
         if environ.get(variable):
             raise StartError(
                 f"{variable} is set, but trouped does not enable authentication from a variable",
-                advice=f"unset {variable}; once the member runs, enable authentication with "
-                "`etcdctl user add root` and `etcdctl auth enable`",
+                advice=f"unset {variable}; set --initial-root-password-file instead",
             )
 
 

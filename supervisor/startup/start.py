@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
 from trouped.actors.runtime.free_memory import use_one_arena
 from trouped.base.records import replaced
+from trouped.base.root_password import read_root_password
 from trouped.base.start_error import StartError
+from trouped.base.wait_log import WaitLog
 from trouped.daemon.limits import raise_descriptor_limit
 from trouped.daemon.log_sink import LogSink, fatal
+from trouped.environment import env
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.net.listen import BoundSocket, bind_urls
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
@@ -57,7 +61,6 @@ from trouped.transport.local.cgroup import usable_memory_bytes
 if TYPE_CHECKING:
     from trouped.supervisor.logs.audit_writer import AuditWriter
 
-TAKES_LONG_SECONDS = 10.0
 CLIENT_PURPOSES = ("client", "http", "metrics")
 
 
@@ -230,6 +233,8 @@ def _checked(config: Config, sink: LogSink) -> Config:
         msg = "discovery token is ignored since cluster already initialized; valid logs are found"
         sink.log("warn", msg, wal_dir=str(config.wal_directory))
     check_extras(config)
+    if config.initial_root_password_file:
+        read_root_password(config.initial_root_password_file)
     if config.peer_curve_secret_file:
         from trouped.supervisor.config.peer_keys import check_peer_keys
 
@@ -313,16 +318,14 @@ def _with_certificates(config: Config, sink: LogSink, *, initialized: bool) -> C
 
 def _lock(config: Config, sink: LogSink) -> int:
     """Lock the data directory and --wal-dir, logging if another process holds a lock."""
-    log_at = [0.0, TAKES_LONG_SECONDS]
+    log = WaitLog(sink.log, "db file is flocked by another process, or taking too long")
 
-    def waits(seconds: float) -> None:
-        if log_at and seconds >= log_at[0]:
-            del log_at[0]
-            msg = "db file is flocked by another process, or taking too long"
-            path = str(config.member_dir / "db")
-            sink.log("info", msg, path=path, took=format_duration(round(seconds) * SECOND))
+    def waits(path: Path, seconds: float) -> None:
+        took = format_duration(round(seconds) * SECOND)
+        log.note(env.monotonic(), "waiting for the lock", path=str(path), took=took)
 
-    lock_fd = wait_for_lock(lambda: lock_data_dir(config.data_dir), waits)
+    database, wal = config.member_dir / "db", config.wal_directory
+    lock_fd = wait_for_lock(lambda: lock_data_dir(config.data_dir), partial(waits, database))
     if config.wal_dir:
-        wait_for_lock(lambda: lock_wal_dir(config.wal_dir), waits)
+        wait_for_lock(lambda: lock_wal_dir(config.wal_dir), partial(waits, wal))
     return lock_fd

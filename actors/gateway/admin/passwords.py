@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from trouped.actors.runtime.helper_process import memory_note, start_helper
 from trouped.api.backend import Waiter
-from trouped.api.v3.auth import PASSWORD_BYTES_MAX
+from trouped.base.root_password import PASSWORD_BYTES_MAX
 from trouped.environment import env
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, TIMEOUT
 from trouped.net.client_names import client_of, connection_of

@@ -23,7 +23,13 @@ from trouped.observe import crash
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.supervisor.logs.crash_record import REPORTS_MAX, ExitRecord, describe_decision
 from trouped.supervisor.logs.crash_report import CrashReporter
-from trouped.supervisor.logs.tracebacks import TraceFile, redacted, take_trace, trace_path
+from trouped.supervisor.logs.tracebacks import (
+    StackDump,
+    TraceFile,
+    redacted,
+    take_trace,
+    trace_path,
+)
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.strategy import Escalate, Restart
 from trouped.transport.shm.recorder import HEADER, Kind, Recorder
@@ -225,6 +231,17 @@ def test_traceback_keeps_frames_and_redacts_values() -> None:
     assert "in fail" in text
     assert "ValueError: no such user: <...> <...> at 7" in text
     assert text.endswith("RuntimeError: <...>\n")
+
+
+def test_a_stuck_process_is_not_killed_before_its_dump_has_begun(tmp_path: Path) -> None:
+    path = trace_path(tmp_path, "applier", 1)
+    path.touch()
+    nobody = int(Path("/proc/sys/kernel/pid_max").read_text())
+    late, silent = StackDump(path, nobody, 0.0), StackDump(path, nobody, 0.0)
+
+    assert (late.is_over(0.5), silent.is_over(1.0)) == (False, True)
+    path.write_text("Thread 1")
+    assert late.is_over(0.6)
 
 
 def test_process_dumps_its_stack_on_request_and_continues(tmp_path: Path) -> None:

@@ -67,6 +67,7 @@ SCENARIOS = {
     "stalemate": Listing("wrong_data:Stalemate", 2, ("dispute settled by the operator",)),
     "joins": Listing("joins:Joins", 8, ("LOG promoted this member to a voter",)),
     "founding": Listing("joins:Founding", 6),
+    "protected-founding": Listing("joins:ProtectedFounding", 6),
     "lost-majority": Listing("joins:LostMajority", 2),
     "wrong-addresses": Listing("mistakes:WrongAddresses", 4, ("stopped by StartError",)),
     "old-volumes": Listing("mistakes:OldVolumes", 8, ("stopped by LostDataError",)),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import ClassVar
 
+from tests.sim.client import PASSWORD, Client
 from tests.sim.faults import machines, membership
 from tests.sim.faults.nemesis import Fault, inject, strike
 from tests.sim.member import Member
@@ -66,6 +67,31 @@ class Founding(Scenario):
 
     async def disturb(self) -> None:
         await strike(self.cluster, self.draw_faults(3, 10), 3.0)
+
+
+class ProtectedFounding(Scenario):
+    """Members create root amid faults, and never serve a client without credentials."""
+
+    sizes = (1, 3, 3, 5)
+
+    async def begin(self) -> None:
+        cluster, path = self.cluster, self.world.folder / "password"
+        path.write_text(PASSWORD)
+        cluster.plan.flags |= {"initial-root-password-file": str(path), "bcrypt-cost": 4}
+        cluster.start()
+        async with asyncio.TaskGroup() as group:
+            for member in cluster.members:
+                group.create_task(self._be_refused(member))
+            await strike(cluster, self.draw_faults(3, 10), 3.0)
+        cluster.is_auth_enabled = True
+
+    async def _be_refused(self, member: Member) -> None:
+        stranger = Client(self.cluster, f"stranger at {member}", member=member)
+        read = await stranger.insist("KV/Range", "user name is empty", key=b"a", serializable=True)
+        assert read is None, f"{member} has served a client without credentials"
+
+    async def disturb(self) -> None:
+        await self.cluster.write_through_all()
 
 
 class LostMajority(Scenario):

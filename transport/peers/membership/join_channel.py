@@ -47,6 +47,7 @@ from trouped.transport.peers.zeromq.connection import Context
 from trouped.transport.peers.zeromq.listener import Listener, PeerSettings, open_tunnel
 
 DELIVERIES_MAX: Final = 2 * CONTACTS_MAX
+_UNHEARD: Final = "it accepts requests, but no answer reaches this member's advertised peer URLs"
 
 
 class JoinChannel:
@@ -91,6 +92,15 @@ class JoinChannel:
     def has_unheard_peer(self) -> bool:
         """Whether a contact accepts the requests, but none of its answers has arrived."""
         return any(map(self._sender.is_connected, set(self._sessions.values()) - self._answered))
+
+    @property
+    def last_error(self) -> str:
+        """Why contacts do not answer, or "" if all do."""
+        errors: dict[str, str] = {}
+        for (url, _), session in self._sessions.items():
+            error = self._sender.error(session) or ("" if session in self._answered else _UNHEARD)
+            errors[url] = errors.get(url, error) and error  # one working CURVE key is enough
+        return "; ".join(f"{url}: {error}" for url, error in errors.items() if error)
 
     def ask(self) -> None:
         """Send the joiner's current request to all of its contacts."""

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from trouped.base.records import frozen
 from trouped.environment import env
-from trouped.transport.peers.address import Resolver
+from trouped.transport.peers.address import Resolver, split_urls
 from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.connection import (
@@ -108,6 +108,11 @@ class OneShotSender:
         """Return whether the delivery to `recipient` has completed its handshake."""
         return recipient in self._in_flight and self._in_flight[recipient].connection.up
 
+    def error(self, recipient: int) -> str:
+        """Return why the delivery to `recipient` has no connection, or "" if it has one."""
+        delivery = self._in_flight.get(recipient)
+        return delivery.error(self._resolver) if delivery else ""
+
     def repeat(
         self, recipient: int, urls: Sequence[str], key: bytes, message: OneShotMessage
     ) -> None:
@@ -172,6 +177,14 @@ class _Delivery:
             connection.dial(target)
         elif connection.up:
             self.connection_up(connection)
+
+    def error(self, resolver: Resolver) -> str:
+        """Return why there is no connection, or "" if there is one."""
+        connection = self.connection
+        if connection.target is None:
+            return ", ".join(resolver.error(host) for host, _ in split_urls(self._urls))
+        why = connection.last_error or connection.trial.error or "no handshake is completed"
+        return "" if connection.up else f"no connection to {connection.target.endpoint}: {why}"
 
     def connection_up(self, connection: Connection) -> None:
         """Send the message, unless it has already been sent on this connection."""

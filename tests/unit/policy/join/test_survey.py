@@ -30,6 +30,7 @@ def survey(
     is_left_on: bool = False,
     election_seconds: float = 1.0,
     now: float = 0.0,
+    uses_dns: bool = False,
     **changes: Any,
 ) -> Survey:
     members = {number: member(number) for number in range(1, size + 1)}
@@ -45,7 +46,13 @@ def survey(
         "members": members,
     }
     survivor = Survivor(**(fields | changes))
-    return Survey(survivor, is_left_on=is_left_on, election_seconds=election_seconds, now=now)
+    return Survey(
+        survivor,
+        is_left_on=is_left_on,
+        election_seconds=election_seconds,
+        now=now,
+        uses_dns=uses_dns,
+    )
 
 
 def joiner(number: int, token: str = TOKEN) -> Joiner:
@@ -268,3 +275,14 @@ def test_a_sole_voter_drops_its_learners_unless_the_flag_was_left_on() -> None:
 
     assert own.decide(0.0) == Verdict(True, "no quorum of voters with data answers")
     assert left_on.decide(0.0) == Verdict(False, "the running members with data are a quorum")
+
+
+def test_with_host_names_silence_counts_only_after_the_caches_have_expired() -> None:
+    lost, intact, emptied = (survey(uses_dns=True) for _ in range(3))
+    assert [forces(one, 60.0) for one in (lost, intact, emptied)] == [None] * 3
+
+    exchange(intact, survey(1))
+    exchange(emptied, joiner(1), joiner(2))
+
+    assert [forces(one, 61.0) for one in (lost, intact, emptied)] == [None, False, True]
+    assert forces(lost, 60.0 + END)

@@ -520,3 +520,10 @@ def test_a_host_name_and_its_address_are_the_same_peer_url() -> None:
     check_bootstrap(config, resolve=lambda host: addresses[host])
     with pytest.raises(ConfigError, match=r"has a=http://peer\.example:1 but missing from"):
         check_bootstrap(config, resolve=lambda host: "")
+
+
+@pytest.mark.parametrize("more", [[], ["--force-new-cluster"]])
+def test_only_the_named_survivor_forces_a_new_cluster(more: list[str]) -> None:
+    configs = [parse([f"--name=m{n}", "--force-new-cluster-on=m2", *more], {}) for n in (1, 2)]
+
+    assert [config.force_new_cluster for config in configs] == [False, True]

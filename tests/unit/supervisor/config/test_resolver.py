@@ -5,6 +5,10 @@ from __future__ import annotations
 from trouped.supervisor.config.resolver import resolve_host, retrying_resolver
 
 
+def unknown(host: str) -> str:
+    raise OSError(f"no {host}")
+
+
 class Clock:
     def __init__(self) -> None:
         self.now = 0.0
@@ -21,22 +25,22 @@ def test_lookup_is_retried_until_the_name_resolves() -> None:
     lines: list[tuple[str, ...]] = []
 
     def known_after_5_seconds(host: str) -> str:
-        return "10.1.2.3" if clock.now >= 5 else ""
+        return "10.1.2.3" if clock.now >= 5 else unknown(host)
 
     resolve = retrying_resolver(
-        lambda *words, **fields: lines.append((*words, fields["host"])),
+        lambda *words, **fields: lines.append((*words, fields["host"], fields["error"])),
         known_after_5_seconds,
         clock,
         clock.sleep,
     )
 
     assert resolve("m1.example") == "10.1.2.3"
-    assert lines == [("warn", "failed to resolve URL Host", "m1.example")] * 5
+    assert lines == [("warn", "failed to resolve URL Host", "m1.example", "no m1.example")] * 5
 
 
 def test_all_lookups_share_a_30_second_deadline() -> None:
     clock = Clock()
-    resolve = retrying_resolver(lambda *_, **__: None, lambda host: "", clock, clock.sleep)
+    resolve = retrying_resolver(lambda *_, **__: None, unknown, clock, clock.sleep)
 
     assert (resolve("a.example"), resolve("b.example")) == ("", "")
     assert clock.now == 30

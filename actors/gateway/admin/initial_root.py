@@ -1,0 +1,79 @@
+"""--initial-root-password-file: enables authentication before a gateway accepts any connection.
+
+Gateway 0 of every member proposes the requests (kv/auth/initial_root.py), and each gateway waits
+until its own database shows the result.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trouped.actors.gateway.admin.passwords import Passwords
+from trouped.actors.gateway.dispatcher import LocalDispatcher
+from trouped.actors.gateway.kv.own_requests import Outcome
+from trouped.base.root_password import read_root_password
+from trouped.base.start_error import StartError
+from trouped.kv.auth.initial_root import needs_root, root_requests
+from trouped.kv.batch import Op
+from trouped.kv.errors import Status
+from trouped.transport.local.log import Logger
+
+RETRY_SECONDS: Final = 1.0
+_ALL_MEMBERS: Final = "all members to start, before root can be created"
+_ROOT: Final = "root to be created"
+
+
+class InitialRoot:
+    """Creates root, if `path` names a password file and the cluster has never had users."""
+
+    def __init__(
+        self, path: str, local: LocalDispatcher, passwords: Passwords, log: Logger
+    ) -> None:
+        self._path = path
+        self._local = local
+        self._passwords = passwords
+        self._log = log
+        self._in_flight = False
+        self._retry_at = 0.0
+        self.error = ""
+        self.awaited = self._find_awaited() if path else ""
+        """What must happen before clients are accepted, or "" if nothing."""
+
+    def poll(self, now: float, *, proposes: bool) -> None:
+        """Update `awaited`, and propose the requests if they are due.
+
+        The gateway's session must be open, so that the database is at least as new as the gateway.
+        """
+        self.awaited = self._find_awaited()
+        if self.awaited == _ROOT and proposes and not self._in_flight and now >= self._retry_at:
+            self._retry_at = now + RETRY_SECONDS
+            try:
+                password = read_root_password(self._path)
+            except StartError as error:  # the file has changed since the member's start
+                self.error = str(error)
+                return
+            self._in_flight = True
+            self._passwords.hash(password, self._propose, Outcome(self._finished))
+
+    def _find_awaited(self) -> str:
+        guard = self._local.guard
+        with self._local.reader.view() as view:
+            guard.refresh(view)
+            if needs_root(guard.full_state(view)):
+                return _ROOT if view.release() else _ALL_MEMBERS  # release 0.1 has no users
+        if not guard.state.enabled:
+            self._log.warning(
+                "authentication is off despite --initial-root-password-file",
+                advice="this cluster has had users before: run `etcdctl auth enable`",
+            )
+        return ""
+
+    def _propose(self, password_hash: bytes) -> None:
+        self._log.info("creating the user root, and enabling authentication")
+        *first, last = root_requests(password_hash)
+        for request in first:  # these fail if another member was faster
+            self._local.proposals.add(Op.AUTH, request, Outcome())
+        self._local.proposals.add(Op.AUTH, last, Outcome(self._finished))
+
+    def _finished(self, error: Status | None) -> None:
+        self._in_flight, self.error = False, error.text if error else ""

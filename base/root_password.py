@@ -1,0 +1,27 @@
+"""Reads the file that --initial-root-password-file names."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trouped.base.start_error import StartError
+
+PASSWORD_BYTES_MAX: Final = 72
+"""The limit of bcrypt."""
+_FILE_CHARACTERS_MAX: Final = 4096
+
+
+def read_root_password(path: str) -> str:
+    """Return the file's only line. Raises StartError, which never quotes the content."""
+    try:
+        with open(path, encoding="utf-8-sig") as file:
+            password = file.read(_FILE_CHARACTERS_MAX).rstrip("\n")
+    except OSError as error:
+        problem = error.strerror
+    except UnicodeError:
+        problem = "it is not UTF-8 text"
+    else:
+        if password.isprintable() and 0 < len(password.encode()) <= PASSWORD_BYTES_MAX:
+            return password
+        problem = f"it must have one printable line of 1 to {PASSWORD_BYTES_MAX} bytes"
+    raise StartError(f'cannot use --initial-root-password-file "{path}": {problem}')

@@ -1,0 +1,82 @@
+"""With --initial-root-password-file, no client is served before authentication is on."""
+
+from __future__ import annotations
+
+import subprocess
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+
+from tests.support.member.backup import tool
+from tests.support.supervisor.toys import eventually
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.cluster import Cluster
+from trouped.pytest_trouped.member import Member
+
+pytestmark = [pytest.mark.e2e, pytest.mark.long]
+EARLY_REQUESTS = [
+    ("POST", "/v3/kv/put", '{"key": "YQ=="}'),
+    ("PUT", "/v2/keys/a?value=1", ""),
+    ("GET", "/debug/actors.json", ""),
+]
+
+
+@pytest.fixture
+def flag(tmp_path: Path) -> str:
+    (tmp_path / "password").write_text("sesame\n")
+    return f"--initial-root-password-file={tmp_path}/password"
+
+
+def etcdctl(member: Member, command: str) -> None:
+    options = [f"--endpoints={member.endpoint}", "--dial-timeout=60s", "--command-timeout=60s"]
+    subprocess.run([tool("etcdctl"), *options, *command.split()], check=True)
+
+
+def is_open(member: Member) -> bool:
+    with Client(member.endpoint) as client:
+        answer = client.answer(pb.PutRequest(key=b"a"))
+    assert answer.ok or "user name is empty" in answer.text
+    return answer.ok
+
+
+def test_early_clients_are_refused_and_each_wait_is_logged(tmp_path: Path, flag: str) -> None:
+    cluster = Cluster(tmp_path, flags=[flag, "--enable-v2"])
+    first, second, third = cluster.members
+    with ExitStack() as stack:
+        for member in cluster.members:
+            stack.callback(member.close)
+        cluster._assign_ports()
+        first.spawn()
+        eventually(lambda: "waiting for a leader" in first.log, "it waits for a leader", 60)
+        links = [HTTPConnection(first.endpoint, timeout=60) for _ in EARLY_REQUESTS]
+        for link, request in zip(links, EARLY_REQUESTS, strict=True):
+            stack.enter_context(closing(link)).request(*request)
+        second.spawn()
+        eventually(lambda: "waiting for all members" in first.log, "it waits for the third", 60)
+
+        third.start()
+
+        assert [link.getresponse().status for link in links] == [400, 401, 401]
+        for member in cluster.members:
+            assert not is_open(member)
+            etcdctl(member, "--user=root:sesame put a 1")
+            assert "sesame" not in member.log
+
+
+@pytest.mark.parametrize("steps_done", [0, 1, 2])
+def test_an_interrupted_setup_resumes_but_auth_disable_stands(
+    tmp_path: Path, flag: str, steps_done: int
+) -> None:
+    with Member(tmp_path) as member:
+        for command in ["user add root:sesame", "user grant-role root root"][:steps_done]:
+            etcdctl(member, command)
+        member.flags = [*member.flags, flag]
+
+        assert not is_open(member.restart())
+
+        etcdctl(member, "--user=root:sesame auth disable")
+        assert is_open(member.restart())
+        eventually(lambda: "authentication is off despite" in member.log, "it warns")

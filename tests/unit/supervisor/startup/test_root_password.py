@@ -1,0 +1,47 @@
+"""The file and the settings of --initial-root-password-file."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from trouped.base.root_password import read_root_password
+from trouped.base.start_error import StartError
+from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.load import parse
+
+FLAG = "--initial-root-password-file=password"
+
+
+@pytest.mark.parametrize("text", ["a ü", "a ü\n", "a ü\r\n", "\ufeffa ü\n\n"])
+def test_what_editors_add_is_no_part_of_the_password(tmp_path: Path, text: str) -> None:
+    (tmp_path / "password").write_bytes(text.encode())
+
+    assert read_root_password(f"{tmp_path}/password") == "a ü"
+
+
+@pytest.mark.parametrize(
+    "content", [None, b"", b"\n", b"sesame\nb", b"sesame" * 13, "sesame".encode("utf-16")]
+)
+def test_an_unusable_file_is_refused(tmp_path: Path, content: bytes | None) -> None:
+    if content is not None:
+        (tmp_path / "password").write_bytes(content)
+
+    with pytest.raises(StartError, match="cannot use --initial-root-password-file") as raised:
+        read_root_password(f"{tmp_path}/password")
+
+    assert "sesame" not in str(raised.value)
+
+
+def test_the_setting_is_never_ignored(tmp_path: Path) -> None:
+    (tmp_path / "config").write_text("name: m1\n")
+    from_file = f"--config-file={tmp_path}/config"
+
+    for flags, environ in (
+        ([FLAG, from_file], {}),
+        ([from_file], {"ETCD_INITIAL_ROOT_PASSWORD_FILE": "password"}),
+        ([FLAG, "--follow=source:2379"], {}),
+    ):
+        with pytest.raises(ConfigError, match="--initial-root-password-file"):
+            parse(flags, environ)
