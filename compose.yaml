@@ -11,7 +11,6 @@ x-member: &member
   read_only: true
   tmpfs:
     - /run/trouped:mode=1777,size=16m
-    - /tmp:mode=1777,size=16m
   cap_drop:
     - ALL
   security_opt:
@@ -31,8 +30,7 @@ services:
         PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.11-slim-trixie}
         WITH_ETCDCTL: ${WITH_ETCDCTL:-true}
         PIP_NO_INDEX: ${PIP_NO_INDEX:-0}
-    tmpfs:
-      - /tmp:mode=1777,size=16m
+    tmpfs: []
     command:
       - --name=m1
       - --data-dir=/var/lib/trouped/m1.etcd
@@ -55,6 +53,8 @@ services:
       - "127.0.0.1:2379:2379"
     volumes:
       - m1:/var/lib/trouped
+      # On disk, because troupectl rebuilds whole stores there.
+      - /tmp
       # A tmpfs too, but one that the service `demo` can mount. `nocopy` keeps it private.
       - m1-run:/run/trouped:nocopy
 
@@ -84,6 +84,7 @@ services:
       TROUPED_PAGE_PORT: "22379"
     volumes:
       - m2:/var/lib/trouped
+      - /tmp
 
   m3:
     <<: *member
@@ -111,6 +112,7 @@ services:
       TROUPED_PAGE_PORT: "32379"
     volumes:
       - m3:/var/lib/trouped
+      - /tmp
 
   # Sends a light load, and prints the status page's address with m1's key for fault injection.
   demo:
@@ -121,6 +123,7 @@ services:
       ETCD_RUN_DIR: /run/m1
     volumes:
       - m1-run:/run/m1:ro,nocopy
+      - /tmp
     healthcheck:
       disable: true
     depends_on: [m1, m2, m3]

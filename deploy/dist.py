@@ -107,8 +107,6 @@ def build_chart(source: Path, output: Path, helm: str) -> None:
     """Package the Helm chart. Raises UnavailableError."""
     if shutil.which(helm) is None:
         raise UnavailableError(f"{helm} is not installed; install Helm, or name it in HELM")
-    if (source / "src/trouped/actors").is_file():  # the chart's alerts would be a link's text
-        raise UnavailableError("this checkout has no symbolic links; clone with core.symlinks=true")
     run(helm, "package", source / "deploy/helm/trouped", "--destination", output)
 
 

@@ -13,7 +13,8 @@ wheelhouse:     ## collect the wheels that the image needs, for an offline build
 image-test:     ## build the image, and test it and the compose files; needs a container engine
 	PYTHON_IMAGE=$(PYTHON_IMAGE) $(PYTHON) -m pytest -m slow -rs tests/integration/image
 
-manifest:       ## generate the plain Kubernetes manifest from the chart; needs helm
+manifest:       ## copy the alerts into the chart, and generate the plain manifest from it; needs helm
+	cp deploy/prometheus/alerts.yaml deploy/helm/trouped/files/
 	text=$$(deploy/helm/plain-manifest.sh) && printf '%s\n' "$$text" >deploy/kubernetes/trouped.yaml
 
 up:             ## start three members in containers

@@ -10,15 +10,17 @@ import math
 import os
 import signal
 import time
-from collections.abc import Callable
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from tempfile import gettempdir
 from typing import Final
 
+import apsw
+
 from trouped.cli.command import Arguments
-from trouped.cli.etcdctl.errors import CommandError, UsageError, failing_on
+from trouped.cli.etcdctl.errors import FAILED, CommandError, UsageError, failing_on
 from trouped.cli.etcdctl.key_ranges import NO_END, key_range
 from trouped.cli.etcdctl.printers import Printer
 from trouped.cli.output import warn
@@ -40,10 +42,14 @@ from trouped.storage.bolt.restore import make_database, restoring
 from trouped.storage.db.database import generation, open_current
 from trouped.storage.db.queries import Queries
 from trouped.storage.fs.files import OsFiles
+from trouped.storage.wal.errors import WalDiskError, WalSpaceError
 
 PROGRESS_SECONDS: Final = 1.0
 EXPORT_PAGE_KEYS: Final = 100
 REPEATS_MAX: Final = 3
+NOT_VERIFIED: Final = 3
+"""The exit code of a `verify` that has found no damage, but could not finish."""
+_SCRATCH_FAILURES: Final = (OSError, apsw.FullError, apsw.IOError, WalDiskError, WalSpaceError)
 
 
 def _on_bucket(command: Callable[[Bucket, Arguments], None]) -> Callable[[Arguments], None]:
@@ -81,6 +87,17 @@ class _ProgressLines:
 def _meter(bar: Bar) -> Meter | None:
     """Return no meter for a hidden bar, which saves a request for each snapshot's size."""
     return bar.update if bar.is_drawn else None
+
+
+@contextmanager
+def _scratch(exit_code: int) -> Iterator[Path]:
+    """Yield the temporary directory, and keep its failures apart from damage in the backup."""
+    try:
+        yield Path(gettempdir())
+    except _SCRATCH_FAILURES as error:
+        failure = CommandError(f"cannot rebuild the store in TMPDIR: {error}", exit_code)
+        failure.add_note("Set TMPDIR to a directory with room for three times the store.")
+        raise failure from error
 
 
 # --- list and verify ------------------------------------------------------------------------------
@@ -137,8 +154,8 @@ def verify(bucket: Bucket, _: Arguments) -> None:
     chains = list_chains(bucket)
     failed = 0
     for chain in chains:
-        scratch, overall = Path(gettempdir()), Bar()
-        with progress_bar(overall) as bar:
+        overall = Bar()
+        with _scratch(FAILED if failed else NOT_VERIFIED) as scratch, progress_bar(overall) as bar:
             lines = _ProgressLines(bar)
             problems = problems_of(bucket, chain, scratch, lines, _meter(bar), overall.update)
         verdict = ": DAMAGED" if problems else ": OK" if chain.snapshots else ""
@@ -271,9 +288,9 @@ def _export(bucket: Bucket, arguments: Arguments) -> None:
     printer = Printer(arguments)
     key, end = key_range([arguments.flags["prefix"]], prefix=True, from_key=False)
     with ExitStack() as stack:
-        with progress_bar() as bar:
+        with _scratch(FAILED) as scratch, progress_bar() as bar:
             rebuild, earlier = _plan(bucket, arguments, bar)
-            directory = stack.enter_context(scratch_database(rebuild, Path(gettempdir()), earlier))
+            directory = stack.enter_context(scratch_database(rebuild, scratch, earlier))
         warn(f"keys at revision {rebuild.revision} of {format_time(rebuild.time_ms)}")
         header = ResponseHeader(revision=rebuild.revision)
         _, connection = open_current(directory)

@@ -79,6 +79,10 @@ spec:
   replicas: 3
   # No pod is ready until a quorum is up, so the pods must start in parallel.
   podManagementPolicy: Parallel
+  minReadySeconds: 30
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: {partition: 0}
   selector:
     matchLabels:
       app.kubernetes.io/name: trouped
@@ -89,8 +93,8 @@ spec:
     spec:
       # Finishing the responses in flight may take up to 7 s, and a backup's last upload 5 s.
       terminationGracePeriodSeconds: 15
-      enableServiceLinks: false
       automountServiceAccountToken: false
+      enableServiceLinks: false
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
@@ -170,7 +174,8 @@ spec:
             failureThreshold: 3
       volumes:
         - {name: run, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
-        - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
+        # troupectl rebuilds whole stores here, so it is neither in memory nor on the member's volume.
+        - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

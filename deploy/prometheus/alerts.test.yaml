@@ -25,6 +25,20 @@ tests:
               summary: The cluster is degraded; `troupectl doctor` says why, and what to do.
               description: "trouped: certificate m2"
 
+  - name: the last target vanishes after 10 minutes
+    interval: 1m
+    input_series:
+      - {series: 'up{job="trouped", instance="m1"}', values: 1x9 stale}
+    alert_rule_test:
+      - {alertname: TroupedTargetsMissing, eval_time: 12m}
+      - alertname: TroupedTargetsMissing
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Members have vanished from service discovery, so the other alerts cannot see them.
+              description: 0 targets are left.
+
   - name: one of three members goes down after 10 minutes, a second after 20
     interval: 1m
     input_series:

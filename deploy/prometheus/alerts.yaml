@@ -1,6 +1,6 @@
 # Prometheus alerts for members whose scrape job has "trouped" in its name. The labels `instance` and
 # `pod` identify a member; all other labels identify its cluster. After a change, run:
-# promtool test rules alerts.test.yaml
+# promtool test rules alerts.test.yaml, and `make manifest`, which copies this file into the chart.
 groups:
   # The findings of `troupectl doctor`. Every member reports those of the whole cluster. The groups
   # below overlap with them, but also cover longer periods and members of release 0.3.
@@ -31,6 +31,18 @@ groups:
         annotations:
           summary: A member cannot be scraped.
           description: "{{ $labels.instance }} of {{ $labels.job }} has not answered for 5 minutes."
+
+      # A pod that cannot be scheduled is no target at all, so it has no `up` of 0. Replace the 1
+      # with the number of members, as the chart does.
+      - alert: TroupedTargetsMissing
+        expr: >-
+          (count by (job, namespace) (up{job=~".*trouped.*"}) or 0 * absent(up{job=~".*trouped.*"}))
+          < 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Members have vanished from service discovery, so the other alerts cannot see them.
+          description: "{{ $value }} targets are left."
 
       - alert: TroupedQuorumLost
         expr: >-

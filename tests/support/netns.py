@@ -59,6 +59,7 @@ class Network:
         self._prefix = ""
         self._subnet = ""
         self._namespaces: list[str] = []
+        self._hosts = [number + 11 for number in range(size)]
 
     def __enter__(self) -> Self:
         try:
@@ -78,7 +79,13 @@ class Network:
 
     def address(self, number: int) -> str:
         """Return the address of a namespace."""
-        return f"{self._subnet}.{number + 11}"
+        return f"{self._subnet}.{self._hosts[number]}"
+
+    def move(self, number: int) -> None:
+        """Give a namespace a new address. Packets to its previous one get no answer."""
+        self._hosts[number] = max(self._hosts) + 1
+        _run(*self.inside(number), "ip", "addr", "flush", "dev", "eth0")
+        _run(*self.inside(number), "ip", "addr", "add", f"{self.address(number)}/24", "dev", "eth0")
 
     def inside(self, number: int) -> list[str]:
         """Return the command prefix that runs a program in a namespace, without forking."""

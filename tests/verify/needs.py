@@ -21,6 +21,7 @@ PROGRAMS: Final = {
     "kube-apiserver": "install kubernetes-server=1.34 from conda-forge",
     "kubectl": "install kubernetes-client=1.34 from conda-forge",
     "pg_config": "apt install postgresql",
+    "spin": "apt install spin",
     "strace": "apt install strace",
     "weed": "install seaweedfs from conda-forge",
 }

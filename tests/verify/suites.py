@@ -143,7 +143,7 @@ SUITES: Final = (
     Suite(
         "containers",
         "The image and the compose files work",
-        "image/test_compose_*.py image/test_replaces_etcd.py",
+        "image/test_compose_*.py image/test_replaces_etcd.py image/test_commands.py",
     ),
     Suite("chart", "The Helm chart is valid, and its commands work", "deploy/test_chart_*.py"),
     Suite(

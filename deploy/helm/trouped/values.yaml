@@ -1,6 +1,11 @@
 # Every value of the chart; docs/operate/deployment.md#kubernetes has an example.
-# NAME is the release's name, followed by "-trouped" unless it contains "trouped".
 # All Secrets and claims must be in the release's NAMESPACE.
+
+# NAME is the release's name, followed by "-trouped" unless it contains "trouped". The first value
+# replaces that word, and the second all of NAME. Choose them at installation. A parent chart that
+# uses this one twice needs them, because an alias does not change NAME.
+nameOverride: ""
+fullnameOverride: ""
 
 # No image is published: build the Dockerfile, and push the result to your registry.
 image:
@@ -14,12 +19,25 @@ image:
 # The number of members, normally 3 or 5. The first three found the cluster, and the others join.
 # Before you lower it, run `troupectl leave` for each pod that will go. `helm upgrade` checks that
 # these pods are no longer ready, but `helm rollback` cannot. Afterwards, delete their claims.
+# 0 stops the cluster and keeps its data; return to the same number afterwards.
 replicas: 3
 # Whether members without data may found a cluster. Set it to false once the cluster runs, so that
 # members which have all lost their volumes wait instead of serving an empty store.
 bootstrap: true
 # The --initial-cluster-token, which must never change. Empty: NAME.NAMESPACE.
 clusterToken: ""
+
+# `helm upgrade` refuses a RollingUpdate that would cost the quorum because a pod is down. With
+# OnDelete, only the pods that you delete get the new values. rollingUpdate.partition works too.
+updateStrategy:
+  type: RollingUpdate
+# The pause between the restarts of a rolling update, in which clients' DNS caches expire.
+minReadySeconds: 30
+
+# The pod whose data continues after the quorum is lost for good:
+# docs/operate/deployment.md#recovering-a-quorum. It implies OnDelete. Clear it afterwards.
+recovery:
+  survivor: ""
 
 # With equal requests and limits (Guaranteed QoS), a pod is evicted last. It needs at least 256Mi.
 resources:
@@ -40,7 +58,7 @@ tls:
   # mTLS between members. The certificate must name *.NAME.NAMESPACE.svc.
   #
   # With neither source, the chart generates a certificate for ten years, and upgrades keep it.
-  # `helm template` and Argo CD cannot read it back, so they need one of the two sources.
+  # `helm template` and Argo CD cannot read it back, so they get a Job that may create Secrets.
   #
   # Members with different CAs cannot talk, so a rolling update to another CA stalls. Delete all
   # pods at once after such an upgrade, or first put both CAs into ca.crt.
@@ -62,14 +80,14 @@ tls:
   # The cluster's DNS domain, for the fully qualified names in cert-manager's client certificate.
   clusterDomain: cluster.local
 
-# After each installation or upgrade, a Job creates the user root and enables authentication, unless
-# it is on already. Until then, clients need no password. The Job needs the image's etcdctl 3.5 and
-# a quorum; upgrade with --no-hooks while there is none.
-# Members do not hold the password, so commands in `kubectl exec` need --user=root or --local.
+# The members of a new cluster create the user root and enable authentication before they accept a
+# client. After each installation or upgrade, a Job checks that, and does it for a cluster that has
+# had users. It needs the image's etcdctl 3.5 and a quorum; use --no-hooks while there is none.
+# Commands in `kubectl exec` need --user=root or --local.
 auth:
-  # Turning this off only omits the Job. To open the cluster again, run `etcdctl auth disable`.
+  # Turning this off changes no user. To open the cluster again, run `etcdctl auth disable`.
   enabled: false
-  # The Secret with root's password: printable ASCII without spaces or a final newline. To change
+  # The Secret with root's password: up to 72 printable ASCII characters without spaces. To change
   # the password, run `etcdctl user passwd root` and update the Secret.
   existingSecret: ""
   passwordKey: password
@@ -129,9 +147,11 @@ podAnnotations: {}
 podLabels: {}
 affinity: {}
 
-# For the members' pods and the Job's.
+# For the members' pods and the Jobs'.
 nodeSelector: {}
 tolerations: []
+# On OpenShift, these three IDs are left out, unless you change runAsUser. For `helm template`, add
+# --api-versions security.openshift.io/v1.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532

@@ -41,6 +41,7 @@ def observed(cluster: Cluster) -> Iterator[Load]:
             load.wait_for(WRITES)
         cluster.wait_applied()
         client = cluster.client(cluster.leader())
+        assert client.call(pb.AlarmRequest(), pb.AlarmResponse).alarms == []
         last = history.check(client)
         watching.finish(read(client, first, last), compacted=0)
     events = sum(len(events) for each in watching.watchers for _, events in each.received)

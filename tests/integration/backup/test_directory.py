@@ -17,6 +17,7 @@ from tests.support.backup.checks import (
 )
 from tests.support.backup.load import Load
 from tests.support.space import logged, troupectl
+from tests.support.volumes import tmpfs
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.storage.archive.catalog import list_chains
@@ -177,3 +178,19 @@ def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket, f
             destroy(cluster)
     assert troupectl("backup", "verify", url).returncode == 0
     check_restores(bucket, load, tmp_path, figure)
+
+
+@pytest.mark.long
+def test_a_small_temporary_directory_is_not_taken_for_damage(tmp_path, url, bucket, monkeypatch):
+    with Cluster(tmp_path / "cluster", size=1, flags=[f"--backup-url={url}"]) as cluster:
+        for number in range(4):
+            revision = cluster.client(cluster.leader()).put(b"%d" % number, bytes(1_000_000))
+        wait_archived(cluster, bucket, revision)
+
+    for size in (8 << 10, 100 << 10, 2 << 20):
+        with tmpfs(tmp_path / str(size), size) as small:
+            monkeypatch.setenv("TMPDIR", str(small))
+            done = troupectl("backup", "verify", url)
+
+        assert (done.returncode, done.stdout) == (3, ""), done.stderr
+        assert "Set TMPDIR" in done.stderr

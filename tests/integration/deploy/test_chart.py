@@ -9,12 +9,24 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.deploy.chart import CHART, NEEDS_HELM, ROOT, ToolError, only, render, run
+from tests.support.deploy.chart import (
+    CHART,
+    NEEDS_HELM,
+    ROOT,
+    ToolError,
+    only,
+    pod_spec,
+    render,
+    run,
+)
 
 pytestmark = [pytest.mark.e2e, NEEDS_HELM]
 MISTAKES = {
     "replicaCount=3": "replicaCount",
-    "replicas=0": "replicas",
+    "replicas=-1": "replicas",
+    "recovery.survivor=trouped-3": "must name one pod",
+    "recovery.survivor=m1": "must name one pod",
+    "updateStrategy.rollingUpdate.maxUnavailable=2": "maxUnavailable",
     "tls.client.enable=true": "enable",
     "storage.size=8GB": "storage.size",
     "resources.limits.memory=512m": "limits.memory",
@@ -70,6 +82,58 @@ def test_scaling_changes_neither_pods_nor_certificates() -> None:
     only(three, "StatefulSet")["spec"]["replicas"] = 5
 
     assert three == five
+
+
+def test_a_copy_of_the_directory_renders_the_same_each_time(tmp_path: Path) -> None:
+    copy = shutil.copytree(CHART, tmp_path / "copy", symlinks=True)
+    command = ("helm", "template", "--set=alerts.enabled=true,serviceMonitor.enabled=true")
+
+    assert run(*command, copy) == run(*command, CHART)
+    alerts = ROOT / "deploy" / "prometheus" / "alerts.yaml"
+    assert (copy / "files" / "alerts.yaml").read_text() == alerts.read_text(), "make manifest"
+
+
+def test_a_parent_chart_can_use_it_several_times(tmp_path: Path) -> None:
+    values = {"a": {}, "b": {"nameOverride": "locks"}, "c": {"fullnameOverride": "etcd"}}
+    uses = [{"name": "trouped", "version": "*", "alias": alias} for alias in values]
+    parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": uses}
+    shutil.copytree(CHART, tmp_path / "charts" / "trouped", symlinks=True)
+    (tmp_path / "Chart.yaml").write_text(yaml.safe_dump(parent))
+    (tmp_path / "values.yaml").write_text(yaml.safe_dump(values | {"global": {"team": "a"}}))
+
+    objects = filter(None, yaml.safe_load_all(run("helm", "template", "shop", tmp_path)))
+
+    names = [(one["kind"], one["metadata"]["name"]) for one in objects]
+    assert len(set(names)) == len(names)
+    sets = {name for kind, name in names if kind == "StatefulSet"}
+    assert sets == {"shop-trouped", "shop-locks", "etcd"}
+
+
+@pytest.mark.parametrize(("given", "used"), [(65532, None), (1000, 1000)])
+def test_openshift_assigns_the_ids_unless_the_values_do(given: int, used: int | None) -> None:
+    flags = ("-a=security.openshift.io/v1", f"--set=podSecurityContext.runAsUser={given}")
+    objects = list(filter(None, yaml.safe_load_all(run("helm", "template", CHART, *flags))))
+
+    for kind in ("StatefulSet", "Job"):
+        context = pod_spec(only(objects, kind))["securityContext"]
+        assert context["runAsNonRoot"]
+        assert context.get("runAsUser") == used
+        assert ("fsGroup" in context) == ("runAsGroup" in context) == bool(used)
+
+
+@pytest.mark.parametrize("setting", ["replicas=0", "recovery.survivor=trouped-0"])
+def test_no_hook_waits_for_a_cluster_that_is_down(setting: str) -> None:
+    assert "Job" not in [one["kind"] for one in render("secrets", setting)]
+
+
+def test_the_alert_for_missing_targets_knows_the_job_and_the_size() -> None:
+    objects = render("tuned", "fullnameOverride=etcd")
+    (endpoint,) = only(objects, "ServiceMonitor")["spec"]["endpoints"]
+    groups = only(objects, "PrometheusRule")["spec"]["groups"]
+    rules = {rule["alert"]: rule["expr"] for group in groups for rule in group["rules"]}
+
+    assert endpoint["relabelings"][0]["replacement"] == "etcd-trouped"
+    assert re.search(r'job="etcd-trouped".* < 5$', rules["TroupedTargetsMissing"])
 
 
 def test_alerts_are_the_shared_ones_restricted_to_the_release() -> None:

@@ -11,6 +11,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,6 +19,7 @@ import pytest
 import yaml
 
 from benchmarks.servers.children import tied_to_parent
+from tests.compat.upgrade.releases import COMMITS
 from tests.support.certificates import Authority
 from tests.support.deploy.chart import (
     CHART,
@@ -28,6 +30,7 @@ from tests.support.deploy.chart import (
     Object,
     ToolError,
     only,
+    pod_spec,
     render,
     run,
 )
@@ -72,6 +75,31 @@ class Namespace:
     def upgrade(self, variant: str, *flags: str) -> None:
         self.helm("upgrade", "--install", "trouped", CHART, "-f-", *flags, stdin=VARIANTS[variant])
 
+    def report_ready(self, *ordinals: int) -> None:
+        """Make exactly these members' pods exist and be ready."""
+        owner = only(render("default"), "StatefulSet")
+        patch = json.dumps({"status": {"conditions": [{"type": "Ready", "status": "True"}]}})
+        self.kubectl("delete", "pods", "--all")
+        self.create([pod_of(owner, ordinal) for ordinal in ordinals])
+        names = [f"trouped-{ordinal}" for ordinal in ordinals]
+        self.kubectl("patch", "pod", *names, "--subresource=status", "-p", patch)
+
+    def stateful_set(self) -> Object:
+        return json.loads(self.kubectl("get", "statefulset", "trouped", "-o=json"))
+
+    def apply_template(self, *settings: str) -> None:
+        """Apply the output of `helm template`, and run its Job under its service account."""
+        objects = render("default", *settings, namespace=self.name)
+        self.kubectl("apply", "-f-", stdin=yaml.safe_dump_all(objects))
+        pod = pod_spec(only(objects, "Job"))
+        (container,) = pod["containers"]
+        (self.home / "namespace").write_text(self.name)
+        (self.home / "token").write_text(self.kubectl("create", "token", pod["serviceAccountName"]))
+        port = self.kubectl("config", "view", "-o=jsonpath={..server}").rpartition(":")[2]
+        server = ("KUBERNETES_SERVICE_HOST=127.0.0.1", f"KUBERNETES_SERVICE_PORT={port}")
+        arguments = (*container["command"][1:], self.home, *container["args"][1:])
+        run("env", *server, sys.executable, *arguments)
+
 
 def crd_without_schema(kind: str, group: str) -> Object:
     plural = f"{kind.lower()}s"
@@ -94,9 +122,10 @@ def configure(admin: Namespace) -> list[str]:
     pair, ca = Authority(admin.home).issue("apiserver"), admin.home / "ca.crt"
     port = free_port()
     server = (f"--server=https://127.0.0.1:{port}", f"--certificate-authority={ca}")
-    user = (f"--client-certificate={pair.cert}", f"--client-key={pair.key}")
+    token = os.urandom(16).hex()
+    (admin.home / "tokens").write_text(f"{token},admin,1,system:masters\n")
     admin.kubectl("config", "set-cluster", "test", *server)
-    admin.kubectl("config", "set-credentials", "test", *user)
+    admin.kubectl("config", "set-credentials", "test", f"--token={token}")
     admin.kubectl("config", "set-context", "test", "--cluster=test", "--user=test")
     admin.kubectl("config", "use-context", "test")
     return [
@@ -107,7 +136,8 @@ def configure(admin: Namespace) -> list[str]:
         f"--secure-port={port}",
         f"--tls-cert-file={pair.cert}",
         f"--tls-private-key-file={pair.key}",
-        f"--client-ca-file={ca}",
+        f"--token-auth-file={admin.home}/tokens",
+        "--authorization-mode=RBAC",
         "--service-cluster-ip-range=10.96.0.0/16",
         "--service-account-issuer=test",
         f"--service-account-key-file={pair.key}",
@@ -184,12 +214,79 @@ def test_nothing_replaces_the_generated_certificate(namespace: Namespace) -> Non
     namespace.upgrade("cert-manager", "--set=replicas=5")
     namespace.helm("rollback", "trouped")
     namespace.upgrade("default")
-    templated = only(render("default", namespace=namespace.name), "Secret")
-    with pytest.raises(ToolError, match="immutable"):
-        namespace.kubectl("apply", "-f-", stdin=yaml.safe_dump(templated))
+    namespace.apply_template()
 
     assert "tls.key" in first
     assert namespace.kubectl(*read) == first
+
+
+def test_helm_template_can_be_applied_again_and_again(namespace: Namespace) -> None:
+    read = ("get", "secret", "trouped-peer-generated", "-o=jsonpath={.data}")
+    namespace.apply_template()
+    first = namespace.kubectl(*read)
+
+    namespace.apply_template()
+    namespace.apply_template("image.tag=next")
+
+    assert "tls.key" in first
+    assert namespace.kubectl(*read) == first
+
+
+@pytest.mark.parametrize(
+    "flags", [["--reuse-values"], ["--set=updateStrategy.type=OnDelete"], []], ids=str
+)
+def test_a_release_of_the_previous_chart_upgrades(
+    namespace: Namespace, tmp_path: Path, flags: list[str]
+) -> None:
+    unpack = 'git -C "$0" archive "$1" deploy | tar -xC "$2"'
+    run("sh", "-c", unpack, ROOT, COMMITS["0.5"], tmp_path)
+    old = tmp_path / CHART.relative_to(ROOT)
+    read = ("get", "secret", "trouped-peer-generated", "-o=jsonpath={.data}")
+    namespace.helm("install", "trouped", old, "-f-", stdin=VARIANTS["users"])
+    before, certificate = pod_spec(namespace.stateful_set()), namespace.kubectl(*read)
+
+    namespace.upgrade("users", *flags)
+
+    (container,) = pod_spec(namespace.stateful_set())["containers"]
+    assert container["args"] == before["containers"][0]["args"]  # the image may be pinned
+    assert "ETCD_INITIAL_ROOT_PASSWORD_FILE" in [entry["name"] for entry in container["env"]]
+    assert namespace.kubectl(*read) == certificate
+    namespace.helm("rollback", "trouped")
+
+
+def test_an_upgrade_cannot_change_the_name(namespace: Namespace) -> None:
+    namespace.upgrade("default")
+
+    with pytest.raises(ToolError, match="set fullnameOverride=trouped"):
+        namespace.upgrade("default", "--set=nameOverride=store")
+
+
+@pytest.mark.parametrize(("size", "safe", "unsafe"), [(3, "01", "12"), (5, "1234", "134")])
+def test_no_upgrade_costs_the_quorum_but_a_pod_can_be_repaired(
+    namespace: Namespace, size: int, safe: str, unsafe: str
+) -> None:
+    def upgrade(setting: str) -> str:
+        namespace.upgrade("default", f"--set=replicas={size},{setting}")
+        return namespace.stateful_set()["spec"]["updateStrategy"]["type"]
+
+    upgrade("image.tag=first")
+    namespace.report_ready(*map(int, unsafe))
+    with pytest.raises(ToolError, match="trouped-0 is not ready"):
+        upgrade("image.tag=next")
+    assert upgrade("image.tag=next,updateStrategy.type=OnDelete") == "OnDelete"
+    assert upgrade("recovery.survivor=trouped-1") == "OnDelete"
+    namespace.report_ready(*map(int, safe))
+    assert upgrade("image.tag=next") == "RollingUpdate"
+
+
+def test_zero_replicas_stop_a_running_cluster_and_change_no_pod(namespace: Namespace) -> None:
+    namespace.upgrade("default")
+    namespace.report_ready(0, 1, 2)
+    before = namespace.stateful_set()["spec"]
+
+    namespace.upgrade("default", "--set=replicas=0")
+
+    assert namespace.stateful_set()["spec"] == before | {"replicas": 0}
 
 
 @pytest.mark.parametrize("setting", ["tls.peer.enabled=false", "clusterToken=other"])

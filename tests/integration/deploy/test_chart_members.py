@@ -13,7 +13,7 @@ import pytest
 from tests.support.backup.fake_s3 import fake_s3
 from tests.support.backup.s3 import s3_environment
 from tests.support.certificates import Authority
-from tests.support.deploy.chart import NEEDS_HELM, ROOT, Object, only, render, run
+from tests.support.deploy.chart import NEEDS_HELM, ROOT, Object, jobs, only, render, run
 from tests.support.deploy.pods import Pods, environment, simulated_pods
 from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.member import Member
@@ -67,10 +67,8 @@ def keys(pods: Pods, ordinal: int) -> list[str]:
 
 @pytest.mark.parametrize("variant", ["users", "secrets", "cert-manager"])
 def test_a_cluster_with_users_grows_heals_upgrades_and_shrinks(pods: Pods, variant: str) -> None:
-    job = only(deploy(pods, variant), "Job")
-    for ordinal in range(3):
-        pods.start(ordinal)
-    assert "Authentication Enabled" in pods.run_job(job)
+    (job,) = jobs(deploy(pods, variant), "enable-auth")
+    start(pods, 0, 1, 2)
     pods.exec(0, "troupectl", "put", "first", "1", *AS_ROOT)
     with pytest.raises(AssertionError, match=r"user name is empty|permission denied"):
         pods.exec(0, "troupectl", "get", "first")
@@ -105,19 +103,53 @@ def test_a_cluster_with_users_grows_heals_upgrades_and_shrinks(pods: Pods, varia
         assert b"etcd_server_has_leader 1" in scrape.read()
 
 
-def test_the_job_resumes_and_explains_a_bad_password(pods: Pods) -> None:
-    job = only(deploy(pods, "secrets", "replicas=1"), "Job")
+def test_the_job_protects_a_cluster_that_has_users_and_explains_a_bad_password(pods: Pods) -> None:
+    deploy(pods, "secrets", "replicas=1,auth.enabled=false,auth.existingSecret=")
     start(pods, 0)
     pods.exec(0, "etcdctl", "user", "add", "root:earlier")
+    job = only(render("secrets", "replicas=1"), "Job")
 
-    pods.run_job(job)
+    def run_with(password: str) -> str:
+        pods.secrets["root"]["password"] = password
+        return pods.run_job(job)
+
+    with pytest.raises(AssertionError, match="without spaces or a newline\n"):
+        run_with("two words")
+    assert "Authentication Enabled" in run_with(f"{PASSWORD}\r\n")
+    with pytest.raises(AssertionError, match="the current password\n"):
+        run_with("other")
 
     assert keys(pods, 0) == []
     pods.exec(0, "troupectl", "doctor", "--data-dir=/var/lib/trouped/member.etcd")
-    for password, message in {"other": "the current password", "line\n": "or a newline"}.items():
-        pods.secrets["root"]["password"] = password
-        with pytest.raises(AssertionError, match=f"{message}\n"):
-            pods.run_job(job)
+
+
+@pytest.mark.parametrize(
+    ("setting", "lost", "forcing"),
+    [
+        ("recovery.survivor=trouped-1", (0, 2), [1]),
+        ("extraArgs={--force-new-cluster}", (), []),
+    ],
+)
+def test_a_recovery_behind_cached_names_leaves_one_cluster(
+    pods: Pods, setting: str, lost: tuple[int, ...], forcing: list[int]
+) -> None:
+    deploy(pods, "users")
+    start(pods, 0, 1, 2)
+    pods.exec(1, "troupectl", "put", "before", "1", *AS_ROOT)
+    for ordinal in range(3):
+        pods.stop(ordinal)
+    for ordinal in lost:
+        shutil.rmtree(pods.folder / f"data-{ordinal}")
+
+    pods.cache_seconds = 30
+    deploy(pods, "users", setting)
+    start(pods, 0, 1, 2)
+    pods.exec(0, "troupectl", "put", "later", "1", *AS_ROOT)
+
+    logs = [pods.containers.log(ordinal) for ordinal in range(3)]
+    assert [n for n, log in enumerate(logs) if "forcing a new cluster" in log] == forcing
+    assert [keys(pods, ordinal) for ordinal in range(3)] == [["before", "later"]] * 3
+    assert all(".svc:2380: no connection to" in log for log in logs)
 
 
 def test_a_backup_is_restored_into_one_member_which_then_grows(pods: Pods) -> None:

@@ -6,7 +6,6 @@ Set TROUPED_TEST_IMAGE to test an existing image instead of building one.
 from __future__ import annotations
 
 import json
-import os
 import re
 import shutil
 import subprocess
@@ -16,33 +15,20 @@ from typing import Any
 
 import pytest
 
-from tests.support.image.engine import BUILD_SECONDS, ROOT, docker, log_of, published, why_not
-from tests.support.packaging.environment import make_dist
+from tests.support.image.engine import (
+    ROOT,
+    EngineError,
+    docker,
+    log_of,
+    published,
+)
 from tests.support.supervisor.toys import eventually
-from trouped import __version__
 from trouped.pytest_trouped.client import Client
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e]
 Start = Callable[..., str]
 SERVING = '"msg":"grpc service status changed","service":"","status":"SERVING"'
 PUBLISH = "--publish=127.0.0.1::2379"
-
-
-@pytest.fixture(scope="module")
-def image(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> str:
-    if given := os.environ.get("TROUPED_TEST_IMAGE"):
-        if reason := why_not(given):
-            pytest.skip(reason)
-        return given
-    source = tmp_path_factory.mktemp("release") / "source"
-    shutil.copytree(request.getfixturevalue("checkout"), source, symlinks=True)
-    for name in ("Makefile", ".gitignore"):
-        shutil.copy(ROOT / name, source)
-    command = make_dist("BUILDERS=docker", "PIP_NO_INDEX=1")
-    subprocess.run(command, cwd=source, check=True, timeout=BUILD_SECONDS)
-    docker("rmi", f"trouped:{__version__}")
-    docker("load", f"--input={source}/dist/trouped-{__version__}-image.tar")
-    return f"trouped:{__version__}"
 
 
 @pytest.fixture
@@ -170,3 +156,14 @@ def test_bitnamis_root_password_is_refused(start: Start) -> None:
     (line,) = entries(container, "fatal")
     assert "etcdctl auth enable" in line["advice"]
     assert "swordfish" not in log_of(container)
+
+
+def test_a_password_file_protects_a_container_of_any_user(start: Start, tmp_path: Path) -> None:
+    (tmp_path / "password").write_text("sesame\n")
+    options = (f"--volume={tmp_path}/password:/password:ro", "--user=1000650000:0")  # as OpenShift
+    container = start("--initial-root-password-file=/password", options=options)
+    eventually(lambda: SERVING in log_of(container), "it serves", 60)
+
+    with pytest.raises(EngineError, match="user name is empty"):
+        docker("exec", container, "troupectl", "put", "a", "1")
+    assert docker("exec", container, "troupectl", "--user=root:sesame", "put", "a", "1") == "OK"

@@ -92,16 +92,16 @@ def test_the_packaged_chart_renders_like_its_source_with_the_releases_image(
 
     assert chart["version"] == chart["appVersion"] == __version__
     assert f"trouped:{__version__}" in rendered
-    assert rendered in run(source, *render, "deploy/helm/trouped")  # which also warns of the link
+    assert rendered == run(source, *render, "deploy/helm/trouped")
     assert alerts == (source / "deploy/prometheus/alerts.yaml").read_text()
 
 
 def test_a_checkout_without_links_gives_no_broken_chart(source: Path, tmp_path: Path) -> None:
     run(tmp_path, "git", "clone", "-q", "-c", "core.symlinks=false", source, ".")
 
-    printed = run(tmp_path, *make_dist("HELM=false"))
+    alerts = tmp_path / "deploy/helm/trouped/files/alerts.yaml"
 
-    assert "Left out the chart: this checkout has no symbolic links" in printed
+    assert alerts.read_text() == (source / "deploy/prometheus/alerts.yaml").read_text()
 
 
 def test_nothing_stale_is_released_and_omissions_are_explained(

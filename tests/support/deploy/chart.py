@@ -47,6 +47,8 @@ VARIANTS: Final = {
     "tuned": """
         replicas: 5
         bootstrap: false
+        nameOverride: store
+        updateStrategy: {rollingUpdate: {partition: 2}}
         image: {repository: "registry.example.com:5000/trouped", tag: "1.0", pullSecrets: [pull]}
         resources: {requests: {cpu: 0.5}, limits: {cpu: null, memory: 1.5Gi}}
         storage: {size: 20Gi, className: fast}
@@ -103,3 +105,13 @@ def only(objects: list[Object], kind: str) -> Object:
     """Return the single object of a kind."""
     (found,) = (one for one in objects if one["kind"] == kind)
     return found
+
+
+def jobs(objects: list[Object], container: str) -> list[Object]:
+    """Return the Jobs whose container has that name."""
+    found = [one for one in objects if one["kind"] == "Job"]
+    return [one for one in found if pod_spec(one)["containers"][0]["name"] == container]
+
+
+def pod_spec(owner: Object) -> Object:
+    return owner["spec"]["template"]["spec"]

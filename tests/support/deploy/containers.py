@@ -11,6 +11,7 @@ import re
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
@@ -34,8 +35,12 @@ class Containers:
         self._network = network
         self._folder = folder
         self._hosts = folder / "hosts"
-        lines = [f"{network.address(number)} {name}\n" for name, number in names.items()]
-        self._hosts.write_text("127.0.0.1 localhost\n" + "".join(lines))
+        self._hosts.touch()
+        self._names = names
+        self._resolved = {number: network.address(number) for number in names.values()}
+        self._expiries: list[threading.Timer] = []
+        self._lock = threading.Lock()
+        self._publish({})
         self._running: dict[int, subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> Self:
@@ -47,12 +52,35 @@ class Containers:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        for timer in self._expiries:
+            timer.cancel()
         for number, process in self._running.items():
             if error is not None:
                 sys.stderr.write(f"--- {number}\n{self.log(number)[-3000:]}\n")
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
+
+    def move(self, number: int, cache_seconds: float) -> None:
+        """Give a container a new address, while its names give the old one for some time."""
+        self._network.move(number)
+        change = {number: self._network.address(number)}
+        self._expiries.append(threading.Timer(cache_seconds, self._publish, [change]))
+        self._expiries[-1].start()
+
+    def await_names(self) -> None:
+        """Wait until all names give the current addresses."""
+        for timer in self._expiries:
+            timer.join()
+
+    def _publish(self, addresses: Mapping[int, str]) -> None:
+        """Overwrite the hosts file in place, because running containers have mounted it."""
+        with self._lock, self._hosts.open("r+") as file:
+            self._resolved.update(addresses)
+            lines = [
+                f"{self._resolved[number]:15} {name}\n" for name, number in self._names.items()
+            ]
+            file.write("127.0.0.1 localhost\n" + "".join(lines))
 
     def log(self, number: int) -> str:
         """Return what a container has printed."""

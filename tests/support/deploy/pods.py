@@ -1,9 +1,12 @@
-"""Stands in for a kubelet: runs the pods of the StatefulSet `trouped` as plain processes."""
+"""Stands in for a kubelet: runs the pods of the StatefulSet `trouped` as plain processes.
+
+A pod returns at a new address, while DNS gives its old one for `Pods.cache_seconds`.
+"""
 
 from __future__ import annotations
 
-import base64
 import re
+import runpy
 import urllib.error
 import urllib.request
 from collections.abc import Iterator, Mapping
@@ -13,7 +16,7 @@ from typing import Final
 
 import pytest
 
-from tests.support.deploy.chart import Object, only
+from tests.support.deploy.chart import CHART, Object, jobs, only
 from tests.support.deploy.containers import Containers
 from tests.support.netns import Network, unavailable
 from tests.support.supervisor.toys import eventually
@@ -59,18 +62,23 @@ class Pods:
         self.secrets: Secrets = {}
         self.spec: Object = {}
         self.container: Object = {}
+        self.cache_seconds = 3.0
+        self._have_run: set[int] = set()
 
     def apply(self, objects: list[Object]) -> None:
         """Use these objects for later starts. An existing Secret is kept, as by `helm upgrade`."""
         self.spec = only(objects, "StatefulSet")["spec"]["template"]["spec"]
         (self.container,) = self.spec["containers"]
-        for one in objects:
-            if one["kind"] == "Secret":
-                data = {key: base64.b64decode(text).decode() for key, text in one["data"].items()}
-                self.secrets.setdefault(one["metadata"]["name"], data)
+        for job in jobs(objects, "peer-secret"):
+            _, name, host = job["spec"]["template"]["spec"]["containers"][0]["args"]
+            script = runpy.run_path(str(CHART / "files" / "peer_secret.py"))
+            self.secrets.setdefault(name, script["tls_files"](host))
 
     def start(self, ordinal: int) -> None:
         """Run a pod's init containers, and start its member."""
+        if ordinal in self._have_run:
+            self.containers.move(ordinal, self.cache_seconds)
+        self._have_run.add(ordinal)
         for container in self.spec.get("initContainers", ()):
             self._run(self.spec, container, ordinal)
         environ = environment(self.container, ordinal, self.secrets)
@@ -139,7 +147,8 @@ class Pods:
         def are_ready() -> bool:
             return all(self.passes(ordinal, "readinessProbe") for ordinal in ordinals)
 
-        eventually(are_ready, f"{ordinals} are ready", TIMEOUT_SECONDS)
+        eventually(are_ready, f"{ordinals} are ready", TIMEOUT_SECONDS + self.cache_seconds)
+        self.containers.await_names()  # as minReadySeconds does
 
 
 @contextmanager

@@ -5,10 +5,8 @@ fail() {
     echo "$1" >&2
     exit 1
 }
-# etcdctl reads a new password only up to the first space.
-case $ETCDCTL_PASSWORD in
-'' | *[![:graph:]]*) fail "root's password must be printable ASCII without spaces or a newline" ;;
-esac
+# Members ignore the line's end too.
+ETCDCTL_PASSWORD=$(printf %s "$ETCDCTL_PASSWORD" | tr -d '\r')
 command -v etcdctl >/dev/null || fail "auth.enabled needs an image built with WITH_ETCDCTL=true"
 
 until ETCDCTL_USER='' ETCDCTL_PASSWORD='' troupectl health; do sleep 2; done
@@ -18,6 +16,10 @@ case $status in
 *'Status: true'*) echo "Authentication is already enabled" && exit ;;
 esac
 
+# etcdctl reads a new password only up to the first space.
+case $ETCDCTL_PASSWORD in
+'' | *[![:graph:]]*) fail "root's password must be printable ASCII without spaces or a newline" ;;
+esac
 if etcdctl user get root >/dev/null 2>&1; then verb=passwd; else verb=add; fi
 # printf is built into the shell, so the password appears in no command line.
 printf '%s\n' "$ETCDCTL_PASSWORD" | etcdctl user "$verb" root --interactive=false

@@ -1,6 +1,35 @@
-{{/* The StatefulSet's name. It always contains "trouped", by which dashboards find the job. */}}
+{{/* The StatefulSet's name. A subchart's alias does not change it, or upgrades would lose the data. */}}
 {{- define "trouped.name" -}}
-{{ .Release.Name }}{{ if not (contains "trouped" .Release.Name) }}-trouped{{ end }}
+{{- $name := .Values.nameOverride | default "trouped" }}
+{{- $suffix := ternary "" (print "-" $name) (contains $name .Release.Name) }}
+{{- .Values.fullnameOverride | default (print .Release.Name $suffix) }}
+{{- end }}
+
+{{/* The label `job` in Prometheus. It always contains "trouped", by which dashboards find it. */}}
+{{- define "trouped.job" -}}
+{{- $name := include "trouped.name" . -}}
+{{ $name }}{{ if not (contains "trouped" $name) }}-trouped{{ end }}
+{{- end }}
+
+{{/* A recovery has no ready pod, for which a rolling update would wait. */}}
+{{- define "trouped.updateType" -}}
+{{ if (.Values.recovery).survivor }}OnDelete{{ else }}{{ (.Values.updateStrategy).type | default "RollingUpdate" }}{{ end }}
+{{- end }}
+
+{{/*
+OpenShift assigns the IDs itself, and refuses those of the image. Pods that it has already admitted
+with them keep them, because they own the data.
+*/}}
+{{- define "trouped.podSecurityContext" -}}
+{{- $context := .Values.podSecurityContext | default dict }}
+{{- if and (.Capabilities.APIVersions.Has "security.openshift.io/v1") (eq (int $context.runAsUser) 65532) }}
+  {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "trouped.name" .) }}
+  {{- $isRefused := and (dig "spec" "replicas" 0 $running) (not (dig "status" "replicas" 0 $running)) }}
+  {{- if or $isRefused (not (dig "spec" "template" "spec" "securityContext" "runAsUser" 0 $running)) }}
+    {{- $context = omit $context "runAsUser" "runAsGroup" "fsGroup" }}
+  {{- end }}
+{{- end }}
+{{- toYaml $context }}
 {{- end }}
 
 {{/*
@@ -60,8 +89,7 @@ labels:
 {{/* The fields that all pods share. */}}
 {{- define "trouped.pod" -}}
 enableServiceLinks: false
-automountServiceAccountToken: false
-securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+securityContext: {{- include "trouped.podSecurityContext" . | nindent 2 }}
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}

@@ -6,7 +6,7 @@ beyond three restarts no pod.
 {{- $name := include "trouped.name" . }}
 {{- $scheme := include "trouped.scheme" .Values.tls.peer }}
 {{- $founders := list }}
-{{- range until (int (min 3 .Values.replicas)) }}
+{{- range until (int (min 3 (.Values.replicas | default 3))) }}
   {{- $founders = append $founders (printf "%s-%d=%s://%s-%d.$(DOMAIN):2380" $name . $scheme $name .) }}
 {{- end -}}
 - --initial-cluster={{ join "," $founders }}
@@ -27,6 +27,9 @@ beyond three restarts no pod.
 {{ include "trouped.clusterArgs" . }}
 {{- if not .Values.bootstrap }}
 - --initial-cluster-state=existing
+{{- end }}
+{{- with (.Values.recovery).survivor }}
+- --force-new-cluster-on={{ . }}
 {{- end }}
 # A pod with an empty volume replaces its member, or joins through those above.
 - --manage-members
@@ -75,6 +78,10 @@ env:
   - {name: ETCDCTL_ENDPOINTS, value: "https://$(POD_NAME).$(DOMAIN):2379"}
   {{- include "trouped.clientTlsEnv" . | nindent 2 }}
   {{- end }}
+  {{- if .Values.auth.enabled }}
+  # Not a flag, which a pinned image of 0.5 would refuse.
+  - {name: ETCD_INITIAL_ROOT_PASSWORD_FILE, value: /etc/trouped/root/password}
+  {{- end }}
   {{- with .Values.backup.s3.region }}
   - {name: AWS_REGION, value: {{ quote . }}}
   {{- end }}
@@ -97,6 +104,9 @@ volumeMounts:
   {{- if (get $.Values.tls $side).enabled }}
   - {name: {{ $side }}-tls, mountPath: /etc/trouped/{{ $side }}, readOnly: true}
   {{- end }}
+  {{- end }}
+  {{- if .Values.auth.enabled }}
+  - {name: initial-root, mountPath: /etc/trouped/root, readOnly: true}
   {{- end }}
   {{- if .Values.backup.existingClaim }}
   - {name: backup, mountPath: /backup}

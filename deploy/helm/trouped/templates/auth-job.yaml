@@ -1,4 +1,8 @@
-{{- if .Values.auth.enabled -}}
+{{- /*
+Members create root themselves, unless the cluster has had users or the image is older than 0.6.
+This Job covers those cases, and otherwise confirms that authentication is on.
+*/}}
+{{- if and .Values.auth.enabled .Values.replicas (not (.Values.recovery).survivor) -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -8,12 +12,12 @@ metadata:
     helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  # It has no deadline, so that a cluster which starts after Helm's timeout is still protected.
   backoffLimit: 6
   ttlSecondsAfterFinished: 3600
   template:
     spec:
       restartPolicy: Never
+      automountServiceAccountToken: false
       {{- include "trouped.pod" . | nindent 6 }}
       containers:
         - name: enable-auth

@@ -1,7 +1,7 @@
 {{- /* Refuses the mistakes that values.schema.json cannot see or explain. Renders nothing. */}}
 {{- $name := include "trouped.name" . }}
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" $name) }}
-  {{- fail (printf "the name %q must start with a letter, and have no dot and at most 52 characters: choose another release name" $name) }}
+  {{- fail (printf "the name %q must start with a letter, and have no dot and at most 52 characters: choose another release name or fullnameOverride" $name) }}
 {{- end }}
 {{- if regexMatch "[:@][^/]*$" .Values.image.repository }}
   {{- fail (printf "image.repository %q includes a tag: move that to image.tag" .Values.image.repository) }}
@@ -64,6 +64,13 @@
   {{- end }}
   {{- if and .restoreFrom (eq (trimSuffix "/" .restoreFrom) (trimSuffix "/" .url)) }}
     {{- fail "backup.url must differ from backup.restoreFrom: a restored cluster needs its own backup" }}
+  {{- end }}
+{{- end }}
+
+{{- with (.Values.recovery).survivor }}
+  {{- $ordinal := trimPrefix (print $name "-") . | atoi }}
+  {{- if not (and (eq . (printf "%s-%d" $name $ordinal)) (has $ordinal (until (int $.Values.replicas)))) }}
+    {{- fail (printf "recovery.survivor is %q, but must name one pod, such as %s-0" . $name) }}
   {{- end }}
 {{- end }}
 

@@ -1,4 +1,5 @@
 {{- $name := include "trouped.name" . }}
+{{- $job := include "trouped.job" . }}
 {{- if .Values.serviceMonitor.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
@@ -13,17 +14,24 @@ spec:
       {{ include "trouped.selector" . }}
   # Only the headless Service has this port, so its name becomes the label `job`.
   endpoints:
-    - {port: metrics, interval: {{ .Values.serviceMonitor.interval }}}
+    - port: metrics
+      interval: {{ .Values.serviceMonitor.interval }}
+      {{- if ne $job $name }}
+      relabelings: [{action: replace, targetLabel: job, replacement: {{ $job }}}]
+      {{- end }}
 {{- end }}
 
 {{- if .Values.alerts.enabled }}
 {{- /* Restrict every metric to this release, or two releases would raise each alert twice. */}}
-{{- $scope := printf "job=%q, namespace=%q" $name .Release.Namespace }}
-{{- $groups := (.Files.Get "files/alerts.yaml" | fromYaml).groups | required "files/alerts.yaml has no rules: it must link to deploy/prometheus/alerts.yaml" }}
+{{- $scope := printf "job=%q, namespace=%q" $job .Release.Namespace }}
+{{- $groups := (.Files.Get "files/alerts.yaml" | fromYaml).groups }}
 {{- range $groups }}
   {{- range .rules }}
     {{- $expr := replace `job=~".*trouped.*"` $scope .expr }}
     {{- $expr = regexReplaceAll `(trouped_\w+)(?:\{(.*?)\})?` $expr (printf "${1}{%s, ${2}}" $scope) }}
+    {{- if eq .alert "TroupedTargetsMissing" }}
+      {{- $expr = printf "%s%v" (trimSuffix "1" $expr) $.Values.replicas }}
+    {{- end }}
     {{- $_ := set . "expr" (replace ", }" "}" $expr) }}
   {{- end }}
 {{- end }}

@@ -1,16 +1,17 @@
 {{- $name := printf "%s-peer-generated" (include "trouped.name" .) }}
 {{- $existing := lookup "v1" "Secret" .Release.Namespace $name }}
 {{- $tls := .Values.tls.peer }}
+{{- $isNeeded := and $tls.enabled (not $tls.existingSecret) (not $tls.issuerRef.name) }}
+{{- /* Even an empty list is true. Without a cluster, as in `helm template`, there is no list. */}}
+{{- $seesCluster := lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}
 {{- /* It stays after an upgrade to another source, because the older pods still mount it. */}}
-{{- if or $existing (and $tls.enabled (not $tls.existingSecret) (not $tls.issuerRef.name)) -}}
+{{- if or $existing (and $isNeeded $seesCluster) -}}
 apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}
   {{- include "trouped.metadata" . | nindent 2 }}
 type: kubernetes.io/tls
-# `helm template` generates another CA each time, which must not replace a running cluster's.
-# With that command, set tls.peer.existingSecret or tls.peer.issuerRef.name.
 immutable: true
 data:
   {{- with $existing }}
@@ -23,4 +24,6 @@ data:
   tls.crt: {{ b64enc $pair.Cert }}
   tls.key: {{ b64enc $pair.Key }}
   {{- end }}
+{{- else if $isNeeded }}
+{{- include "trouped.peerSecretJob" . }}
 {{- end }}

@@ -8,6 +8,14 @@ spec:
   replicas: {{ .Values.replicas }}
   # No pod is ready until a quorum is up, so the pods must start in parallel.
   podManagementPolicy: Parallel
+  minReadySeconds: {{ int .Values.minReadySeconds }}
+  updateStrategy:
+    type: {{ include "trouped.updateType" . }}
+    {{- if eq (include "trouped.updateType" .) "RollingUpdate" }}
+    rollingUpdate: {partition: {{ int ((.Values.updateStrategy).rollingUpdate).partition }}}
+    {{- else }}
+    rollingUpdate: null
+    {{- end }}
   selector:
     matchLabels:
       {{ include "trouped.selector" . }}
@@ -24,6 +32,7 @@ spec:
     spec:
       # Finishing the responses in flight may take up to 7 s, and a backup's last upload 5 s.
       terminationGracePeriodSeconds: {{ add 15 .Values.preStopSeconds }}
+      automountServiceAccountToken: false
       {{- include "trouped.pod" . | nindent 6 }}
       {{- range $field, $value := pick .Values "serviceAccountName" "priorityClassName" "affinity" }}
       {{- if $value }}
@@ -87,7 +96,14 @@ spec:
           {{- end }}
       volumes:
         - {name: run, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
-        - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
+        # troupectl rebuilds whole stores here, so it is neither in memory nor on the member's volume.
+        - {name: tmp, emptyDir: {}}
+        {{- if .Values.auth.enabled }}
+        - name: initial-root
+          secret:
+            secretName: {{ quote .Values.auth.existingSecret }}
+            items: [{key: {{ quote .Values.auth.passwordKey }}, path: password}]
+        {{- end }}
         {{- range $side := list "peer" "client" }}
         {{- if (get $.Values.tls $side).enabled }}
         - name: {{ $side }}-tls

@@ -1,0 +1,58 @@
+{{/*
+`helm template` and Argo CD cannot read the generated certificate back, and would render another CA
+each time. They get this Job instead, which creates the Secret unless it exists.
+*/}}
+{{- define "trouped.peerSecretJob" -}}
+{{- $name := printf "%s-ca" (include "trouped.name" .) }}
+{{- $pod := include "trouped.peerSecretPod" . -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  {{- include "trouped.metadata" . | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}
+  {{- include "trouped.metadata" . | nindent 2 }}
+rules:
+  - {apiGroups: [""], resources: [secrets], verbs: [create]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}
+  {{- include "trouped.metadata" . | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # A Job's pod cannot be changed, so another pod needs another name.
+  name: {{ $name }}-{{ sha256sum $pod | trunc 7 }}
+  {{- include "trouped.metadata" . | nindent 2 }}
+spec:
+  template:
+    spec:
+      serviceAccountName: {{ $name }}
+      {{- $pod | nindent 6 }}
+{{- end }}
+
+{{- define "trouped.peerSecretPod" -}}
+restartPolicy: OnFailure
+{{ include "trouped.pod" . }}
+containers:
+  - name: peer-secret
+    {{- include "trouped.container" . | nindent 4 }}
+    command: {{- list "python3" "-c" (.Files.Get "files/peer_secret.py") | toYaml | nindent 6 }}
+    args:
+      - /var/run/secrets/kubernetes.io/serviceaccount
+      - {{ include "trouped.tlsSecret" (list . "peer") }}
+      - {{ include "trouped.wildcard" . | quote }}
+    resources:
+      requests: {cpu: 100m, memory: 128Mi}
+      limits: {cpu: "1", memory: 128Mi}
+{{- end }}
