@@ -2,7 +2,7 @@
 
 A cluster of each stays up while the load alternates between them. The clients use all members.
 Without SCENE arguments, the benchmark runs the scenes of the tables in
-docs/reference/benchmarks.md, and fills them.
+docs/reference/benchmarks.md and benchmarks/README.md, and fills them.
 """
 
 from __future__ import annotations

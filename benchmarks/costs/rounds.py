@@ -258,7 +258,7 @@ def render(works: dict[tuple[str, int], Work]) -> str:
 
 
 def main() -> None:
-    """Print the counts. Without arguments, also write them to docs/reference/benchmarks.md."""
+    """Print the counts. Without arguments, also write them to benchmarks/README.md."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("loads", nargs="*", help="put, update or get (default: all three)")
     parser.add_argument("--members", type=int, choices=BUDGETS, help="(3 if loads are named)")

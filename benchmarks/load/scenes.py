@@ -86,7 +86,7 @@ SCENES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """The scenes of one table in docs/reference/benchmarks.md."""
+    """The scenes of one published table (benchmarks/report/page.py)."""
 
     members: int
     names: tuple[str, ...]

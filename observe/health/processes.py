@@ -46,7 +46,7 @@ def check(member: Member) -> Iterator[Finding]:
     if member.is_stopping:
         yield _in_transit(member, Kind.MEMBER_STOPPING, "stopping", "Start it again.")
         return
-    yield from _frozen(member, is_constrained=bool(limits) or member.is_starved)
+    yield from _frozen(member, is_at_limit=bool(limits))
     for name, actor in member.actors.items():
         for finding in _of_actor(member, actor):
             yield replaced(finding, is_background=name in _BACKGROUND)
@@ -249,13 +249,13 @@ def _backlog(member: Member, actor: ActorFigures) -> Finding:
     )
 
 
-def _frozen(member: Member, *, is_constrained: bool) -> Iterator[Finding]:
+def _frozen(member: Member, *, is_at_limit: bool) -> Iterator[Finding]:
     """Report a supervisor that does not run: now, or again and again.
 
-    A member that `is_constrained` in CPU or memory pauses too, but has a finding that says why.
+    A member that `is_at_limit` of CPU or memory pauses too, but has a finding that says why.
     """
     name, state = member.name, member.figures.get("supervisor_process")
-    pauses = None if is_constrained else member.vitals.get("pauses")
+    pauses = None if is_at_limit else member.vitals.get("pauses")
     if state == "T" or (state == "D" and "disk" not in member.vitals):
         brief = "supervisor not responding"
         effect = f"{name}'s actors are not restarted if they fail"

@@ -26,8 +26,7 @@ from `base/settings.py` by `make flags-page`. A flag can be set in three ways:
   string that looks like a number or a boolean: `auto-compaction-retention: "24"`. Unknown keys are
   logged. When a file is given, all other flags and variables are ignored.
 
-Flags *without effect* are accepted and validated, but their features are not implemented or do not
-apply to trouped.
+Each flag is shown with its default. Those *without effect* are accepted and validated.
 """
 
 
@@ -35,13 +34,13 @@ def page() -> str:
     """Return the Markdown text of docs/reference/flags.md."""
     parts = [HEAD]
     for section, flags in SECTIONS.items():
-        rows = [
-            f"| `--{flag.name}` | {_default(flag)} | {_description(flag)} |"
+        items = [
+            f"- `--{flag.name}{_default(flag)}` {_description(flag)}"
             for flag in flags
             if flag.has_effect
         ]
-        if rows:
-            parts += [f"## {section}\n\n| flag | default | description |\n|---|---|---|", *rows, ""]
+        if items:
+            parts += [f"## {section}\n", *items, ""]
     gates = [
         f"`{name}={str(default).lower()}`"
         for name, (default, _) in GATES.items()
@@ -55,11 +54,11 @@ def page() -> str:
 
 
 def _default(flag: Flag) -> str:
-    return f"`{flag.shown_default}`" if flag.shown_default else ""
+    return f"={flag.shown_default}" if flag.shown_default else ""
 
 
 def _description(flag: Flag) -> str:
-    text = flag.usage.replace("|", " or ")  # "|" would end the table cell
+    text = flag.usage
     if flag.kind is Kind.CHOICE:
         text += f" One of {', '.join(f'`{choice}`' for choice in flag.choices)}."
     if flag.key == "":

@@ -29,6 +29,8 @@ clusterToken: ""
 
 # `helm upgrade` refuses a RollingUpdate that would cost the quorum because a pod is down. With
 # OnDelete, only the pods that you delete get the new values. rollingUpdate.partition works too.
+# To go from chart 0.5 straight to OnDelete, Helm 4 needs --server-side=false, because a server-side
+# apply cannot remove the default that Kubernetes has filled in.
 updateStrategy:
   type: RollingUpdate
 # The pause between the restarts of a rolling update, in which clients' DNS caches expire.

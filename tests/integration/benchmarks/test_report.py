@@ -82,11 +82,10 @@ def test_a_python_is_called_optimised_only_if_it_says_so() -> None:
 
 
 def test_the_page_has_a_place_for_every_table() -> None:
-    text = page.PAGE.read_text()
     names = ["control-plane", "idle", "rounds", "size", "maintenance-1000", *scenes.TABLES]
 
     for name in names:
-        assert "a new table" in page.put(text, name, "a new table")
+        assert "a new table" in page.put(page.page_of(name).read_text(), name, "a new table")
 
 
 def test_starts_and_memory_stand_side_by_side() -> None:

@@ -245,6 +245,8 @@ def test_a_release_of_the_previous_chart_upgrades(
     namespace.helm("install", "trouped", old, "-f-", stdin=VARIANTS["users"])
     before, certificate = pod_spec(namespace.stateful_set()), namespace.kubectl(*read)
 
+    if "OnDelete" in str(flags) and "--server-side" in run("helm", "upgrade", "--help"):
+        flags = [*flags, "--server-side=false"]  # as values.yaml says
     namespace.upgrade("users", *flags)
 
     (container,) = pod_spec(namespace.stateful_set())["containers"]

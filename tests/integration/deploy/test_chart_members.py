@@ -183,6 +183,7 @@ def test_the_manuals_values_back_up_to_s3(tmp_path: Path) -> None:
         (container,) = only(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"]
         environ = environment(container, 0, {"trouped-s3": secret})
         assert environ["AWS_ENDPOINT_URL"] == confined["AWS_ENDPOINT_URL"]
+        del environ["ETCD_INITIAL_ROOT_PASSWORD_FILE"]  # this member has no volumes
         flags = [flag for flag in container["args"] if flag.startswith("--backup-")]
 
         with Member(tmp_path, flags=flags, environ=confined | environ):

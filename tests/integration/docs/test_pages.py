@@ -16,13 +16,15 @@ from trouped.supervisor.config.flags import FLAGS
 from trouped.supervisor.config.flags_page import page
 
 ROOT = Path(__file__).parents[3]
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*/*.md"), ROOT / "storage" / "DESIGN.md"])
+PATTERNS = ("*.md", "docs/*/*.md", "*/DESIGN.md", "benchmarks/README.md", "tests/README.md")
+PAGES = sorted(path for pattern in PATTERNS for path in ROOT.glob(pattern))
 FOREIGN = {
     "build", "cluster", "command-timeout", "consistency", "endpoints", "home-dir", "learner",
     "entrypoint", "load", "now", "peer-urls", "profile", "shell", "sort-by", "stream", "system",
     "from-file", "greeting-pause", "network", "no-healthcheck", "physical", "replicas", "user",
+    "reuse-values", "set",
 }  # fmt: skip
-"""Options of etcdctl, pip, docker, kubectl and systemctl that the pages use."""
+"""Options of etcdctl, pip, docker, helm, kubectl and systemctl that the pages use."""
 
 
 def by_name(path: Path) -> str:

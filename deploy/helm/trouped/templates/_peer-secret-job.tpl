@@ -32,7 +32,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # A Job's pod cannot be changed, so another pod needs another name.
-  name: {{ $name }}-{{ sha256sum $pod | trunc 7 }}
+  name: {{ $name }}-{{ sha256sum $pod | trunc 5 }}
   {{- include "trouped.metadata" . | nindent 2 }}
 spec:
   template:

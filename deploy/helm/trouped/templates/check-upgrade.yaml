@@ -35,7 +35,7 @@ Refuses upgrades that would break the running cluster. Renders nothing.
     {{- $losesQuorum := le (mul 2 (sub (len $ready) 1)) (add1 (last $ready)) }}
     {{- range until (last $ready) }}
       {{- if and $losesQuorum (not (has . $ready)) (eq (include "trouped.updateType" $) "RollingUpdate") }}
-        {{- fail (printf "%s-%d is not ready, so restarting %s would cost the quorum. To repair it with these values, add --set updateStrategy.type=OnDelete and delete that pod. Once it is ready, upgrade with RollingUpdate" $name . $last) }}
+        {{- fail (printf "%s-%d is not ready, so restarting %s would cost the quorum. To repair it with these values, add --set updateStrategy.type=OnDelete (from chart 0.5 with Helm 4, also --server-side=false) and delete that pod. Once it is ready, upgrade with RollingUpdate" $name . $last) }}
       {{- end }}
     {{- end }}
   {{- end }}

@@ -24,6 +24,7 @@ class Channel:
     """Delivers a member list only while the founder lingers."""
 
     older_member = 0
+    last_error = ""
 
     def __init__(self, joiner, members):
         self._joiner, self._members = joiner, members
