@@ -17,10 +17,10 @@ from typing import Any, Final, Protocol, TypeVar, cast
 
 from google.protobuf.message import Message
 
+from trouped.api.auth.root_password import PASSWORD_BYTES_MAX
 from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest, new_letters
 from trouped.api.backend import Backend, View, Waiter
 from trouped.api.v3.kv import parsed
-from trouped.base.root_password import PASSWORD_BYTES_MAX
 from trouped.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission

@@ -17,8 +17,6 @@ from pathlib import Path
 from tempfile import gettempdir
 from typing import Final
 
-import apsw
-
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.errors import FAILED, CommandError, UsageError, failing_on
 from trouped.cli.etcdctl.key_ranges import NO_END, key_range
@@ -32,7 +30,14 @@ from trouped.kv.store import KV, REVISION_MAX
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.catalog import Chain, list_chains
 from trouped.storage.archive.errors import ArchiveError, DamagedError
-from trouped.storage.archive.rebuild import Meter, Rebuild, Target, choose_chain, scratch_database
+from trouped.storage.archive.rebuild import (
+    SCRATCH_FAILURES,
+    Meter,
+    Rebuild,
+    Target,
+    choose_chain,
+    scratch_database,
+)
 from trouped.storage.archive.snapshots import list_snapshots
 from trouped.storage.archive.timeline import format_time
 from trouped.storage.archive.urls import open_bucket, parse_url
@@ -42,14 +47,12 @@ from trouped.storage.bolt.restore import make_database, restoring
 from trouped.storage.db.database import generation, open_current
 from trouped.storage.db.queries import Queries
 from trouped.storage.fs.files import OsFiles
-from trouped.storage.wal.errors import WalDiskError, WalSpaceError
 
 PROGRESS_SECONDS: Final = 1.0
 EXPORT_PAGE_KEYS: Final = 100
 REPEATS_MAX: Final = 3
 NOT_VERIFIED: Final = 3
 """The exit code of a `verify` that has found no damage, but could not finish."""
-_SCRATCH_FAILURES: Final = (OSError, apsw.FullError, apsw.IOError, WalDiskError, WalSpaceError)
 
 
 def _on_bucket(command: Callable[[Bucket, Arguments], None]) -> Callable[[Arguments], None]:
@@ -94,7 +97,7 @@ def _scratch(exit_code: int) -> Iterator[Path]:
     """Yield the temporary directory, and keep its failures apart from damage in the backup."""
     try:
         yield Path(gettempdir())
-    except _SCRATCH_FAILURES as error:
+    except SCRATCH_FAILURES as error:
         failure = CommandError(f"cannot rebuild the store in TMPDIR: {error}", exit_code)
         failure.add_note("Set TMPDIR to a directory with room for three times the store.")
         raise failure from error

@@ -12,6 +12,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+import apsw
+
 from trouped.base.records import frozen, replaced
 from trouped.kv.replay import ReplayError, replay
 from trouped.kv.store import Progress
@@ -27,10 +29,13 @@ from trouped.storage.bolt.restore import NewCluster, restore
 from trouped.storage.db.leases import load_leases
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.maintenance.compaction import prune_slice
+from trouped.storage.wal.errors import WalDiskError, WalSpaceError
 
 NEVER: Final = 1 << 63
 _PRUNED_ROWS: Final = 10_000
 _UNRECORDED_STEP: Final = "warning: the clock went back after revision {}; check the restored data"
+SCRATCH_FAILURES: Final = (OSError, apsw.FullError, apsw.IOError, WalDiskError, WalSpaceError)
+"""What `scratch_database` raises if its directory is full or unusable."""
 _SCRATCH_CLUSTER: Final = NewCluster("default", {"default": ["http://localhost:2380"]}, "scratch")
 
 Meter = Callable[[str, int, int, str], None]

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
 from trouped.actors.runtime.free_memory import use_one_arena
+from trouped.api.auth.root_password import read_root_password
 from trouped.base.records import replaced
-from trouped.base.root_password import read_root_password
 from trouped.base.start_error import StartError
 from trouped.base.wait_log import WaitLog
 from trouped.daemon.limits import raise_descriptor_limit

@@ -11,7 +11,7 @@ from typing import Final
 from trouped.actors.gateway.admin.passwords import Passwords
 from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.kv.own_requests import Outcome
-from trouped.base.root_password import read_root_password
+from trouped.api.auth.root_password import read_root_password
 from trouped.base.start_error import StartError
 from trouped.kv.auth.initial_root import needs_root, root_requests
 from trouped.kv.batch import Op

@@ -16,8 +16,8 @@ from hashlib import blake2b
 from typing import Any, Final
 
 from trouped.actors.runtime.helper_process import memory_note, start_helper
+from trouped.api.auth.root_password import PASSWORD_BYTES_MAX
 from trouped.api.backend import Waiter
-from trouped.base.root_password import PASSWORD_BYTES_MAX
 from trouped.environment import env
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, TIMEOUT
 from trouped.net.client_names import client_of, connection_of

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from trouped.base.root_password import read_root_password
+from trouped.api.auth.root_password import read_root_password
 from trouped.base.start_error import StartError
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.load import parse
