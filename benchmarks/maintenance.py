@@ -62,7 +62,6 @@ ROWS: Final = {
     "database_mb": "Database, MB",
     "empty_start_seconds": "Start when empty, s",
     "start_seconds": "Start, s",
-    "empty_memory_mb": "Memory when empty, MB",
     "filled_memory_mb": "Memory after the fill, MB",
     "memory_mb": "Memory after a restart, MB",
     "quiet_p99_ms": "Write p99, ms",
@@ -208,7 +207,7 @@ def measure(
     found: dict[str, float] = {}
     try:
         member.start()
-        found["empty_start_seconds"], found["empty_memory_mb"] = restart(member)
+        found["empty_start_seconds"], _ = restart(member)
         fill(member, keys)
         found["filled_memory_mb"] = member.pss_bytes() / 1e6
         found["start_seconds"], found["memory_mb"] = restart(member)

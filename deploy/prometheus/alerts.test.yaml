@@ -93,6 +93,7 @@ tests:
   - name: members that cannot reach each other
     interval: 1m
     input_series:
+      - {series: 'up{job="trouped", instance="m1"}', values: 1x600}
       - {series: 'etcd_server_has_leader{job="trouped", instance="m1"}', values: 0x60}
       - {series: 'etcd_server_leader_changes_seen_total{job="trouped", instance="m1"}', values: 0+1x60}
       - {series: 'etcd_network_active_peers{job="trouped", instance="m1", Local="a", Remote="b"}', values: 0x60}
@@ -120,6 +121,7 @@ tests:
   - name: a disk that is slow and filling up
     interval: 1m
     input_series:
+      - {series: 'up{job="trouped", instance="m1"}', values: 1x600}
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="trouped", instance="m1", le="0.512"}', values: 0+1x120}
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="trouped", instance="m1", le="1.024"}', values: 0+2x120}
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="trouped", instance="m1", le="+Inf"}', values: 0+2x120}
@@ -148,6 +150,7 @@ tests:
   - name: a backup that is behind, and one that no member writes
     interval: 1m
     input_series:
+      - {series: 'up{job="trouped", instance="m1"}', values: 1x600}
       - {series: 'trouped_backup_archiving{job="a", instance="m1"}', values: 1x180}
       - {series: 'trouped_backup_archiving{job="a", instance="m2"}', values: 0x180}
       - {series: 'trouped_backup_lag_seconds{job="a", instance="m1"}', values: 0+60x180}
@@ -166,6 +169,7 @@ tests:
   - name: snapshots that have stopped, also on release 0.3, and ones that are rare by design
     interval: 1m
     input_series:
+      - {series: 'up{job="trouped", instance="m1"}', values: 1x600}
       - {series: 'trouped_backup_archiving{job="a", instance="m1"}', values: 1x180}
       - {series: 'trouped_backup_snapshot_timestamp_seconds{job="a", instance="m1"}', values: 60x180}
       - {series: 'trouped_backup_snapshot_interval_seconds{job="a", instance="m1"}', values: 3600x180}
@@ -186,6 +190,7 @@ tests:
   - name: actors that crash, are stuck or are overloaded
     interval: 1m
     input_series:
+      - {series: 'up{job="trouped", instance="m1"}', values: 1x600}
       - {series: 'trouped_actor_restarts_total{instance="m1", actor="lessor"}', values: 0+1x60}
       - {series: 'trouped_actor_state{instance="m1", actor="lessor"}', values: 4x60}
       - {series: 'trouped_actor_current_message_seconds{instance="m1", actor="applier"}', values: 0+60x60}

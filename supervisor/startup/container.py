@@ -26,7 +26,8 @@ def refuse_root_password(environ: Mapping[str, str]) -> None:
         if environ.get(variable):
             raise StartError(
                 f"{variable} is set, but trouped does not enable authentication from a variable",
-                advice=f"unset {variable}; set --initial-root-password-file instead",
+                advice=f"unset {variable}; set --initial-root-password-file instead, or run "
+                "`etcdctl user add root` and `etcdctl auth enable` once the member runs",
             )
 
 
