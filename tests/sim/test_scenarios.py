@@ -12,6 +12,12 @@ pytestmark = pytest.mark.e2e
 COSTLY = ("wrong-addresses", "forced-recovery", "strangers", "slow-disks", "wrong-data")
 
 
+def later_seeds():
+    for scenario, listing in SCENARIOS.items():
+        first = listing.seeds
+        yield from ((scenario, first + n) for n in range(effort.scaled(10 * first)))
+
+
 @pytest.fixture(scope="module")
 def runner():
     with Runner() as running:
@@ -29,10 +35,10 @@ def test_the_first_seed_passes(runner, scenario):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scenario", SCENARIOS)
-def test_the_seeds_after_those_of_ci_pass(runner, scenario):
-    first = SCENARIOS[scenario].seeds
-    for seed in range(first, first + effort.scaled(10 * first, "seeds")):
-        report = runner.run(Run(scenario, seed))
+@pytest.mark.parametrize(("scenario", "seed"), list(later_seeds()))
+def test_the_seeds_after_those_of_ci_pass(runner, scenario, seed):
+    """Each seed is a test, because the release check takes a long silence for a hang."""
+    effort.record(1, "seeds")
+    report = runner.run(Run(scenario, seed))
 
-        assert not report.error, report.failure
+    assert not report.error, report.failure
