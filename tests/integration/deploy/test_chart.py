@@ -84,6 +84,14 @@ def test_scaling_changes_neither_pods_nor_certificates() -> None:
     assert three == five
 
 
+def test_a_rolling_update_outwaits_dns_caches_unless_the_values_differ() -> None:
+    default = only(render("plain"), "StatefulSet")["spec"]
+    tuned = only(render("tuned", "minReadySeconds=0"), "StatefulSet")["spec"]
+
+    assert (default["minReadySeconds"], tuned["minReadySeconds"]) == (30, 0)
+    assert tuned["updateStrategy"] == {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}
+
+
 def test_a_copy_of_the_directory_renders_the_same_each_time(tmp_path: Path) -> None:
     copy = shutil.copytree(CHART, tmp_path / "copy", symlinks=True)
     command = ("helm", "template", "--set=alerts.enabled=true,serviceMonitor.enabled=true")

@@ -71,7 +71,7 @@ troupectl isolate applier --replay=/tmp/a.rec && rm /tmp/a.rec
 etcdctl endpoint hashkv --command-timeout=5m
 etcdctl compaction 100 && etcdctl defrag --command-timeout=5m
 etcdctl member list && etcdctl alarm list && etcdctl endpoint status
-troupectl leave nobody --yes 2>&1 | grep nobody
+troupectl leave unknown-member --yes 2>&1 | grep unknown-member
 troupectl follow status 2>&1 | grep follow
 troupectl follow promote 2>&1 | grep follow
 troupectl keygen /tmp/keys m1

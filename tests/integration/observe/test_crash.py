@@ -236,8 +236,8 @@ def test_traceback_keeps_frames_and_redacts_values() -> None:
 def test_a_stuck_process_is_not_killed_before_its_dump_has_begun(tmp_path: Path) -> None:
     path = trace_path(tmp_path, "applier", 1)
     path.touch()
-    nobody = int(Path("/proc/sys/kernel/pid_max").read_text())
-    late, silent = StackDump(path, nobody, 0.0), StackDump(path, nobody, 0.0)
+    unused_pid = int(Path("/proc/sys/kernel/pid_max").read_text())
+    late, silent = StackDump(path, unused_pid, 0.0), StackDump(path, unused_pid, 0.0)
 
     assert (late.is_over(0.5), silent.is_over(1.0)) == (False, True)
     path.write_text("Thread 1")
