@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import stat
 from typing import Final
 
 from trouped.base.start_error import StartError
@@ -13,7 +15,11 @@ _FILE_CHARACTERS_MAX: Final = 4096
 
 def read_root_password(path: str) -> str:
     """Return the file's only line. Raises StartError, which never quotes the content."""
+    prefix = f'cannot use --initial-root-password-file "{path}"'
     try:
+        # The supervisor and a gateway both read it, and a pipe would block the second of them.
+        if not stat.S_ISREG(os.stat(path).st_mode):
+            raise StartError(f"{prefix}: it is not a regular file")
         with open(path, encoding="utf-8-sig") as file:
             password = file.read(_FILE_CHARACTERS_MAX).rstrip("\n")
     except OSError as error:
@@ -24,4 +30,4 @@ def read_root_password(path: str) -> str:
         if password.isprintable() and 0 < len(password.encode()) <= PASSWORD_BYTES_MAX:
             return password
         problem = f"it must have one printable line of 1 to {PASSWORD_BYTES_MAX} bytes"
-    raise StartError(f'cannot use --initial-root-password-file "{path}": {problem}')
+    raise StartError(f"{prefix}: {problem}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
@@ -32,6 +33,13 @@ def test_an_unusable_file_is_refused(tmp_path: Path, content: bytes | None) -> N
         read_root_password(f"{tmp_path}/password")
 
     assert "sesame" not in str(raised.value)
+
+
+def test_a_pipe_is_refused_without_waiting_for_a_writer(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "password")
+
+    with pytest.raises(StartError, match="not a regular file"):
+        read_root_password(f"{tmp_path}/password")
 
 
 def test_the_setting_is_never_ignored(tmp_path: Path) -> None:
