@@ -128,6 +128,7 @@ class ResponseMemory:
         """Return the use of the other gateways.
 
         Frozen ones free nothing. They count as one list at most, so that pages and events go on.
+        The true use can then exceed the capacity, for which the emptied page caches make room.
         """
         live = frozen = 0
         for other in self._others:
@@ -151,8 +152,8 @@ class ResponseMemory:
 
     def _return_freed(self) -> None:
         """Return freed memory to the kernel, and only then offer it to the other gateways."""
+        return_to_kernel()  # even if the use is unchanged, because it omits SQLite's page caches
         if (used := self._own_bytes()) < self._peak:
-            return_to_kernel()  # `measure` may have tried while a dropped response was still alive
             self._peak = self._resident = used
             self.measure()
 

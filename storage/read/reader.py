@@ -350,6 +350,11 @@ class Reader:
         """Open a connection for scans now, in case file descriptors run out later."""
         self._pool.open_one()
 
+    def empty_caches(self) -> None:
+        """Free the memory that only makes later reads faster."""
+        self._point.release_memory()
+        self._pool.empty_caches()
+
     def close(self) -> None:
         """Close all connections."""
         self._pool.close()

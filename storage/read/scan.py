@@ -119,6 +119,12 @@ class ScanPool:
         self._lent -= 1
         self._idle.append(connection)
 
+    def empty_caches(self) -> None:
+        """Shrink the cache of encoded pairs, and free the cached pages of idle connections."""
+        self.pieces.shrink()
+        for connection in self._idle:
+            connection.release_memory()
+
     def rest(self) -> None:
         """End the scans' read transactions that have been open too long, even in idle scans."""
         now = env.monotonic()

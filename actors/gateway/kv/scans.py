@@ -117,7 +117,7 @@ class Scans:
     ) -> None:
         self._memory = memory
         self._lists = memory.lists
-        memory.empty_caches = self._empty_cache
+        memory.empty_caches = self._empty_caches
         self._reader = reader
         self._header = header
         self._call_soon = call_soon
@@ -139,8 +139,8 @@ class Scans:
     def __len__(self) -> int:
         return len(self._jobs) + self._stalled + len(self._backlog)
 
-    def _empty_cache(self) -> None:
-        self._reader.pieces.shrink()
+    def _empty_caches(self) -> None:
+        self._reader.empty_caches()
         self._memory.hold(self._reader.pieces, 0)
 
     def start_range(

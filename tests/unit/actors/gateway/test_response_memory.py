@@ -9,6 +9,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Any, Final
 
+import apsw
 import pytest
 
 from tests.support.actors.response_memory import shared_memories
@@ -403,6 +404,20 @@ def test_a_gateways_page_caches_leave_room_for_the_process_itself() -> None:
     caches_kib = READER_CACHE_KIB + scan.POOL_MAX * scan.CACHE_KIB + events.CACHE_KIB
 
     assert GATEWAY_BYTES - (caches_kib << 10) >= 16 << 20
+
+
+def test_a_shortage_frees_the_cached_pages_of_gets_and_of_lists(member: Member) -> None:
+    member.ask(RangeRequest(**ALL, limit=100))
+    member.run()
+    with member.driver.reader.view() as view:
+        for key in keys(range(KEYS)):
+            view.range(RangeRequest(key=key))
+    memory, before = member.memories[0], apsw.memory_used()
+
+    memory.hold(member, CAPACITY)
+    memory.tick(monotonic())
+
+    assert before - apsw.memory_used() > (KEYS + 100) * VALUE_BYTES
 
 
 def test_dropped_output_counts_until_it_is_freed() -> None:
