@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import fcntl
 import gc
 import os
 import sys
 import tempfile
 from collections.abc import Generator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
@@ -44,6 +43,7 @@ os.fsync = os.fdatasync = _sync_nothing  # members run in their own processes, a
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.import_plugin("tests.support.admission")
     pluginmanager.import_plugin("tests.support.figures")
     pluginmanager.import_plugin("tests.support.forbidden_log_lines")
     pluginmanager.import_plugin("tests.support.effort")
@@ -87,7 +87,7 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
         and not options.usepdb
         and cores > 1
     ):
-        workers = cores + 2  # waiting tests leave CPU time for two more
+        workers = cores + 2  # two more for the CPU time that waiting tests leave (admission.py)
         options.numprocesses = min(workers, WORKERS_MAX)
         options.tx = ["popen"] * options.numprocesses
         options.dist = "loadfile"  # a file's tests share its members
@@ -116,21 +116,6 @@ def pytest_collection(session: pytest.Session) -> None:
 def pytest_collection_finish() -> None:
     """Spare the garbage collector the modules and thousands of test items, which all stay alive."""
     gc.freeze()
-
-
-@pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Pause the other workers while a test that is marked `alone` runs."""
-    if not hasattr(item.config, "workerinput"):
-        return (yield)
-    alone = item.get_closest_marker("alone") is not None
-    with ExitStack() as files:
-        turnstile = files.enter_context((Path(__file__).parent / "__init__.py").open())
-        running = files.enter_context(Path(__file__).open())
-        fcntl.flock(turnstile, fcntl.LOCK_EX)  # keeps new tests out while an `alone` test waits
-        fcntl.flock(running, fcntl.LOCK_EX if alone else fcntl.LOCK_SH)
-        fcntl.flock(turnstile, fcntl.LOCK_UN)
-        return (yield)
 
 
 @pytest.hookimpl(tryfirst=True)
