@@ -99,6 +99,11 @@ def slow_syncs(cluster: Cluster, members: Sequence[ClusterMember]) -> Iterator[N
             time.sleep(SLOW_SYNC_SECONDS)  # the leader's last slow sync may just have begun
 
 
+def discard_evidence(cluster: Cluster) -> None:
+    """End the term of a leader that was slow, or it may rightly hand over during the next test."""
+    cluster.leader().restart()
+
+
 @contextmanager
 def under_load(
     cluster: Cluster,
@@ -224,6 +229,8 @@ def test_slow_syncs_lose_no_write_and_replace_only_a_slow_leader_of_fast_followe
     if victims == "follower":
         # The other two are a quorum.
         figure("the same pause beside a fast quorum, s", gap, SLOW_SYNC_SECONDS)
+    if victims == "leader":
+        discard_evidence(cluster)
 
 
 @pytest.mark.long
@@ -313,6 +320,8 @@ def test_repeated_slow_syncs_heal_without_needless_elections(
             rounds.terms.append((cluster.term() - term, SPLIT_TERMS if victims == "leader" else 0))
 
     rounds.check(f"slow syncs of {victims}", figure)
+    if victims == "leader":
+        discard_evidence(cluster)
 
 
 @pytest.mark.slow
