@@ -162,8 +162,8 @@ def test_a_flood_of_cancels_and_refused_watchers_costs_no_memory(
 
     for number in range(CANCELS):
         stream.cancel(10 + number)
-    for _ in range(1000):
-        stream.create(b"flood", watch_id=1)
+        if (number + 1) % (CANCELS // 1000) == 0:  # so that no deadline spans all of grpcio's sends
+            stream.create(b"flood", watch_id=1)
     refused = [stream.next(30) for _ in range(1000)]
 
     assert {response.watch_id for response in refused} == {-1}
