@@ -29,6 +29,10 @@ class NamedNetwork:
         return [*self._network.inside(number), "unshare", "-m", "sh", "-c", _MOUNT, "sh", *files]
 
     def set_resolving(self, number: int, works: bool) -> None:
-        """Let one namespace resolve all names, or none."""
-        lines = [f"{self.address(each)} m{each + 1}.test\n" for each in range(self._network.size)]
+        """Let one namespace resolve the others' names, or none.
+
+        It never resolves its own, because its member would then tell the peers that address.
+        """
+        others = [each for each in range(self._network.size) if each != number]
+        lines = [f"{self.address(each)} m{each + 1}.test\n" for each in others]
         self._hosts[number].write_text("".join(lines) if works else "")
