@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.kv.migration.state import FORCE_BUMP
-from trouped.kv.store import NO_ROW, SUB_BITS, HistoryRow, Progress, Row
+from trouped.kv.store import NO_ROW, SUB_BITS, HistoryRow, Progress, Row, row_id
 from trouped.storage.bolt.dump import load_blanks
 from trouped.storage.salvage.report import Fate, Report
 from trouped.storage.salvage.scratch import open_scratch_store
@@ -21,6 +21,10 @@ _CURRENT_PLACEHOLDER: Final = (
     "SELECT 1 FROM placeholders p CROSS JOIN key USING (key, id) "
     "WHERE p.key >= ?1 AND (?2 IS NULL OR p.key < ?2) LIMIT 1"
 )
+_GUESSED: Final = """
+CREATE TABLE guessed AS SELECT id, key, create_revision, version, lease, value FROM history
+WHERE id IN (SELECT id FROM key WHERE version AND id >= ?) ORDER BY id
+"""
 
 
 class Draft:
@@ -44,6 +48,8 @@ class Draft:
         """Whether it holds exactly what the member had at the end of the Raft log, or later."""
         self.may_reuse_revisions = False
         """Whether clients may have seen revisions that the draft has not reached."""
+        self.guessed_from = 0
+        """The first revision that the member may have given to another change, or 0."""
         self.known_keys = 0
         """The number of keys, including those whose value is lost. See `drop_placeholders`."""
         self.has_placeholders = False
@@ -102,10 +108,13 @@ class Draft:
 
     def drop_key(self, key: bytes) -> None:
         """Report a key as lost, and remove its older values, which would pass for current."""
+        self._remove(key)
+        self.report.name_keys([key], Fate.LOST)
+
+    def _remove(self, key: bytes) -> None:
         newest, _, _, _ = self.store.newest(key)
         self._drop_rows(newest)
         self.store.execute("DELETE FROM key WHERE key = ?", (key,))
-        self.report.name_keys([key], Fate.LOST)
 
     def _drop_rows(self, row: int | None) -> None:
         while row:
@@ -131,9 +140,19 @@ class Draft:
         """Whether the backup must be compacted further than the member was."""
         return min(self._whole_from, self.progress.revision) > self.progress.compact_revision
 
+    def _raise_guessed_revisions(self) -> None:
+        """Give them unused numbers, or a client's comparison could match a value it never saw."""
+        self.store.execute(_GUESSED, (row_id(self.guessed_from),))
+        for row, key, created, *rest in self.store.execute("SELECT * FROM guessed"):
+            self._remove(key)
+            raised = created + FORCE_BUMP if created >= self.guessed_from else created
+            self._write([Row(row + row_id(FORCE_BUMP), key, raised, *rest)])
+
     def commit(self) -> None:
         """Settle the revisions, and close the store so that it can be dumped."""
         store, progress, report = self.store, self.progress, self.report
+        if self.guessed_from:
+            self._raise_guessed_revisions()
         if self.may_reuse_revisions:
             report.notes.append(
                 f"the revision is raised from {progress.revision} by {FORCE_BUMP}, because clients "

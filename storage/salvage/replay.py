@@ -44,7 +44,6 @@ class Replay:
         draft.progress = self._machine.progress
         self._has_hash = bool(draft.progress.hash) or draft.progress.revision == 1
         self._unconfirmed_ops: set[int] = set()
-        self._may_differ = False  # whether the revisions may differ from the member's
         self.lost_entries = 0
 
     def run(self, meter: Meter) -> None:
@@ -112,7 +111,8 @@ class Replay:
         if ops & _ENDS_LEASE and not self._unconfirmed_ops & _ENDS_LEASE:
             self._name_stored("lease != 0")
         self._unconfirmed_ops |= ops
-        self._may_differ |= not self._draft.is_exact and bool(ops & _CHANGES_KEYS)
+        if ops & _CHANGES_KEYS and not (self._draft.is_exact or self._draft.guessed_from):
+            self._draft.guessed_from = self._machine.revision + 1
 
     def _name_stored(self, condition: str, *bindings: bytes) -> None:
         self._machine.flush()
@@ -126,7 +126,7 @@ class Replay:
         if (machine.revision, machine.hash) == (stored.revision, stored.hash):
             draft.report.confirm_keys()
             self._unconfirmed_ops -= _CHANGES_KEYS
-            self._may_differ = False
+            draft.guessed_from = 0
         elif draft.is_exact:
             self._has_hash = False
             draft.doubt_all_keys(
@@ -145,6 +145,6 @@ class Replay:
         elif ops & {Op.LEASE_GRANT, *_ENDS_LEASE}:
             report.losses.append("the last grants or revocations of leases cannot be confirmed")
         report.doubts_users |= Op.AUTH in ops
-        draft.may_reuse_revisions |= self._may_differ or self.lost_entries > 0
+        draft.may_reuse_revisions |= draft.guessed_from > 0 or self.lost_entries > 0
         if len(self._machine.members) > 1:
             report.notes.append("the cluster had other members, which may have later writes")

@@ -12,7 +12,9 @@ import pytest
 
 from tests.support.cluster_faults.managed import exit_code
 from tests.support.storage.stopped_member import content_of
+from trouped.cli.tools.salvage import INCOMPLETE
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.migration.state import FORCE_BUMP
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.storage.db.database import open_writer
 from trouped.storage.db.store import SqliteStore
@@ -66,7 +68,7 @@ def read_all(cluster: Cluster) -> pb.RangeResponse:
     return cluster.client(cluster.members[0]).answer(EVERYTHING, 60.0, wait=True).message
 
 
-def check_salvage(cluster: Cluster, backup: Path, acknowledged: int) -> None:
+def check_salvage(cluster: Cluster, backup: Path, acknowledged: int, last: int) -> None:
     (member,) = cluster.members
     tool = [Path(member.binary).with_name("troupectl"), "snapshot"]
     directory = f"--data-dir={member.data_dir}"
@@ -78,7 +80,13 @@ def check_salvage(cluster: Cluster, backup: Path, acknowledged: int) -> None:
         content = content_of(store)
     found = content.keys_at()
     assert found, done
-    assert all((key, row.value) == change_at(row.revision) for key, row in found.items())
+    for key, row in found.items():
+        if row.revision < FORCE_BUMP:
+            assert (key, row.value) == change_at(row.revision), done
+        else:  # replayed after lost entries, so no file tells its revision
+            assert (key, row.value) in map(change_at, range(2, last + 1)), done
+            assert done.returncode == INCOMPLETE
+            assert b'"%b"' % key in done.stdout
     if done.returncode == 0:
         assert content.revision >= acknowledged
         assert {key: row.value for key, row in found.items()} == state_at(content.revision)
@@ -111,4 +119,4 @@ def test_twenty_copies(tmp_path: Path) -> None:
             else:
                 assert exit_code(member) == STORAGE_EXIT_CODE
                 assert DAMAGE_MANUAL in member.log[logged:]
-                check_salvage(cluster, tmp_path / f"{number}.db", revision)
+                check_salvage(cluster, tmp_path / f"{number}.db", revision, revisions[-1])

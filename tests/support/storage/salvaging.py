@@ -93,6 +93,10 @@ def check_honest(result: Salvage, truth: Content) -> None:
                 )
                 assert in_range, f"{key!r} is missing at revision {revision}"
     assert not any(result.named.get(key) == Fate.LOST for key in content.keys_at())
+    made = {(row.id, row.key, row.value) for row in truth.history}
+    for key, row in content.keys_at().items():
+        if truth.compact_revision < row.revision <= truth.revision:
+            assert (row.id, key, row.value) in made, f"{key!r} reuses revision {row.revision}"
     if result.is_complete:
         check_complete(result, truth)
 

@@ -174,6 +174,25 @@ def test_lost_entry_is_reported_and_the_others_are_applied(files, tmp_path, lost
     assert result.content.revision >= truth.revision
 
 
+def test_write_after_a_lost_entry_gets_an_unused_revision(files, tmp_path):
+    copy = files.copy(tmp_path / "copy", "db")
+    files.put(b"before")
+    files.put(b"k/000", b"spoiled")
+    files.put(b"k/000", b"later")
+    files.put(b"created", lease=7)
+    files.propose(rpc.DeleteRangeRequest(key=b"k/001"))
+    truth = files.stop()
+    spoil(last_segment(files.copy(copy, "wal")), b"spoiled")
+    result = salvage(copy)
+    found, right = result.content.keys_at(), truth.keys_at()
+    changed, created = found[b"k/000"], found[b"created"]
+    assert result.values() == {key: row.value for key, row in right.items()}
+    assert truth.revision < changed.revision < created.revision
+    assert changed.create_revision == right[b"k/000"].create_revision
+    assert (created.create_revision, created.lease) == (created.revision, 7)
+    assert found[b"before"] == right[b"before"]
+
+
 def test_uncommitted_entry_of_a_cluster_is_unconfirmed(files, tmp_path):
     files.add_member(Member(2, "other", ("http://localhost:2",)))
     copy = files.copy(tmp_path / "copy", "db")
