@@ -9,6 +9,7 @@ import random
 import subprocess
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 
@@ -25,7 +26,15 @@ VALUE_BYTES = 10_000
 FLAGS = """
 --data-dir=m1.etcd --listen-client-urls=http://0.0.0.0:2379 --backup-url=file:///etcd-data
 --advertise-client-urls=http://localhost:2379 --manage-members --manage-space --enable-faults
---audit-log=audit.log
+--audit-log=audit.log --initial-cluster-token=commands
+"""
+NEIGHBOUR = """
+--name=m2 --listen-client-urls=http://localhost:3379 --advertise-client-urls=http://localhost:3379
+--listen-peer-urls=http://localhost:3380 --initial-advertise-peer-urls=http://localhost:3380
+"""
+JOINING = """
+--manage-members --initial-cluster-token=commands
+--initial-cluster=default=http://localhost:2380,m2=http://localhost:3380
 """
 SCRIPT = """
 troupectl put greeting hello
@@ -79,6 +88,18 @@ troupectl completion bash
 troupectl help doctor
 troupectl version
 """
+LEAVE = """
+until etcdctl member list | grep ' m2, .* false$'; do sleep 1; done
+troupectl leave m2 --yes
+test "$(etcdctl member list | wc -l)" = 1 && troupectl put greeting alone
+"""
+FOLLOW = """
+until troupectl get greeting --endpoints=localhost:3379 | grep alone; do sleep 1; done
+troupectl follow status --endpoints=localhost:3379
+troupectl follow promote --endpoints=localhost:3379
+troupectl put greeting moved --endpoints=localhost:3379
+troupectl get greeting --endpoints=localhost:2379 | grep alone
+"""
 OWN_MEMBERS = """
 troupectl fault-matrix --role=single --actor=lessor --fault=kill
 troupectl scenario /scenarios/client-faults.yaml
@@ -111,16 +132,23 @@ def options(request: pytest.FixtureRequest) -> list[str]:
     return [*request.param(), "--read-only", "--cap-drop=ALL"]
 
 
-@pytest.fixture
-def container(image: str, options: list[str]) -> Iterator[str]:
-    more = ("--detach", "--publish=127.0.0.1::2379", "--volume=/etcd-data")
-    started = docker("run", *options, *more, image, *FLAGS.split())
+@contextmanager
+def running(*arguments: str) -> Iterator[str]:
+    started = docker("run", "--detach", *arguments)
     try:
-        eventually(lambda: "ready to serve" in log_of(started), "it serves", 60)
         yield started
+        assert "out of memory" not in log_of(started)
     finally:
         print(log_of(started))  # noqa: T201 (the release check keeps this output)
         docker("rm", "--force", "--volumes", started)
+
+
+@pytest.fixture
+def container(image: str, options: list[str]) -> Iterator[str]:
+    more = ("--publish=127.0.0.1::2379", "--volume=/etcd-data")
+    with running(*options, *more, image, *FLAGS.split()) as started:
+        eventually(lambda: "ready to serve" in log_of(started), "it serves", 60)
+        yield started
 
 
 def fill(container: str, megabytes: int) -> None:
@@ -153,11 +181,17 @@ def test_no_command_is_left_out() -> None:
 
 @pytest.mark.e2e
 @pytest.mark.slow
-def test_commands_work_beside_a_large_store(container: str) -> None:
+def test_commands_work_beside_a_large_store(container: str, image: str, options: list[str]) -> None:
     fill(container, effort.scaled(1000, "MB"))
+    neighbour = (*options, f"--network=container:{container}", image, *NEIGHBOUR.split())
 
-    assert not (failed := list(failures(SCRIPT, "exec", container))), "\n".join(failed)
-    assert "out of memory" not in log_of(container)
+    failed = list(failures(SCRIPT, "exec", container))
+    with running(*neighbour, *JOINING.split()):
+        failed += failures(LEAVE, "exec", container)
+    with running(*neighbour, "--follow=http://localhost:2379") as follower:
+        failed += failures(FOLLOW, "exec", follower)
+
+    assert not failed, "\n".join(failed)
 
 
 @pytest.mark.e2e
