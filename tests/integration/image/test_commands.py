@@ -173,6 +173,10 @@ def failures(script: str, *arguments: str) -> Iterator[str]:
             yield f"{line}: {done.returncode} {done.stdout[-500:]} {done.stderr[-500:]}"
 
 
+def check(script: str, *arguments: str) -> None:
+    assert not (failed := list(failures(script, *arguments))), "\n".join(failed)
+
+
 def test_no_command_is_left_out() -> None:
     scripts = SCRIPT + OWN_MEMBERS
 
@@ -185,13 +189,12 @@ def test_commands_work_beside_a_large_store(container: str, image: str, options:
     fill(container, effort.scaled(1000, "MB"))
     neighbour = (*options, f"--network=container:{container}", image, *NEIGHBOUR.split())
 
-    failed = list(failures(SCRIPT, "exec", container))
-    with running(*neighbour, *JOINING.split()):
-        failed += failures(LEAVE, "exec", container)
+    check(SCRIPT, "exec", container)
+    with running(*neighbour, *JOINING.split()) as leaver:
+        check(LEAVE, "exec", container)
+        assert docker("wait", leaver) == "0"
     with running(*neighbour, "--follow=http://localhost:2379") as follower:
-        failed += failures(FOLLOW, "exec", follower)
-
-    assert not failed, "\n".join(failed)
+        check(FOLLOW, "exec", follower)
 
 
 @pytest.mark.e2e
@@ -199,4 +202,4 @@ def test_commands_work_beside_a_large_store(container: str, image: str, options:
 def test_commands_that_start_members_work(image: str, options: list[str]) -> None:
     run = ("run", "--rm", *options, f"--volume={ROOT}/examples/scenarios:/scenarios:ro", image)
 
-    assert not (failed := list(failures(OWN_MEMBERS, *run))), "\n".join(failed)
+    check(OWN_MEMBERS, *run)
