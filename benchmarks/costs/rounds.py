@@ -220,14 +220,21 @@ def _counting_program(directory: Path) -> Server:
 
 
 def measure(
-    loads: Sequence[str], members: int, requests: int = REQUESTS, slowdown: float = SLOWDOWN
+    loads: Sequence[str],
+    members: int,
+    requests: int = REQUESTS,
+    slowdown: float = SLOWDOWN,
+    parent: Path | None = None,
 ) -> dict[str, Work]:
-    """Start counting members, and return the work of each load. Raises CountingError."""
+    """Start counting members, and return the work of each load. Raises CountingError.
+
+    Their data is in `parent`. A slow sync there makes the leader send to every follower at once.
+    """
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory()))
         switch = directory / counted_member.SWITCH_FILE
         switch.write_bytes(counted_member.SWITCH.pack(0.0, slowdown))
-        (cluster,) = stack.enter_context(clusters([_counting_program(directory)], members))
+        (cluster,) = stack.enter_context(clusters([_counting_program(directory)], members, parent))
         for node in cluster.nodes:
             stack.callback(node.kill)  # a graceful stop would take long on the slow clock
         leader = cluster.find_leader()

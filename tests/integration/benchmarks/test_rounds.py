@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from benchmarks.costs.rounds import BUDGETS, SLOWDOWN, Work, measure
+from tests.support.quick_folder import quick_folder
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.alone]
 PEER_MESSAGES = {"put": (3.3, 3.7), "update": (4.3, 5.0), "get": (2.0, 2.2)}
@@ -34,7 +35,8 @@ def excess(works: dict[str, Work], members: int) -> dict[str, str]:
 @pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="the budgets count 3.11's bytecodes")
 @pytest.mark.parametrize("members", BUDGETS)
 def test_requests_of_a_single_client_stay_within_their_budgets(members: int) -> None:
-    works = measure(list(BUDGETS[members]), members, slowdown=SLOWER_CLOCK)
+    with quick_folder() as folder:
+        works = measure(list(BUDGETS[members]), members, slowdown=SLOWER_CLOCK, parent=folder)
 
     assert not excess(works, members)
     if members > 1:
