@@ -10,7 +10,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -22,7 +21,11 @@ from trouped.environment import env
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.tcp.connection import hand_over
 from trouped.transport.peers.zeromq.connection import Poll
-from trouped.transport.peers.zeromq.inbound_limit import InboundPairs, descriptor_share
+from trouped.transport.peers.zeromq.inbound_limit import (
+    InboundPairs,
+    connect_to_zeromq,
+    descriptor_share,
+)
 from trouped.transport.peers.zeromq.relay import RESOURCE_ERRNOS, Pair, SocketRelay
 
 SILENCE_SECONDS: Final = 0.05
@@ -210,8 +213,8 @@ class PortMux:
             return
         inner.setblocking(False)
         try:
-            inner.connect(os.fspath(self.inner))
-        except OSError:  # ZeroMQ's listen backlog is full
+            connect_to_zeromq(inner, self.inner)
+        except OSError:  # ZeroMQ's listen backlog is full, or descriptors are short
             inner.close()
             connection.close()
             return

@@ -6,18 +6,32 @@ opened either. Each kind of inbound connection therefore gets a share of the des
 
 from __future__ import annotations
 
+import os
 import resource
+import socket
+from contextlib import ExitStack
+from pathlib import Path
 from typing import Final
 
 from trouped.transport.peers.zeromq.relay import Pair, SocketRelay
 
 RELAYED_MAX: Final = 1024
+SPARE_DESCRIPTORS: Final = 8
+"""libzmq needs one. The others cover what the process opens before libzmq's thread has accepted."""
 
 
 def descriptor_share(divisor: int, at_most: int) -> int:
     """Return the process's limit of descriptors divided by `divisor`, from 1 to `at_most`."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return at_most if limit < 0 else max(1, min(at_most, limit // divisor))
+
+
+def connect_to_zeromq(local: socket.socket, path: Path) -> None:
+    """Connect a Unix socket to libzmq. Raises OSError if too few descriptors are left for that."""
+    with ExitStack() as spares:
+        for _ in range(SPARE_DESCRIPTORS):
+            spares.callback(os.close, os.dup(local.fileno()))
+    local.connect(os.fspath(path))
 
 
 class InboundPairs:

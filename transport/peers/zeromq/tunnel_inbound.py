@@ -23,7 +23,7 @@ from trouped.transport.peers.reject_log import INBOUND_REJECTED, RefusalLog, rem
 from trouped.transport.peers.security import Security
 from trouped.transport.peers.tcp.connection import RefusedError, hand_over
 from trouped.transport.peers.timing import Timing
-from trouped.transport.peers.zeromq.inbound_limit import InboundPairs
+from trouped.transport.peers.zeromq.inbound_limit import InboundPairs, connect_to_zeromq
 from trouped.transport.peers.zeromq.relay import READ_BYTES, Pair
 from trouped.transport.peers.zeromq.tunnel_fallback import PlaintextFallback
 from trouped.transport.peers.zeromq.tunnel_workers import TunnelWorkers
@@ -110,7 +110,7 @@ class InboundTunnel:
     def _relay_to_zeromq(self, remote: socket.socket, already_read: bytes) -> Pair:
         local = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         with self._workers.closing_on_error(local):
-            local.connect(str(self._zeromq_path))
+            connect_to_zeromq(local, self._zeromq_path)
         pair = Pair(self._workers.relay, local, remote)
         self._relayed.begin(pair, already_read)
         return pair

@@ -6,7 +6,7 @@ import socket
 import ssl
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -18,7 +18,7 @@ from tests.support.certificates import Authority
 from tests.support.descriptors import few_descriptors
 from tests.support.figures import Figure
 from tests.support.transport.peers_tls import flags_of
-from tests.support.transport.peers_world import Proxy, World
+from tests.support.transport.peers_world import TIMEOUT_SECONDS, Proxy, World
 from trouped.actors.peering.tls import PeerTls
 from trouped.supervisor.config.load import parse
 from trouped.transport.local.log import Logger
@@ -255,6 +255,20 @@ def test_accepting_resumes_when_descriptors_are_available(pair: SecureWorld) -> 
         late.connect(pair.listeners[2].getsockname())
         late.sendall(b"no TLS")
         pair.wait_for_line("rejected connection on peer endpoint", "does not look like a TLS")
+
+
+@pytest.mark.parametrize("left", range(1, 5))
+def test_the_last_descriptors_are_not_used_for_zeromq(
+    tmp_path: Path, good: list[str], left: int
+) -> None:
+    with SecureWorld(tmp_path, {1: good}, start=[]) as world, socket.socket() as client:
+        world.start(1, plaintext=True)
+        client.settimeout(TIMEOUT_SECONDS)
+        with few_descriptors(left), suppress(ConnectionResetError):
+            client.connect(world.listeners[1].getsockname())
+            client.sendall(b"\xff")
+
+            assert client.recv(1) == b""
 
 
 def test_stalled_handshakes_do_not_block_peers(pair: SecureWorld) -> None:

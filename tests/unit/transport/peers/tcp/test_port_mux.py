@@ -138,7 +138,7 @@ def test_disconnect_during_handshake_is_counted(world: World, kept: socket.socke
     world.run(lambda: world[2].rejected[Reason.HANDSHAKE] == 1)
 
 
-@pytest.mark.parametrize("left", [0, 1])
+@pytest.mark.parametrize("left", [0, 1, 2, 3])
 @pytest.mark.parametrize("first_bytes", [GREETING, b"\xff"])
 def test_running_out_of_descriptors_does_not_break_the_port(
     world: World, kept: socket.socket, first_bytes: bytes, left: int
