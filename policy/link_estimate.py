@@ -6,7 +6,8 @@ and snapshots are sent within a *window*, which fills the link but keeps its que
 heartbeats, reads and keep-alives do not wait behind them in a router.
 
 The throughput is the highest recent delivery rate, as in TCP BBR. A window is more than twice what
-that rate needs, so it grows with each ping until the link is full.
+that rate needs, so it grows with each ping until the link is full. If a route gets
+longer under load, that looks like a queue, and the window may stay too small until the load pauses.
 """
 
 from __future__ import annotations

@@ -48,6 +48,7 @@ class Session:
         self._reads = local.reads
         self._on_open = on_open
         self._next_attempt = 0.0
+        self._proposed_after_index = 0
         self._applied_index = self._own_entries = self._other_entries = 0
 
     def try_open(self, now: float) -> None:
@@ -58,11 +59,21 @@ class Session:
         if links.is_open("raft-node") and links.is_open("applier"):
             self._next_attempt = now + OPENING_SECONDS
             with self._reader.view() as view:
-                is_open = view.session_open(self._id)
+                is_open, applied_index = view.session_open(self._id), view.applied_index
             if is_open:
                 self._opened()
             if not self._proposals.open:
-                self._proposals.open_session(msgpack.packb((self._status.member_id, self._slot)))
+                self._propose_opening(applied_index)
+
+    def _propose_opening(self, applied_index: int) -> None:
+        """Propose the opening, unless this member has yet to catch up with its last attempt.
+
+        Copies would only lengthen the Raft log that it has to fetch.
+        """
+        leader_index = PeerStatus(self._actor.shm).index_of(self._status.leader)
+        if applied_index >= min(self._proposed_after_index, leader_index):
+            self._proposed_after_index = leader_index
+            self._proposals.open_session(msgpack.packb((self._status.member_id, self._slot)))
 
     def _opened(self) -> None:
         if self._proposals.open or self._proposals.stopped:

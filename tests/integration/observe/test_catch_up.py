@@ -23,6 +23,8 @@ pytestmark = [
 ]
 FLAGS = "--enable-faults", "--gateways=1", "--election-timeout=3000"
 BAR = "#findings progress"
+BYTES_PER_SECOND = 400_000
+"""At this rate, a catch-up outlasts the waits for its figures. A delay would not bound the rate."""
 
 
 def write(cluster: Cluster, leader: ClusterMember, megabytes: int) -> None:
@@ -41,7 +43,7 @@ def check_catch_up(browser: Browser, cluster: Cluster, late: ClusterMember, figu
         return any(re.fullmatch(cause, finding["cause"]) for finding in findings)
 
     browser.open(f"{observer.url}/debug/actors")
-    injector.inject(leader.view, "delay", late.name, ms=1000, **{"for": 300})
+    injector.inject(leader.view, "throttle", late.name, bytes=BYTES_PER_SECOND, **{"for": 300})
     late.spawn()
     browser.until(f"{shows('#findings li', ' left')} && document.querySelector('{BAR}')?.value > 0")
     eventually(doctor_has_figures, "doctor shows the catch-up")
