@@ -99,12 +99,13 @@ class Mirror(LoopActor):
             task, self._task = self._task, None
             if not task.cancelled():
                 task.result()  # an unexpected error crashes the actor
-        may_run = self._raft.is_leader and not replica.is_promoted and self._may_copy(replica)
+        term = raft.term  # before the role, which a deposed leader clears first
+        may_run = raft.is_leader and not replica.is_promoted and self._may_copy(replica)
         if self._task is None:
             if may_run:
-                self._term = self._raft.term
+                self._term = term
                 self._task = self.loop.create_task(self._run(replica))
-        elif not (may_run and self._term == self._raft.term) and not self._task.cancelling():
+        elif not (may_run and self._term == term) and not self._task.cancelling():
             self._task.cancel()
         return 1.0 if replica.is_promoted else TICK_SECONDS
 

@@ -146,3 +146,21 @@ def test_a_failed_sync_crashes_the_raft_node_and_releases_nothing(
         follower.actor.flush(Flush())
 
     assert follower.take(PeerMessages) == follower.take(Apply) == []
+
+
+def test_a_deposed_leader_does_not_seem_to_lead_the_next_term_while_it_writes(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = bench.elect()
+    term, last, rival = leader.word(RaftState.term), leader.log.last_index, bench.others(leader)[0]
+    write, published = leader.disk.write, []
+
+    def observed_write(*arguments: Any) -> None:
+        published.append((leader.word(RaftState.term), leader.word(RaftState.is_leader)))
+        write(*arguments)
+
+    monkeypatch.setattr(leader.disk, "write", observed_write)
+    leader.receive(MsgVote(leader.id, rival.id, term + 1, last, term, CAMPAIGN_TRANSFER))
+    flush(leader)
+
+    assert published == [(term + 1, 0)]
