@@ -47,6 +47,7 @@ _NEWEST_ROWS: Final = """
 SELECT id, key, version, is_summed, is_orphan FROM history h
 WHERE id < :end AND id = (SELECT max(id) FROM history WHERE key = h.key AND id < :end)
 """
+_UNVERIFIED_ROWS: Final = "SELECT id, key FROM history WHERE id < :end AND may_be_mixed"
 _UNLISTED: Final = " AND key NOT IN (SELECT key FROM key)"
 _KNOWN_IDS: Final = """
 SELECT id FROM history WHERE id >= :start AND id < :end
@@ -90,8 +91,8 @@ class Audit:
             self._doubt_older_keys()
             unlinked = self._query("SELECT max(id) FROM history WHERE prev < 0").get
             self._draft.forbid_reads_before((unlinked or -1) >> SUB_BITS)
-        if self.has_stale_pages:  # a stale overflow page passes its checksum
-            self._doubt(_NEWEST_ROWS + " AND is_long AND NOT is_summed")
+        self._doubt_long_values()
+        if self.has_stale_pages:
             self._draft.is_exact &= not self._draft.has_placeholders
 
     def _query(self, statement: str, **more: int) -> Any:
@@ -205,8 +206,21 @@ class Audit:
         self._doubt(older + _UNLISTED)
         draft.is_exact &= not self._has_later_rows
 
-    def _doubt(self, newest_rows: str) -> None:
-        for _, key, _, _, _ in self._query(newest_rows):
+    def _doubt_long_values(self) -> None:
+        """Name the keys that may have a stale overflow page, which only a row checksum reveals.
+
+        An older release's rows never had one, so they are doubted only if other pages are stale.
+        """
+        stored = self._found.image.progress
+        if self.has_stale_pages:
+            self._doubt(_UNVERIFIED_ROWS)
+        elif stored and stored.sums and stored.is_intact:
+            self._doubt(f"{_UNVERIFIED_ROWS} AND id > {stored.checksums_after}")
+        else:
+            self._doubt(f"{_UNVERIFIED_ROWS} AND id > (SELECT min(id) FROM checksums)")
+
+    def _doubt(self, rows: str) -> None:
+        for _, key, *_ in self._query(rows):
             self._draft.report.name_keys([key], Fate.DOUBTFUL)
             self._draft.is_exact = False
 

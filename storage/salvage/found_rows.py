@@ -16,14 +16,17 @@ from trouped.storage.salvage.images import Image
 from trouped.storage.salvage.scratch import Meter, open_scratch
 
 _TABLES: Final = """
--- `prev` is -1 if unknown. `is_summed`: it matches a row checksum. `is_long`: it overflows.
+-- `prev` is -1 if unknown. `is_summed`: it matches a row checksum.
+-- `may_be_mixed`: it has overflow pages, and no row checksum shows that they belong together.
 CREATE TABLE history (
     id INTEGER PRIMARY KEY, key BLOB, prev INTEGER, create_revision, version, lease,
-    is_summed, is_orphan, is_long, value
+    is_summed, is_orphan, may_be_mixed, value
 );
 CREATE INDEX history_key ON history (key, id);
 CREATE TABLE key (key BLOB PRIMARY KEY, id INTEGER, create_revision, version, lease) WITHOUT ROWID;
 CREATE TABLE checksums (id INTEGER PRIMARY KEY, checksum, is_intact);
+-- These confirm a row's content, but not that the row still exists.
+CREATE TABLE orphan_checksums (id INTEGER PRIMARY KEY, checksum);
 CREATE TABLE zero_tails (id INTEGER PRIMARY KEY);
 -- Rows of the table `name` may be unreadable between the primary keys `low` and `high`.
 CREATE TABLE gaps (name, low, high, PRIMARY KEY (name, low, high)) WITHOUT ROWID;
@@ -65,7 +68,11 @@ class FoundRows:
 
         for cell in filter(None, image.rows("history_zero_tail")):
             self.execute("INSERT OR IGNORE INTO zero_tails VALUES (?)", cell.values[:1])
-        self._copy(CHECKSUMS, new_walk(), self._add_checksum, 0, _END_ID)
+        self._copy(CHECKSUMS, walk := new_walk(), self._add_checksum, 0, _END_ID)
+        if any(self.gaps(CHECKSUMS)) or not image.has_schema:
+            for cell in image.orphans(CHECKSUMS, walk):
+                self.execute("INSERT OR IGNORE INTO orphan_checksums VALUES (?, ?)", cell.values)
+            done = count()
         self._copy("key", new_walk(), self._add_key, b"", b"")
         self._copy("history", walk := new_walk(), self._add_row, 0, _END_ID)
         unreached = "SELECT 1 FROM key WHERE id NOT IN (SELECT id FROM history) LIMIT 1"
@@ -122,13 +129,18 @@ class FoundRows:
         row, key, previous, created, version, lease, value = cell.values
         listed = self.execute("SELECT checksum, is_intact FROM checksums WHERE id = ?", (row,)).get
         checksum, can_refute = listed or (None, False)
-        is_summed = checksum == row_checksum(row, key, created, version, lease, value)
+        actual = row_checksum(row, key, created, version, lease, value)
+        is_summed = checksum == actual
         if not is_summed and (can_refute or not self._passes_without_checksum(cell)):
             return False
         previous = previous if cell.is_intact else -1  # the checksum does not cover it
-        flags = is_summed, is_orphan, cell.is_long
+        may_be_mixed = cell.is_long and not is_summed and self._orphan_checksum(row) != actual
+        flags = is_summed, is_orphan, may_be_mixed
         self.execute(_ADD_ROW, (row, key, previous, created, version, lease, *flags, value))
         return True
+
+    def _orphan_checksum(self, row: int) -> Any:
+        return self.execute("SELECT checksum FROM orphan_checksums WHERE id = ?", (row,)).get
 
     def _passes_without_checksum(self, cell: Cell) -> bool:
         row, key, _, _, version, _, _ = cell.values

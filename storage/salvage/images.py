@@ -53,6 +53,8 @@ class StoredProgress(NamedTuple):
     gapless_after: int
     sums: bytes
     """Empty if an older release has applied the last entry."""
+    checksums_after: int
+    """If there are sums, every later history row was written with a row checksum."""
     is_intact: bool
     """If not, only the applied index is verified, by its copy in `summed_index`."""
 
@@ -110,12 +112,12 @@ class Image:
     def _read_progress(self) -> StoredProgress | None:
         for cell in filter(None, self.rows("progress")):
             _, index, term, revision, compact, rolling_hash, *_ = cell.values
-            gapless_after, sums = 0, b""
+            gapless_after, sums, checksums_after = 0, b"", 0
             if (at := cell.shape.find("b")) > 0 and cell.values[at - 2] == index:
-                gapless_after, sums = cell.values[at - 1 : at + 1]
+                gapless_after, sums, checksums_after = cell.values[at - 1 : at + 2]
             if cell.is_intact or sums:
                 stored = index, term, revision, compact, rolling_hash, gapless_after, sums
-                return StoredProgress(*stored, cell.is_intact)
+                return StoredProgress(*stored, checksums_after, cell.is_intact)
         return None
 
 

@@ -96,6 +96,39 @@ def test_lost_value_is_found_in_the_raft_log(files):
     check_complete(salvage(files.data_dir), truth)
 
 
+@pytest.mark.parametrize("next_key", [b"short", b"long"])
+@pytest.mark.parametrize("checksum_page", ["zeroed", "stale"])
+def test_long_value_without_its_checksum_is_doubted(tmp_path, checksum_page, next_key):
+    files = MemberFiles(tmp_path / "member")
+    path, checksums = files.data_dir / DATABASE, root_offset(files, "history_checksums")
+    files.put(b"long", b"o" * (PAGE_BYTES + 500))
+    files.checkpoint()
+    earlier = path.read_bytes()
+    files.put(b"long")
+    files.compact(3)
+    files.put(b"long", b"n" * (PAGE_BYTES + 500))  # reuses the overflow page
+    files.put(next_key)
+    files.release_log()
+    files.stop()
+    overflow = earlier.rindex(b"o" * 1000) // PAGE_BYTES * PAGE_BYTES
+    assert b"n" * 1000 in path.read_bytes()[overflow:][:PAGE_BYTES]
+    for offset in (overflow, checksums):
+        overwrite(path, offset, earlier[offset:][:PAGE_BYTES])
+    if checksum_page == "zeroed":
+        overwrite(path, checksums)
+    result = salvage(files.data_dir)
+    assert (result.is_complete, result.named) == (False, {b"long": Fate.DOUBTFUL})
+
+
+def test_long_value_is_confirmed_without_the_root_page_of_the_checksums(files):
+    files.put(b"long", b"v" * 3 * PAGE_BYTES)
+    files.release_log()
+    root = root_offset(files, "history_checksums")
+    truth = files.stop()
+    overwrite(files.data_dir / DATABASE, root)
+    check_complete(salvage(files.data_dir), truth)
+
+
 def test_txn_that_compares_a_lost_value_is_unconfirmed(files, tmp_path):
     copy = files.copy(tmp_path / "copy", "db")
     (copy / f"{DATABASE}-wal").unlink()
