@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import queue
 import time
-from itertools import product
+from contextlib import closing
+from itertools import product, zip_longest
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +13,7 @@ import pytest
 
 from tests.support import effort
 from tests.support.watch.streams import Watches
-from tests.support.watch.workload import Driver, WatcherLog, Workload
+from tests.support.watch.workload import Driver, EtcdDriver, WatcherLog, Workload
 from tests.support.ways.endpoints import Way, each_way, endpoint_of
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
@@ -42,7 +43,7 @@ def assert_whole_revisions(received: WatcherLog) -> None:
 def compare(directory: Path, way: Way, seed: int, watchers: int, writes: int) -> tuple[int, int]:
     """Run one workload on both; return how many watchers and events there were."""
     with endpoint_of(way, directory) as ours, Member(directory / "etcd", ETCD) as etcd:
-        drivers = [Driver(ours), Driver(etcd.endpoint)]
+        drivers = [Driver(ours), EtcdDriver(etcd.endpoint)]
         try:
             Workload(seed, watchers, writes).run(drivers)
         finally:
@@ -52,7 +53,8 @@ def compare(directory: Path, way: Way, seed: int, watchers: int, writes: int) ->
     assert len(mine) == len(theirs)
     for one, other in zip(mine, theirs, strict=True):
         assert (one.stream, one.created) == (other.stream, other.created)
-        assert one.events == other.events, one.created
+        for our_event, etcd_event in zip_longest(one.events, other.events):  # for a short diff
+            assert our_event == etcd_event, one.created
         assert one.ended == other.ended, one.created
         assert_whole_revisions(one)
     return len(mine), drivers[0].events()
@@ -66,6 +68,23 @@ def test_500_watchers_of_all_kinds_get_the_same_events_as_from_etcd(
 
     assert watchers == 500
     assert events > 2000
+
+
+@pytest.mark.long
+def test_previous_values_that_etcd_omits_are_read_from_it(tmp_path: Path) -> None:
+    with Member(tmp_path, ETCD) as etcd, closing(EtcdDriver(etcd.endpoint)) as driver:
+        for key in (b"a", b"a", b"b", b"a"):
+            driver.write(pb.PutRequest(key=key, value=b"v"))
+        driver.write(pb.DeleteRangeRequest(**WHOLE))
+        driver.write(pb.CompactionRequest(revision=3))
+        driver.watch(0, WHOLE | {"start_revision": 3, "prev_kv": True})
+        driver.watch(1, WHOLE | {"start_revision": 3})
+        sent, omitted = driver.received
+        sent.wants_previous, omitted.wants_previous = False, True  # complete only the second
+        driver.settle(10)
+
+    assert ["prev_kv" in event for event in sent.events] == [False, False, True, True, True]
+    assert omitted.events == sent.events
 
 
 def big_writes(drivers: list[Driver]) -> None:
@@ -85,7 +104,7 @@ def big_writes(drivers: list[Driver]) -> None:
 def test_joined_fragments_match_etcds(tmp_path: Path, way: Way) -> None:
     kinds = list(product((0, 2), (False, True), (False, True)))
     with endpoint_of(way, tmp_path) as ours, Member(tmp_path / "etcd", ETCD) as etcd:
-        drivers = [Driver(ours), Driver(etcd.endpoint)]
+        drivers = [Driver(ours), EtcdDriver(etcd.endpoint)]
         try:
             for phase in range(2):
                 for position, (start, prev_kv, fragment) in enumerate(kinds):

@@ -104,6 +104,8 @@ def compare(
             command = RunningCommand(etcdctl, "watch", *start, *arguments)
             for key in keys:
                 client.put(key, b"value")
+                if "--prev-kv" in arguments:
+                    command.read(1)  # etcd may ignore the option while it creates the watcher
                 client.call(pb.DeleteRangeRequest(key=key), pb.DeleteRangeResponse)
         command.read(lines)
         outs.append(command.stop())

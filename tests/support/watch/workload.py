@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from tests.support.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import COMPACTED
 from trouped.pytest_trouped.client import Client
 
 KEYS: Final = [b"%c%d" % (letter, number) for letter in b"abcd" for number in range(6)]
@@ -28,6 +29,8 @@ class WatcherLog:
     stream: int
     id: int
     created: str
+    created_at: int  # the store's revision
+    wants_previous: bool
     events: list[str] = field(default_factory=list)
     ended: list[str] = field(default_factory=list)
     revisions: list[list[int]] = field(default_factory=list)  # per response, fragments joined
@@ -80,6 +83,8 @@ class Driver:
             position,
             response.watch_id,
             f"{response.watch_id} {response.header.revision} {response.cancel_reason}",
+            response.header.revision,
+            create.get("prev_kv", False),
         )
         self.received.append(received)
         if not response.canceled:
@@ -125,6 +130,31 @@ class Driver:
             received.ended.append(f"{response.compact_revision} {response.cancel_reason}")
             if not response.compact_revision:  # a compacted one keeps its id
                 del self._living[position, response.watch_id]
+
+
+class EtcdDriver(Driver):
+    """A driver that makes up for a race in etcd.
+
+    etcd registers a watcher before it records the `prev_kv` option (v3rpc/watch.go, recvLoop). If
+    that thread is preempted in between, past events are sent without their previous values. This
+    driver then reads them from etcd, in the way that etcd itself would have.
+    """
+
+    def _take(self, position: int, response: pb.WatchResponse) -> None:
+        received = self._living.get((position, response.watch_id))
+        if received is not None and received.wants_previous:
+            for event in response.events:
+                is_past = event.kv.create_revision < event.kv.mod_revision <= received.created_at
+                if is_past and not event.HasField("prev_kv"):
+                    self._read_previous(event)
+        super()._take(position, response)
+
+    def _read_previous(self, event: Any) -> None:
+        request = pb.RangeRequest(key=event.kv.key, revision=event.kv.mod_revision - 1)
+        answer: Any = self._client.answer(request)
+        if answer.text != COMPACTED.text:
+            assert answer.ok, answer
+            event.prev_kv.CopyFrom(answer.message.kvs[0])
 
 
 class Workload:
