@@ -209,12 +209,14 @@ class Audit:
     def _doubt_long_values(self) -> None:
         """Name the keys that may have a stale overflow page, which only a row checksum reveals.
 
-        An older release's rows never had one, so they are doubted only if other pages are stale.
+        An older release's rows never had one. They are doubted only if other pages are stale, or
+        if the progress row, which tells them from newer rows, is damaged.
         """
-        stored = self._found.image.progress
-        if self.has_stale_pages:
+        image = self._found.image
+        stored = image.progress if image.progress and image.progress.is_intact else None
+        if self.has_stale_pages or (stored is None and CHECKSUMS in image.roots):
             self._doubt(_UNVERIFIED_ROWS)
-        elif stored and stored.sums and stored.is_intact:
+        elif stored and stored.sums:
             self._doubt(f"{_UNVERIFIED_ROWS} AND id > {stored.checksums_after}")
         else:
             self._doubt(f"{_UNVERIFIED_ROWS} AND id > (SELECT min(id) FROM checksums)")

@@ -98,9 +98,13 @@ def test_lost_value_is_found_in_the_raft_log(files):
 
 @pytest.mark.parametrize("next_key", [b"short", b"long"])
 @pytest.mark.parametrize("checksum_page", ["zeroed", "stale"])
-def test_long_value_without_its_checksum_is_doubted(tmp_path, checksum_page, next_key):
+@pytest.mark.parametrize("progress_page", ["intact", "altered", "zeroed"])
+def test_long_value_without_its_checksum_is_doubted(
+    tmp_path, progress_page, checksum_page, next_key
+):
     files = MemberFiles(tmp_path / "member")
     path, checksums = files.data_dir / DATABASE, root_offset(files, "history_checksums")
+    progress = root_offset(files, "progress")
     files.put(b"long", b"o" * (PAGE_BYTES + 500))
     files.checkpoint()
     earlier = path.read_bytes()
@@ -116,6 +120,10 @@ def test_long_value_without_its_checksum_is_doubted(tmp_path, checksum_page, nex
         overwrite(path, offset, earlier[offset:][:PAGE_BYTES])
     if checksum_page == "zeroed":
         overwrite(path, checksums)
+    if progress_page == "altered":
+        overwrite(path, progress + 100, b"unused space")
+    elif progress_page == "zeroed":
+        overwrite(path, progress)
     result = salvage(files.data_dir)
     assert (result.is_complete, result.named) == (False, {b"long": Fate.DOUBTFUL})
 
