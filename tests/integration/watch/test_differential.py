@@ -80,7 +80,7 @@ def test_previous_values_that_etcd_omits_are_read_from_it(tmp_path: Path) -> Non
         driver.watch(0, WHOLE | {"start_revision": 3, "prev_kv": True})
         driver.watch(1, WHOLE | {"start_revision": 3})
         sent, omitted = driver.received
-        sent.wants_previous, omitted.wants_previous = False, True  # complete only the second
+        omitted.wants_previous = True  # as if etcd had not recorded the option yet
         driver.settle(10)
 
     assert ["prev_kv" in event for event in sent.events] == [False, False, True, True, True]
