@@ -16,10 +16,10 @@ from tests.support.backup.checks import (
     wait_archived,
 )
 from tests.support.backup.load import Load
+from tests.support.cluster import Cluster
 from tests.support.space import logged, troupectl
 from tests.support.volumes import tmpfs
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.directory import DirectoryBucket
 from trouped.storage.archive.snapshots import list_snapshots

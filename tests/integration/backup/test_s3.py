@@ -27,8 +27,8 @@ from tests.support.backup.s3 import (
     s3_environment,
     seaweedfs,
 )
+from tests.support.cluster import Cluster
 from tests.support.space import troupectl
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.errors import ArchiveError, NameTakenError
 from trouped.storage.archive.segment import list_sequences, segment_name

@@ -6,16 +6,15 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.second_opinion import judge
-from tests.support.cluster_faults.timing import STEADY
-from trouped.pytest_trouped.cluster import Cluster
 
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three members shared by a module's tests, in whatever state the previous test left them."""
-    with Cluster(tmp_path_factory.mktemp("cluster"), flags=STEADY) as running:
+    with Cluster(tmp_path_factory.mktemp("cluster")) as running:
         yield running
 
 

@@ -13,12 +13,13 @@ from random import Random
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.direct_links import are_joined, wait_joined
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
 from tests.support.figures import Figure
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.transport.peers.frame import GREETING as DIRECT_GREETING
 from trouped.transport.peers.frame import encode_frame
 

@@ -18,19 +18,20 @@ from benchmarks.load.generator import Options, load, running
 from benchmarks.load.latency import percentile, read_samples
 from tests.compat.differential.auth.calls import Player, Step
 from tests.support import effort
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.snapshots import (
     VALUE_BYTES,
     fill,
     installed,
     write_until_compacted,
 )
-from tests.support.cluster_faults.timing import FAST, STEADY
+from tests.support.cluster_faults.timing import FAST
 from tests.support.figures import Figure
 from tests.support.member.patched import patched_trouped
 from tests.support.volumes import tmpfs
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.storage.db.database import open_writer
 
 pytestmark = pytest.mark.e2e
@@ -212,7 +213,7 @@ def miss_writes(cluster: Cluster, absent: ClusterMember) -> None:
 
 @pytest.mark.long
 def test_a_rolling_restart_under_load_sends_no_snapshot(tmp_path: Path) -> None:
-    with Cluster(tmp_path, flags=STEADY) as cluster:
+    with Cluster(tmp_path) as cluster:
         leader = cluster.leader()
         store(leader, 120)
         for member in leader, *cluster.others(leader):
@@ -254,7 +255,7 @@ def test_retained_segments_survive_a_restart_of_all_members(tmp_path: Path) -> N
 
 @pytest.mark.long
 def test_retained_segments_make_way_for_the_database_under_a_disk_quota(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, flags=STEADY)
+    cluster = Cluster(tmp_path)
     limited, _, absent = cluster.members
     limited.binary = patched_trouped(tmp_path / "quota", HIDES_THE_LIMIT)
     with tmpfs(tmp_path / "disk", 1000 << 20) as disk:
@@ -286,7 +287,7 @@ def test_retained_segments_make_way_for_the_database_under_a_disk_quota(tmp_path
 
 @pytest.mark.long
 def test_retained_segments_make_way_for_writes(tmp_path: Path) -> None:
-    with tmpfs(tmp_path / "disk", 2400 << 20) as disk, Cluster(disk, flags=STEADY) as cluster:
+    with tmpfs(tmp_path / "disk", 2400 << 20) as disk, Cluster(disk) as cluster:
         leader = cluster.leader()
         store(leader, 120)
         cluster.wait_applied()

@@ -14,12 +14,12 @@ from benchmarks.load.generator import Options, running
 from benchmarks.load.latency import percentile, read_samples
 from tests.support import effort
 from tests.support.certificates import Authority
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.direct_links import are_joined, table, view, wait_joined
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.kill import CHECK_EVERY, under_load
 from tests.support.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
 from tests.support.figures import Figure
-from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 

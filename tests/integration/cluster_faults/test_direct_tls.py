@@ -12,8 +12,9 @@ from dataclasses import dataclass
 import pytest
 
 from tests.support.certificates import Authority, Pair
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.direct_links import wait_joined
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.transport.peers.frame import GREETING, encode_frame
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.reject_log import INBOUND_REJECTED

@@ -10,6 +10,7 @@ from contextlib import closing
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.snapshots import installed, write_until_compacted
 from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.kv.driver import SqliteDriver
@@ -20,7 +21,7 @@ from tests.support.storage.altering import alter_unnoticed
 from trouped.actors.shared.markers import copied_at
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.policy.state_comparison import ALARM_ID
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.storage.bolt.dump import dump
 from trouped.storage.db.database import open_reader
 

@@ -15,8 +15,8 @@ from functools import partial
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.snapshots import installed, write_until_compacted
-from tests.support.cluster_faults.timing import STEADY
 from trouped.actors.gateway.egress_gate import outlet_of
 from trouped.actors.gateway.http.debug_keys import PATH
 from trouped.actors.shared.egress import Egress
@@ -25,7 +25,6 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import CORRUPT
 from trouped.net.grpc.rpcs import RPCS
 from trouped.policy.egress import RULES, Action, Outlet, Trust, decide
-from trouped.pytest_trouped.cluster import Cluster
 
 FLAGS = ["--state-hash-check=false", "--enable-v2", "--gateways=1"]
 KEY = b64encode(b"key").decode()
@@ -106,7 +105,7 @@ def test_every_outlet_has_a_rule_and_is_tried() -> None:
 def test_each_outlet_follows_its_rule(tmp_path, trust: Trust) -> None:
     with ExitStack() as stack:
         pool = stack.enter_context(ThreadPoolExecutor(96))
-        cluster = stack.enter_context(Cluster(tmp_path, flags=[*FLAGS, *STEADY]))
+        cluster = stack.enter_context(Cluster(tmp_path, flags=FLAGS))
         member, other, _ = cluster.members
         cluster.client(member).call(pb.LeaseGrantRequest(ID=1, TTL=600), pb.LeaseGrantResponse)
         watches = [*requests_of(Outlet.NEW_WATCH), ("GET", "/v2/keys/b?wait=true")]
@@ -142,7 +141,7 @@ def test_each_outlet_follows_its_rule(tmp_path, trust: Trust) -> None:
 @pytest.mark.long
 def test_raft_snapshots_and_applied_writes_wait_for_the_verdict(tmp_path) -> None:
     short_log = "--snapshot-count=20", "--snapshot-catchup-entries=5"
-    with Cluster(tmp_path, flags=[*FLAGS, *STEADY, *short_log]) as cluster:
+    with Cluster(tmp_path, flags=[*FLAGS, *short_log]) as cluster:
         leader = cluster.leader()
         absent, other = cluster.others(leader)
         absent.kill()

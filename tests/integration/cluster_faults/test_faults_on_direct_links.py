@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.direct_links import are_joined, table, view, wait_joined
 from tests.support.cluster_faults.timing import FAST
 from trouped.faults.injector import inject
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.faults import Faults
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]

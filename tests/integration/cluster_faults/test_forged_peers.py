@@ -11,16 +11,17 @@ from typing import Any
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.forging import ChunkForger, Forger
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load
 from tests.support.cluster_faults.snapshots import fill, installed, metric, write_until_compacted
-from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, STEADY
+from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
 from tests.support.supervisor.toys import eventually
 from trouped.actors.peering.codec import encode_peer
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
 from trouped.raft.messages import MsgProp
 from trouped.raft.state import Entry
@@ -78,7 +79,7 @@ def remove(cluster: Cluster, member: ClusterMember) -> None:
 
 @pytest.mark.long
 def test_removed_member_is_rejected_when_it_returns(tmp_path: Path) -> None:
-    with Cluster(tmp_path, flags=STEADY) as cluster:
+    with Cluster(tmp_path) as cluster:
         if not cluster.is_trouped:
             pytest.skip("uses trouped's peer protocol")
         leader, term = cluster.leader(), cluster.term()

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.answers import check_ok
+from tests.support.cluster import Cluster
 from tests.support.member.v2_client import V2Client
 from tests.support.supervisor.toys import eventually
 from tests.support.watch.streams import Watches
@@ -18,7 +19,6 @@ from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = pytest.mark.e2e
 # On a slow machine, the watchdog would replace a frozen applier before a test is done with it.

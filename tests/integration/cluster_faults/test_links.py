@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.healing import ROUNDS_SLOW, SPLIT_TERMS, Rounds, healed_after
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.links import keyed
@@ -22,7 +23,7 @@ from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
 from trouped.faults.injector import inject
 from trouped.observe.member_view import MemberView, ObserveError
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.pytest_trouped.member import MemberError
 from trouped.transport.local.control import ControlClient
 from trouped.transport.local.run_directory import find_run_directory

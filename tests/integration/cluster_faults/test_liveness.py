@@ -12,12 +12,11 @@ import pytest
 from google.protobuf.message import Message
 
 from tests.support.answers import check_ok
-from tests.support.cluster_faults.timing import STEADY
+from tests.support.cluster import Cluster
 from tests.support.quick_folder import quick_folder
 from tests.support.supervisor.toys import PATIENCE_SECONDS
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = pytest.mark.e2e
 
@@ -46,7 +45,7 @@ def write_all(client: Client) -> None:
 def test_every_write_is_answered_by_the_leader_and_by_followers() -> None:
     with (
         quick_folder() as folder,
-        Cluster(folder, flags=STEADY) as cluster,
+        Cluster(folder) as cluster,
         ThreadPoolExecutor() as threads,
     ):
         list(threads.map(write_all, map(cluster.client, cluster.members)))

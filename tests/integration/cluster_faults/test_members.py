@@ -17,13 +17,14 @@ import pytest
 
 from tests.support import effort
 from tests.support.actors.names import actor_names
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, milliseconds
 from tests.support.figures import Figure
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = pytest.mark.e2e
 

@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.certificates import Authority
+from tests.support.cluster import Cluster
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, is_marked, may_fall_back
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 

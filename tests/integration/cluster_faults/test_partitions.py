@@ -21,6 +21,7 @@ from random import Random
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.healing import (
     ROUNDS_SLOW,
     SPLIT_TERMS,
@@ -34,7 +35,7 @@ from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
 from tests.support.figures import Figure
 from tests.support.netns import Network, unavailable
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = pytest.mark.e2e
 

@@ -12,13 +12,14 @@ from random import Random
 import pytest
 
 from tests.support.actors.names import ACTORS
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.healing import ROUNDS_SLOW, SPLIT_TERMS, Rounds, healed_after
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import Load, Probe
 from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
 from tests.support.figures import Figure
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = pytest.mark.e2e
 

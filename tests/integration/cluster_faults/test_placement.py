@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load
 from tests.support.diagnosis.lab import doctor
@@ -18,7 +19,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.actors.shared.raft_state import RaftState
 from trouped.observe import peers
 from trouped.policy.placement.decision import EVIDENCE_SECONDS
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.pytest_trouped.faults import Faults
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]

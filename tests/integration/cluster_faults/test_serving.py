@@ -13,6 +13,7 @@ import grpc
 import pytest
 
 from tests.support.answers import check_ok
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
@@ -24,7 +25,6 @@ from tests.support.watch.streams import StreamEndedError, Watches
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import BAD_LEADER_TRANSFEREE, NOT_LEADER
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import MemberError, distro_binary
 
 pytestmark = pytest.mark.e2e

@@ -12,13 +12,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.timing import ELECTION_SECONDS, FAST
 from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
 from trouped.actors.raft_node.log import BACKLOG_BYTES_MAX
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.pytest_trouped.faults import Faults
 
 pytestmark = pytest.mark.e2e

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.certificates import Authority
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.kill import kill_actors, kill_leader
 from tests.support.cluster_faults.second_opinion import judge
@@ -19,7 +20,7 @@ from tests.support.figures import Figure
 from trouped.kv.version import CLUSTER_VERSION, VERSION
 from trouped.net.tls import client_ca_list
 from trouped.pytest_trouped.client import CallError
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = pytest.mark.e2e
 

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.direct_links import wait_joined
 from tests.support.figures import Figure
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.measurement]
 

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cluster_faults.timing import STEADY
+from tests.support.cluster import Cluster
 from tests.support.supervisor.toys import eventually
 from trouped.cli.troupectl import run
 from trouped.observe import peers
-from trouped.pytest_trouped.cluster import Cluster
 
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
-    flags = [*STEADY, "--enable-faults", "--gateways=1"]
+    flags = ["--enable-faults", "--gateways=1"]
     with Cluster(tmp_path_factory.mktemp("debugger"), flags=flags) as cluster:
 
         def direct_links():

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.observe.member_view import ObserveError
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member
 
 pytestmark = pytest.mark.e2e

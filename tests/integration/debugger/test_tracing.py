@@ -9,13 +9,13 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.observe.cluster import enable_auth, fetch, get, writing
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.traced_calls import BURST, REFILL_SECONDS
 from trouped.base.detail import Detail
 from trouped.observe.call_traces import traced
 from trouped.observe.peek import peek
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, free_port
 
 pytestmark = pytest.mark.e2e

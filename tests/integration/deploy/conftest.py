@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.support.cluster import Cluster
 from tests.support.deploy.promql import Prometheus
 from tests.support.supervisor.toys import eventually
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import free_port
 
 DIRECTORY = Path(__file__).parents[3] / "deploy" / "prometheus"

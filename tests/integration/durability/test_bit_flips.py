@@ -8,11 +8,12 @@ from random import Random
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.managed import MANAGED, WAIT_SECONDS, ids
 from tests.support.durability.damage import checkpointed, flip
 from tests.support.effort import scaled
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.storage.db.database import generation
 from trouped.storage.integrity.scrub import POSITION_FILE, STAGES
 

@@ -9,12 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.managed import MANAGED, exit_code, ids, wait_logged
 from tests.support.cluster_faults.timing import FAST
 from tests.support.durability.damage import checkpointed, flip_in, zero_page_with
 from tests.support.supervisor.toys import is_running
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.storage.fs.quarantine import Cause, Quarantine
 

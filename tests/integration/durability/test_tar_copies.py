@@ -10,12 +10,12 @@ from random import Random
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.managed import exit_code
 from tests.support.storage.stopped_member import content_of
 from trouped.cli.tools.salvage import INCOMPLETE
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.migration.state import FORCE_BUMP
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.storage.db.database import open_writer
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.failures import DAMAGE_MANUAL, STORAGE_EXIT_CODE

@@ -17,6 +17,7 @@ import msgpack
 import pytest
 import zstandard
 
+from tests.support.cluster import Cluster
 from tests.support.isolate.isolated import OPEN, batch, entries
 from tests.support.supervisor.toys import eventually
 from trouped.actors.applier.actor import Applier
@@ -30,7 +31,6 @@ from trouped.actors.wire import codec
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.policy.egress import Trust
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.supervisor.isolate.isolated_actor import IsolatedActor
 
 pytestmark = pytest.mark.e2e

@@ -10,9 +10,9 @@ from typing import Final
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.lease.leases import attach, grant, keep_alives, left, transfer
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import distro_binary
 
 pytestmark = [

@@ -14,9 +14,10 @@ import pytest
 
 from tests.support import effort
 from tests.support.actors.names import CHILDREN
+from tests.support.cluster import Cluster
 from tests.support.lease.leases import transfer
 from tests.support.lease.ledger import Ledger
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.pytest_trouped.member import Member
 
 pytestmark = pytest.mark.e2e

@@ -13,12 +13,12 @@ from google.protobuf.message import Message
 
 from tests.support import effort
 from tests.support.answers import check_ok
+from tests.support.cluster import Cluster
 from tests.support.figures import Figure
 from tests.support.lease.keeper import Keeper, kept
 from tests.support.lease.leases import grant, left, transfer
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
-from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = pytest.mark.e2e
 

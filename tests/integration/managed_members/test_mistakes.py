@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.managed import (
     MANAGED,
     exit_code,
@@ -17,7 +18,7 @@ from tests.support.cluster_faults.managed import (
     wipe,
 )
 from tests.support.cluster_faults.timing import FAST
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 
 pytestmark = pytest.mark.e2e

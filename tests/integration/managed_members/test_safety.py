@@ -12,6 +12,7 @@ import pytest
 
 from tests.compat.upgrade.rolling_upgrade_setup import peer_tls_flags
 from tests.compat.upgrade.upgrade_with_auth_setup import call, enable_auth, log_in
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.managed import (
     MANAGED,
     exit_code,
@@ -24,7 +25,7 @@ from tests.support.cluster_faults.managed import (
 )
 from tests.support.member.scrapes import scrape
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = pytest.mark.e2e
 

@@ -16,6 +16,7 @@ from random import Random
 import pytest
 
 from tests.support import effort
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import Load
 from tests.support.cluster_faults.managed import (
@@ -31,7 +32,7 @@ from tests.support.cluster_faults.second_opinion import judge
 from tests.support.cluster_faults.timing import CALM_SECONDS, milliseconds
 from tests.support.watch import history as reference
 from tests.support.watch.resuming import WatcherStreams
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = pytest.mark.e2e
 

@@ -15,12 +15,13 @@ from typing import Any
 import grpc
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.figures import Figure
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import COMPACTED, NO_LEADER, NO_SPACE
 from trouped.kv.version import CLUSTER_VERSION
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.pytest_trouped.member import Member
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import Cluster
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.storage.db.database import open_writer
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]

@@ -22,12 +22,12 @@ import grpc
 import pytest
 
 from tests.support.certificates import Authority
+from tests.support.cluster import Cluster
 from tests.support.member.backup import TROUPECTL, tool
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.kv_pb2 import Event, KeyValue
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, free_port
 
 pytestmark = pytest.mark.e2e

@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.backup.checks import wait_archived
 from tests.support.backup.source import restored, state_of
+from tests.support.cluster import Cluster
 from tests.support.member.backup import TROUPECTL
 from tests.support.member.patched import patched_trouped
 from tests.support.watch.streams import Watches
@@ -19,7 +20,7 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.cluster import Member
 from trouped.kv.identity import cluster_id, member_id
 from trouped.kv.store import Progress
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.raft.state import ConfState, HardState, SnapshotMetadata
 from trouped.storage.archive.urls import open_bucket
 from trouped.storage.db.database import open_or_create

@@ -13,10 +13,10 @@ from typing import Any, Final
 import grpc
 import pytest
 
+from tests.support.cluster import Cluster
 from trouped.etcdpb import lock_pb2
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import OPTIONS
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.member.backup import TROUPECTL, restored
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, MemberError
 from trouped.storage.db import database
 from trouped.storage.fs.long_paths import PATH_BYTES_MAX

@@ -12,10 +12,11 @@ from typing import Any
 
 import pytest
 
+from tests.support.cluster import Cluster
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import NOT_SUPPORTED_FOR_LEARNER
 from trouped.pytest_trouped.client import Answer, Client
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.pytest_trouped.member import distro_binary, free_port
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 

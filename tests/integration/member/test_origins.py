@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.managed import MANAGED, exit_code, ids, newcomer, wipe
 from tests.support.cluster_faults.restores import assert_refused, restore, save, serve
 from tests.support.cluster_faults.timing import FAST
 from trouped.actors.peering.origin_file import read_origin
 from trouped.policy.origin.identity import FORKED, OTHER_NONCE, OTHER_SEED, conflict
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 
 pytestmark = pytest.mark.e2e

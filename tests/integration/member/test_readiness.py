@@ -11,11 +11,11 @@ import grpc
 import pytest
 
 from tests.compat.differential.auth.calls import ANONYMOUS, Player, Step
+from tests.support.cluster import Cluster
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.health_pb2 import HealthCheckResponse
 from trouped.pytest_trouped.client import OPTIONS
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member
 
 pytestmark = pytest.mark.e2e

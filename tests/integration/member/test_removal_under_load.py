@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from google.protobuf.message import Message
 
+from tests.support.cluster import Cluster
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import STOPPED
 from trouped.observe.crash import crash_directory, names
 from trouped.pytest_trouped.client import Answer, Client
-from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 REQUESTS = [

@@ -11,9 +11,9 @@ import grpc
 import pytest
 
 from tests.compat.differential.auth.calls import ANONYMOUS, Player, Step
+from tests.support.cluster import Cluster
 from tests.support.member.patched import patched_trouped
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]

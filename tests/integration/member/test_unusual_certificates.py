@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from tests.support.api.verification import needs_callbacks, presenting
 from tests.support.certificate_chains import ANY, CA, CERT_SIGN, ENCIPHERMENT, Certificate, Chain
 from tests.support.certificates import alternative_names
+from tests.support.cluster import Cluster
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long, needs_callbacks]
 

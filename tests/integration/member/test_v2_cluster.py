@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from tests.support.actors.names import CHILDREN, without
+from tests.support.cluster import Cluster
 from tests.support.member.v2_client import V2Client
 from tests.support.member.v2_load import CLIENTS, QueueWriters, Stream
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = pytest.mark.e2e
 

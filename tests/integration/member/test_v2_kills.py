@@ -11,12 +11,13 @@ from typing import Any
 import pytest
 
 from tests.support import effort
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.timing import FAST
 from tests.support.figures import Figure
 from tests.support.member.v2_client import V2Client
 from tests.support.member.v2_load import CLIENTS, QueueWriters, ResumingWatcher
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = pytest.mark.e2e
 

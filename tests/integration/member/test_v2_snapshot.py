@@ -9,12 +9,13 @@ from typing import Any
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.snapshots import compacted_index, installed, write_until_compacted
 from tests.support.cluster_faults.timing import FAST
 from tests.support.member.v2_client import Answer, V2Client
 from tests.support.member.v2_load import Stream
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 

@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.certificates import Authority
+from tests.support.cluster import Cluster
 from tests.support.member.patched import patched_trouped
 from tests.support.member.scrapes import families, scrape
 from tests.support.migration.clusters import Target, etcd_cluster, etcdctl, fences, fill
@@ -26,7 +27,6 @@ from trouped.etcdpb.lock_pb2 import LockRequest
 from trouped.kv import errors
 from trouped.kv.migration.state import FORCE_BUMP
 from trouped.observe.member_view import ObserveError
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.storage.read.reader import Reader
 from trouped.supervisor.local.member import MemberError
 from trouped.supervisor.local.ports import free_port

@@ -9,6 +9,7 @@ import urllib.request
 import pytest
 
 from tests.compat.differential.compare import compare
+from tests.support.cluster import Cluster
 from tests.support.member.scrapes import families, scrape
 from tests.support.migration.clusters import Target, etcd_cluster, etcdctl, fences
 from tests.support.migration.load import keep_alive
@@ -18,7 +19,6 @@ from trouped.actors.source.verification import LOOP
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import MIGRATION_ENDED
 from trouped.kv.migration.state import ENDED
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.supervisor.local.ports import free_port
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]

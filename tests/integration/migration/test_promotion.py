@@ -9,12 +9,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support import effort
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.migration.clusters import Target, etcd_cluster, fences, fill
 from tests.support.migration.load import Load, keep_alive
 from tests.support.space import troupectl
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = pytest.mark.e2e
 STEPS = (

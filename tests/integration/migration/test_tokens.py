@@ -9,9 +9,9 @@ import urllib.request
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.migration.clusters import Target, etcd_cluster, etcdctl
 from trouped.kv.errors import AUTH_FAILED, INVALID_AUTH_TOKEN
-from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 CHEAP_HASHES = "--bcrypt-cost=4"

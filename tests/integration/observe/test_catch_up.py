@@ -8,13 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.snapshots import installed, write_until_compacted
 from tests.support.diagnosis.lab import doctor
 from tests.support.observe.chromium import Browser, chromium
 from tests.support.observe.page import count, shows
 from tests.support.supervisor.toys import eventually
 from trouped.faults import injector
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = [
     pytest.mark.e2e,

@@ -12,12 +12,13 @@ from urllib.request import urlopen
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.observe.chromium import Browser, chromium
 from tests.support.observe.cluster import enable_auth, fault, is_whole, overview_when, writing
 from tests.support.observe.page import count, fill, open_section, shows, texts
 from trouped.base.redaction import escaped
 from trouped.faults import injector
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.pytest_trouped.member import Member
 
 pytestmark = [

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.certificates import Authority
-from tests.support.cluster_faults.timing import STEADY
+from tests.support.cluster import Cluster
 from tests.support.observe.cluster import (
     KEY,
     VALUE,
@@ -27,7 +27,7 @@ from tests.support.observe.cluster import (
 from tests.support.supervisor.toys import eventually
 from trouped.cli.troupectl import run
 from trouped.observe import explain
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.pytest_trouped.member import free_port
 
 pytestmark = pytest.mark.e2e
@@ -37,7 +37,7 @@ Captured = pytest.CaptureFixture[str]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three members, of which m3 runs without --enable-faults."""
-    flags = [*STEADY, "--gateways=1", "--bcrypt-cost=4"]  # elections would be a lasting finding
+    flags = ["--gateways=1", "--bcrypt-cost=4"]  # elections would be a lasting finding
     made = Cluster(tmp_path_factory.mktemp("whole"), flags=flags)
     for member in made.members[:2]:
         member.flags = [*member.flags, "--enable-faults"]

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.diagnosis.lab import Report, doctor, watch
 from tests.support.diagnosis.syscalls import delayed
 from tests.support.member.scrapes import scrape
@@ -23,7 +24,6 @@ from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, free_port
 
 pytestmark = pytest.mark.e2e

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.answers import LONG_REQUEST_TIMEOUT
-from tests.support.cluster_faults.timing import STEADY
+from tests.support.cluster import Cluster
 from tests.support.quick_folder import quick_folder
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
@@ -19,7 +19,7 @@ from trouped.observe import explain
 from trouped.observe.member_view import MemberView
 from trouped.observe.recorder import recorder
 from trouped.pytest_trouped.client import Answer, Client
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.pytest_trouped.member import Member
 
 pytestmark = pytest.mark.e2e
@@ -30,7 +30,7 @@ KEYS = 20_000
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     # A slow disk must not cause an election, which would become the verdict.
-    flags = ["--enable-faults", "--gateways=1", *STEADY]
+    flags = ["--enable-faults", "--gateways=1"]
     with quick_folder() as folder, Cluster(folder, flags=flags) as made:
         yield made
 

@@ -12,12 +12,13 @@ from typing import Any
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.figures import Figure
 from tests.support.observe.cluster import fault, fetch, overview_when
 from tests.support.supervisor.toys import eventually
 from trouped.cli.troupectl import run
 from trouped.faults import injector, listing
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = pytest.mark.e2e
 BAD_NUMBERS = (-1, 0, float("nan"), float("inf"), 1e308, 10**400, "5", True, [1], {"a": 1})

@@ -10,11 +10,12 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.support.cluster import Cluster
 from tests.support.member.scrapes import scrape
 from tests.support.observe.chromium import Browser, chromium
 from tests.support.supervisor.toys import eventually
 from trouped.cli.troupectl import run
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = pytest.mark.e2e
 

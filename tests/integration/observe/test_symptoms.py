@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.observe.cluster import get, writing
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
 from trouped.net import tcp_info
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.supervisor.runnable_time import threads
 from trouped.supervisor.thread_waits import ThreadWaits
 

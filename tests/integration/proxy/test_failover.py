@@ -11,6 +11,7 @@ import pytest
 import uvloop
 
 from tests.support.certificates import Authority
+from tests.support.cluster import Cluster
 from tests.support.proxy.ends import be_silent, connected, speak, with_members
 from tests.support.proxy.grpc_proxy import watchers
 from tests.support.proxy.process import Proxy
@@ -20,7 +21,6 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.srv_records import SrvRecord
 from trouped.proxy import tcp_proxy
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, free_port
 
 

@@ -16,6 +16,7 @@ import grpc
 import pytest
 
 from tests.support.certificates import Authority
+from tests.support.cluster import Cluster
 from tests.support.lease.leases import KeepAlives
 from tests.support.member import frames
 from tests.support.member.etcdctl import Etcdctl
@@ -28,7 +29,6 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.grpc.call import PREFIX
 from trouped.proxy.grpc.server import common_name_in
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, distro_binary, free_port, trouped_binary
 
 pytestmark = pytest.mark.e2e

@@ -13,6 +13,7 @@ import pytest
 from benchmarks.load.generator import Options, load
 from benchmarks.load.latency import LoadResult
 from tests.support.answers import LONG_REQUEST_TIMEOUT
+from tests.support.cluster import Cluster
 from tests.support.figures import Figure
 from tests.support.space import ODD, ODD_TEXT, actions, alarms, logged
 from tests.support.supervisor.toys import eventually
@@ -20,7 +21,6 @@ from tests.support.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import NO_SPACE
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member
 
 pytestmark = pytest.mark.e2e

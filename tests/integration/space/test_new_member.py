@@ -7,9 +7,9 @@ import shutil
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.snapshots import installed
 from tests.support.volumes import tmpfs
-from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 VOLUME_BYTES = 384 << 20

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.space import actions, alarms, logged
 from tests.support.supervisor.toys import eventually
 from tests.support.volumes import fill, resize, tmpfs
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import NO_SPACE, REQUEST_TOO_MANY_REQUESTS
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import distro_binary
 
 pytestmark = pytest.mark.e2e

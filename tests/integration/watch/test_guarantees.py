@@ -15,11 +15,11 @@ import pytest
 
 from tests.support import effort
 from tests.support.actors.names import CHILDREN
+from tests.support.cluster import Cluster
 from tests.support.watch.history import PREFIX, Happened, read
 from tests.support.watch.resuming import WatcherStreams
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, CallError, Client
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member
 
 pytestmark = pytest.mark.e2e

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import Cluster
 from tests.support.cluster_faults.timing import FAST
-from trouped.pytest_trouped.cluster import Cluster
 from trouped.transport.peers.zeromq.keygen import generate_keys
 
 
